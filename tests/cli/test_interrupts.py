@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import signal
+import subprocess
 import sys
 
 import pytest
 
+import streamlog
 from streamlog.cli.failures import Terminated
 from streamlog.cli.interrupts import Interrupts, command_signals
+from tests.cli.conftest import ENVIRONMENT
 
 
 @pytest.mark.parametrize(
@@ -84,3 +87,38 @@ def test_ignored_signals_stay_ignored() -> None:
         assert signal.getsignal(signal.SIGINT) is signal.SIG_IGN
     finally:
         signal.signal(signal.SIGINT, before)
+
+
+SIGNAL_IN_ANOTHER_THREAD = """
+import os, signal, sys, threading, time, traceback
+from streamlog.cli import main
+
+def waits_in_command():
+    frame = sys._current_frames()[threading.main_thread().ident]
+    files = (os.path.basename(entry.filename) for entry in reversed(traceback.extract_stack(frame)))
+    caller = next((file for file in files if file not in ("__init__.py", "interrupts.py")), "")
+    return frame.f_code.co_name == "wait" and caller.startswith(sys.argv[1])
+
+def send():
+    while not waits_in_command():
+        time.sleep(0.01)
+    signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+
+threading.Thread(target=send, daemon=True).start()
+sys.exit(main(sys.argv[1:]))
+"""
+
+
+@pytest.mark.posix("signals to a thread")
+@pytest.mark.parametrize(
+    "command", ["serve --port 0", "ui --port 0", "streams run app.py", "streams run app.py --workers 2"]
+)
+def test_signal_that_does_not_interrupt_the_wait_stops_the_command(tmp_path, command) -> None:
+    """This is also the state after a signal that arrives just before the main thread blocks."""
+    with streamlog.open(tmp_path / "streamlog-data") as cluster:
+        cluster.create_topic("orders", partitions=2)
+    program = "import streamlog\napp = streamlog.Streams('streamlog-data', 'shop')\napp.stream('orders').to('copy')\n"
+    (tmp_path / "app.py").write_text(program)
+    arguments = [sys.executable, "-c", SIGNAL_IN_ANOTHER_THREAD, *command.split()]
+    done = subprocess.run(arguments, cwd=tmp_path, env=ENVIRONMENT, capture_output=True, timeout=60)
+    assert done.returncode == 0, done.stderr

@@ -9,11 +9,11 @@ from typing import Any
 from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_config, add_sync, whole
 from streamlog.cli.commands.ui import add_permissions
 from streamlog.cli.failures import Terminated, UsageError
+from streamlog.cli.interrupts import wait_for_signal
 from streamlog.cli.opening import writing
 from streamlog.cli.terminal import Terminal
 from streamlog.config.cluster_config import ClusterConfig
 from streamlog.errors.wording import plural
-from streamlog.runtime import ThreadedRuntime
 
 PORT_DEFAULT = 9092
 REGISTRY_PORT_DEFAULT = 8081
@@ -166,9 +166,9 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
                 terminal.line(f"schema registry at {registry.url}")
             if console is not None:
                 terminal.line(f"web console at {console.url}")
-        terminal.flush()
         try:
-            ThreadedRuntime().waiter().wait(None)
+            terminal.flush()
+            wait_for_signal()
         except (KeyboardInterrupt, Terminated):
             pass  # the normal way to stop the server
     return 0

@@ -11,6 +11,7 @@ import msgspec
 
 from streamlog.cli.arguments import Commands, Parser, add_command, add_kafka_config, whole
 from streamlog.cli.failures import CommandError, Terminated
+from streamlog.cli.interrupts import WAIT_MS_MAX
 from streamlog.cli.opening import reading
 from streamlog.cli.terminal import Terminal
 from streamlog.errors.wording import plural
@@ -217,7 +218,7 @@ def _run_in_process(found: list[Any], stop_at_end: bool, until_stdin_ends: bool)
         runtime.spawn("streamlog-stdin", watch_stdin)
     try:
         while running_apps and not failures and not stdin_closed:
-            changed.wait(None)
+            changed.wait(WAIT_MS_MAX)
     except (KeyboardInterrupt, Terminated):
         pass  # the normal way to stop
     finally:

@@ -16,9 +16,10 @@ from typing import Final
 
 import streamlog
 from streamlog.cli.failures import CommandError, Terminated
+from streamlog.cli.interrupts import WAIT_MS_MAX
 from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.internals import backend_of
-from streamlog.runtime import Runtime, ThreadedRuntime, platform
+from streamlog.runtime import Runtime, Task, ThreadedRuntime, platform
 from streamlog.streams import Streams
 
 RESTART_DELAY_MS: Final = 1_000
@@ -87,7 +88,7 @@ def run_workers(found: Sequence[Streams], count: int, arguments: Sequence[str], 
     supervisors = [runtime.spawn("streamlog-worker", worker.supervise) for worker in workers]
     try:
         for supervisor in supervisors:
-            supervisor.join()
+            _join(supervisor)
     except (KeyboardInterrupt, Terminated):
         pass  # the normal way to stop
     finally:
@@ -96,3 +97,9 @@ def run_workers(found: Sequence[Streams], count: int, arguments: Sequence[str], 
         for supervisor in supervisors:
             supervisor.join()
     return sum(worker.starts for worker in workers)
+
+
+def _join(thread: Task) -> None:
+    """Wait until a thread ends, or a signal raises an exception."""
+    while not thread.join(WAIT_MS_MAX):
+        pass

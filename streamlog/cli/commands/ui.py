@@ -9,10 +9,10 @@ from typing import Any, Final
 
 from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, Parser, add_command, add_kafka_config, whole
 from streamlog.cli.failures import Terminated, UsageError
+from streamlog.cli.interrupts import wait_for_signal
 from streamlog.cli.opening import is_url, reading, writing
 from streamlog.cli.terminal import Terminal
 from streamlog.errors import ClusterLockedError
-from streamlog.runtime import ThreadedRuntime
 
 DESCRIPTION: Final = """\
 Prints the address of a console that shows messages, topics, consumer lag, the data flow, SQL, brokers,
@@ -98,7 +98,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
             else:
                 terminal.line(f"the console for {arguments.dir} is at {console.url} (press Ctrl-C to stop)")
             terminal.flush()
-            ThreadedRuntime().waiter().wait(None)
+            wait_for_signal()
         except (KeyboardInterrupt, Terminated):
             pass  # the normal way to stop the console
     return 0
