@@ -407,9 +407,15 @@ class Environment:
             raise self.named(error) from error
         finally:
             self.closing = True
-            if force or not self._readers or not is_being_read(self._engine):
+            if force or not self._has_snapshots():
                 self._close_engine()
         return self.closed
+
+    def _has_snapshots(self) -> bool:
+        try:
+            return bool(self._readers) and is_being_read(self._engine)
+        except (ClosedError, *EngineError):  # the last snapshot has just closed LMDB
+            return False
 
     def check_process(self) -> None:
         """Raise StoreForkedError in a child process that inherited this environment."""

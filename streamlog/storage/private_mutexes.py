@@ -108,10 +108,6 @@ class MutexFreeTable(ReaderTable):
             self._file.close()
             raise
 
-    def close(self) -> None:
-        with self._closing:
-            super().close()
-
     def newest_commit(self) -> int:
         return self._longs[_layout(self._map[:12])[0] // 8]
 

@@ -9,6 +9,8 @@ Invariants:
  1. A shared lock on byte 0 keeps other processes from initializing the table again, as in LMDB.
  2. The lock on the byte at the reader's id shows that its slots are not stale, as in LMDB.
  3. The mutex is held only to take a slot, and is never waited for without a time limit.
+ 4. The table is not closed while a thread holds the mutex. An owner could then initialize the mutex again, which
+    leaves a dangling entry in that thread's list of robust mutexes.
 
 Source: mdb.c of LMDB 0.9 (MDB_txninfo, MDB_reader, mdb_env_setup_locks, mdb_txn_renew0), lock format 1.
 This is for 64-bit Linux. See `private_mutexes` for macOS. Elsewhere, readers use LMDB's locking.
@@ -26,7 +28,7 @@ from struct import Struct
 from typing import Any, Final, NoReturn
 
 from streamlog.errors import ClosedError, ReadersFullError
-from streamlog.runtime import SystemRandom, platform
+from streamlog.runtime import SystemRandom, new_process_lock, platform
 from streamlog.runtime.platform import unix
 from streamlog.storage.filesystem import ENGINE_LOCK
 from streamlog.storage.statistics import PIDS_MAX
@@ -86,6 +88,7 @@ class ReaderTable:
         `initialize` makes LMDB create the table, and calls its argument before LMDB closes it again.
         """
         self._path, self._pid = path, os.getpid()
+        self._closing = new_process_lock()
         self._file = open(os.path.join(path, ENGINE_LOCK), "r+b", buffering=0)  # noqa: SIM115
         try:
             if self._holder(0) is None:
@@ -105,6 +108,10 @@ class ReaderTable:
 
     def close(self) -> None:
         """Free this process's slots. Idempotent. A forked child only closes its copy of the file."""
+        with self._closing:
+            self._close()
+
+    def _close(self) -> None:
         if self._file.closed:
             return
         self._longs = _CLOSED  # first, so that no thread publishes in a slot that has been freed
@@ -144,11 +151,12 @@ class ReaderTable:
 
         mutex = ctypes.byref(ctypes.c_char.from_buffer(self._words[:], len(HEADER)))
         taken: list[int] = []
-        wait_for_process(
-            lambda: self._try_to_take(self._free_slot(), mutex, taken),
-            self._path,
-            lambda: self._words[len(HEADER) // 4] % _OWNER_DIED,
-        )
+
+        def try_to_take() -> bool:
+            with self._closing:  # `_free_slot` raises ClosedError before the mutex is touched
+                return self._try_to_take(self._free_slot(), mutex, taken)
+
+        wait_for_process(try_to_take, self._path, lambda: self._words[len(HEADER) // 4] % _OWNER_DIED)
         return taken[0]
 
     def _slots(self) -> range:

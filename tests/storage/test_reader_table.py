@@ -4,12 +4,15 @@ import os
 import signal
 import subprocess
 import sys
+import threading
+from types import SimpleNamespace
 
 import pytest
 
 from streamlog.errors import ClosedError, ReadersFullError, StreamlogTimeoutError
 from streamlog.storage import reader_table, stopped_processes
 from streamlog.storage.env import Environment
+from streamlog.storage.statistics import is_being_read
 
 pytestmark = pytest.mark.skipif(not reader_table.is_supported(), reason="readers use LMDB's locking here")
 
@@ -140,3 +143,37 @@ def test_closing_at_any_line_of_a_snapshot_gives_closed_error(tmp_path):
         return "read" if next(lines) > line else "not interrupted"
 
     assert {read_with_close_at(line) for line in range(250)} == {"closed", "read", "not interrupted"}
+
+
+def test_table_stays_open_while_another_thread_holds_its_mutex(tmp_path, monkeypatch):
+    """A new owner would initialize the held mutex, and this thread would crash in its next snapshot."""
+    Environment.open(tmp_path).close()
+    environment = Environment.open(tmp_path, read_only=True)
+    table, libc, was_closed = environment._engine._table, reader_table._libc(), []
+    closer = threading.Thread(target=environment.close)
+
+    def unlock(mutex):
+        closer.start()
+        closer.join(0.2)  # enough to close the table if nothing prevents that
+        was_closed.append(table._file.closed)
+        return libc.pthread_mutex_unlock(mutex)
+
+    calls = SimpleNamespace(pthread_mutex_trylock=libc.pthread_mutex_trylock, pthread_mutex_unlock=unlock)
+    monkeypatch.setattr(reader_table, "_libc", lambda: calls)
+    table.take_slot()
+    closer.join()
+    assert was_closed == [False] and environment.closed
+
+
+@pytest.mark.parametrize("read_only", [True, False])
+def test_last_snapshot_may_end_while_close_looks_for_snapshots(tmp_path, monkeypatch, read_only):
+    Environment.open(tmp_path).close()
+    environment = Environment.open(tmp_path, read_only=read_only)
+    snapshot = environment.snapshot()
+
+    def after_the_snapshot(engine):
+        snapshot.close()
+        return is_being_read(engine)
+
+    monkeypatch.setattr("streamlog.storage.env.is_being_read", after_the_snapshot)
+    assert environment.close()
