@@ -58,7 +58,7 @@ def staged(location: str) -> Iterator[str]:
         yield partial
         give_away(location)
         sync_directory(partial)
-        os.rename(partial, os.path.join(location, _COMPLETE))
+        platform.replace(partial, os.path.join(location, _COMPLETE))
     finally:
         _remove_tree(partial)
     with translated(
@@ -92,7 +92,7 @@ def finish(location: str) -> None:
         _move_store(os.path.join(complete, name), os.path.join(location, name))
     _move_streams(location, complete)
     sync_directory(location)
-    os.rename(complete, partial)
+    platform.replace(complete, partial)
     sync_directory(location)
     _remove_tree(partial)
 
@@ -115,7 +115,7 @@ def _move_streams(location: str, complete: str) -> None:
         os.mkdir(deleted, DIRECTORY_MODE)
         sync_directory(complete)
     if os.path.exists(new):
-        os.rename(new, old)
+        platform.replace(new, old)
 
 
 def _remove_tree(path: str) -> None:

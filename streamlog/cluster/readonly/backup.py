@@ -82,7 +82,7 @@ def backup_environments(
         sync_directory(partial)
         if platform.IS_WINDOWS and path.exists():
             path.rmdir()  # a rename cannot replace even an empty directory there
-        partial.rename(path)
+        platform.replace(partial, path)
         sync_directory(path.parent)
     except BaseException as error:
         from shutil import rmtree

@@ -137,7 +137,7 @@ def pwrite(descriptor: int, data: bytes, position: int) -> int:
 
 
 def replace(source: AnyPath, target: AnyPath) -> None:
-    """Rename a file over another. That fails while the other is open, so wait for a brief reader."""
+    """Rename a directory, or a file over another. Wait for a brief reader, which makes that fail."""
     for _ in range(_BUSY_ATTEMPTS_MAX):
         with suppress(PermissionError):
             return os.replace(source, target)

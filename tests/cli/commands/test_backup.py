@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import threading
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ import pytest
 
 import streamlog
 from streamlog.backends.local.reader_cluster import ReaderCluster
+from streamlog.cluster.readonly import backup
 
 
 def test_backup_is_a_usable_directory(cli: Any, tmp_path: Path) -> None:
@@ -37,6 +39,28 @@ def test_backup_works_while_another_process_owns_the_directory(
             assert run_process("backup", str(tmp_path / "copy")).code == 0
     with streamlog.open(tmp_path / "copy") as cluster:
         assert cluster.topic("logs")[0].read()[0].value == b"x"
+
+
+def test_backup_waits_while_its_partial_copy_is_listed(
+    cli: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The progress display lists the partial copy, and Windows cannot rename a directory meanwhile."""
+    cli("produce", "logs", "--create", stdin=b"a\n")
+    sync_directory, replace = backup.sync_directory, os.replace
+
+    def sync_and_start_listing(path: Path) -> None:
+        sync_directory(path)
+        listings.enter_context(os.scandir(path))
+
+    def replace_and_finish_listing(source: Path, target: Path) -> None:
+        with listings:
+            replace(source, target)
+
+    monkeypatch.setattr(backup, "sync_directory", sync_and_start_listing)
+    monkeypatch.setattr(os, "replace", replace_and_finish_listing)
+    with ExitStack() as listings:
+        assert cli("backup", str(tmp_path / "copy")).code == 0
+    assert cli("consume", "logs", "--dir", str(tmp_path / "copy")).out == b"a\n"
 
 
 def test_errors(cli: Any, store: str, tmp_path: Path) -> None:
