@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+import sqlite3
 import zipfile
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -25,6 +26,12 @@ def open_after(hours: int, **options: Any) -> AbstractContextManager[Cluster]:
     clock = MovingClock()
     clock.set_wall_ms(START_MS + hours * HOUR_MS)
     return streamlog.open("data", runtime=clock.runtime(), **options)
+
+
+def execute(path: str, statement: str) -> list[tuple[Any, ...]]:
+    """Execute and commit a statement in a SQLite database, and return its rows."""
+    with closing(sqlite3.connect(path)) as database, database:
+        return database.execute(statement).fetchall()
 
 
 def write_archive(archive: Path, start: Callable[[], object]) -> None:

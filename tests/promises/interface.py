@@ -1,4 +1,4 @@
-"""Describe the public interface as data: names, arguments, attributes, options, commands and errors.
+"""Describe the public interface as data: names, arguments, attributes, options, commands, errors and warnings.
 
 An object returned by a public function is public too, such as the future from `producer.send(...)`. Classes
 are therefore found through the annotations of public functions, properties and fields.
@@ -19,23 +19,38 @@ from pathlib import Path
 from typing import Any
 
 from streamlog import config
+from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
+from streamlog.pitfalls.catalogue import PITFALLS
 
 MODULES = (
     *("streamlog", "streamlog.aio", "streamlog.config", "streamlog.errors", "streamlog.serde"),
-    *("streamlog.testing", "streamlog.testing.aio"),
+    *("streamlog.testing", "streamlog.testing.aio", "streamlog.connectors", "streamlog.dbapi"),
+    *("streamlog.otel", "streamlog.prometheus"),
 )
 ROLES = {
     kind.ROLE: kind
-    for kind in (config.ClusterConfig, config.TopicConfig, config.ProducerConfig, config.ConsumerConfig)
+    for kind in (
+        *(config.ClusterConfig, config.TopicConfig, config.ProducerConfig, config.ConsumerConfig),
+        *(ShareGroupConfig, ShareConsumerConfig),
+    )
 }
-MADE_BY_CALLS = {"Cluster", "Consumer", "ConsumerGroup", "Partition", "Producer", "Topic"}
-"""Classes that users get from `streamlog.open` or a cluster's methods, and never construct."""
+MADE_BY_CALLS = {
+    *("Cluster", "Consumer", "ConsumerGroup", "Partition", "Producer", "Topic"),
+    *("Connection", "Connectors", "Cursor", "EventStore", "History"),
+}
+"""Classes that users get from a function or method, and never construct."""
+WITHOUT_MODULE = {"Connectors"}
+"""Exported classes that earlier releases recorded under their bare names."""
 INSIDE = {
     *("ClusterConfig", "ConsumerConfig", "Option", "ProducerConfig", "TopicConfig"),
     *("T", "only_bytes", "resolve_deserializer", "resolve_serializer", "to_bytes"),
 }
 """Names in `streamlog.config` and `streamlog.serde` that are internal."""
-OPAQUE = {"ThreadedRuntime", "TurnLock", "Waiter"}
+OPAQUE = {
+    *("ThreadedRuntime", "TurnLock", "Waiter"),
+    *("FileSource", "HttpSource", "MirrorSource", "PostgresSource", "QuerySource", "TableSource"),
+    *("FileSink", "LakeSink", "SearchSink", "SqlSink", "WebhookSink"),
+}
 """Classes whose instances users pass along without inspecting them."""
 PROTOCOLS = (
     *("__enter__", "__exit__", "__aenter__", "__aexit__", "__iter__", "__next__", "__aiter__", "__anext__"),
@@ -61,6 +76,7 @@ def interface() -> dict[str, Facts]:
         "other spellings of options": {role: spellings(role) for role in ROLES},
         "options without effect": {role: sorted(ROLES[role].WITHOUT_EFFECT) for role in ROLES},
         "values options take": {role: values(role) for role in ROLES},
+        "warnings": sorted(PITFALLS),
         "commands": commands(),
         "pytest": fixtures(),
     }
@@ -81,9 +97,11 @@ def names_and_classes() -> tuple[Facts, Facts]:
                 names[path] = signature(what) if inspect.isroutine(what) else type(what).__name__
                 for kind in given_by(what):
                     public.setdefault(kind, called(kind))
+            elif not what.__module__.startswith("streamlog"):
+                names[path] = f"alias of {what.__name__}"
             elif not issubclass(what, Exception):
                 names[path] = "class" if name in MADE_BY_CALLS else signature(what)
-                public[what] = path
+                public[what] = name if name in WITHOUT_MODULE else path
             elif module_name != "streamlog.errors":
                 names[path] = "error"
     given = {

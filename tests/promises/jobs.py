@@ -1,8 +1,8 @@
-"""A job queue that one release leaves with finished, dead, released, waiting and scheduled jobs."""
+"""Job queues that one release leaves with finished, dead, released, waiting, scheduled and periodic jobs."""
 
 from __future__ import annotations
 
-from streamlog import Cluster
+from streamlog import Cluster, ShareGroup
 from tests.promises.archives import open_after
 
 
@@ -30,3 +30,24 @@ def start_jobs() -> None:
             producer.send("emails", b"waiting %d" % partition, partition=partition)
         jobs.schedule("emails", b"in two hours", b"ann", delay="2h", headers=[("trace", b"1")])
         jobs.schedule("emails", b"in four hours", b"bob", delay="4h")
+
+
+def declare_periodic_jobs(jobs: ShareGroup) -> None:
+    jobs.schedule("reports", b"sales", b"ann", id="daily", cron="30 15 * * *", timezone="Europe/Berlin")
+    jobs.schedule("reports", b"stock", id="often", every="100m", headers=[("trace", b"1")])
+
+
+def run_periodic_jobs(jobs: ShareGroup) -> list[tuple[object, ...]]:
+    """Run the jobs that are due, and return their values, keys and headers."""
+    handled = []
+    jobs.run(lambda job: handled.append((job.value, job.key, list(job.headers))), stop_at_end=True)
+    return sorted(handled)
+
+
+def start_periodic_jobs() -> None:
+    """Declare the jobs at 10:00 UTC, and run the first occurrence of `often` at 12:00."""
+    with open_after(0) as cluster:
+        cluster.create_topic("reports", partitions=2)
+        declare_periodic_jobs(cluster.share_group("reporters", ["reports"]))
+    with open_after(2) as cluster:
+        assert len(run_periodic_jobs(cluster.share_group("reporters", ["reports"]))) == 1

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from streamlog import config
+from streamlog import config, pitfalls
 from streamlog.config.option_rules import Refused
 from streamlog.errors import ConfigError
 from tests.promises.interface import NEEDED, ROLES, TAKES, interface
@@ -112,6 +112,15 @@ def unknown(role: str, without_effect: list[str]) -> Iterator[str]:
             yield f"{role} options / {name}: not taken any more"
 
 
+def rejected_warnings(names: list[str]) -> Iterator[str]:
+    """Yield the names that `ignore_warnings` now rejects. A name stays valid after its warning is removed."""
+    for name in names:
+        try:
+            pitfalls.checked_names(name)
+        except ConfigError:
+            yield f"warnings / {name}: gone"
+
+
 @cache
 def today() -> dict[str, object]:
     return json.loads(json.dumps(interface()))
@@ -121,10 +130,12 @@ def broken(release: Path) -> set[str]:
     """Return the changes that would break a program written for a release."""
     old = json.loads(release.read_text(encoding="utf-8"))
     without_effect, took = old.pop("options without effect"), old.pop("values options take")
+    warnings = old.pop("warnings", [])
     return {
         *losses(old, today()),
-        *(told for role in ROLES for told in refused(role, took[role])),
-        *(told for role in ROLES for told in unknown(role, without_effect[role])),
+        *(told for role in took for told in refused(role, took[role])),
+        *(told for role in without_effect for told in unknown(role, without_effect[role])),
+        *rejected_warnings(warnings),
     }
 
 

@@ -20,10 +20,13 @@ from tests.promises.applications import write_applications
 from tests.promises.archives import write_archive
 from tests.promises.connectors import start_connectors
 from tests.promises.directories import write_directories
+from tests.promises.events import start_events
 from tests.promises.files import start_files
+from tests.promises.imports import start_imports
 from tests.promises.interface import interface
-from tests.promises.jobs import start_jobs
+from tests.promises.jobs import start_jobs, start_periodic_jobs
 from tests.promises.queries import start_queries
+from tests.promises.uuid_keys import start_uuid_keys
 
 LINE_CHARACTERS_MAX = 118
 WITHOUT_NESTED_QUERIES = ("a4b9e957",)
@@ -47,9 +50,13 @@ def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
     """Map the name of each archive to the function that writes its contents."""
     return {
         "connectors": start_connectors,
+        "events": start_events,
         "files": start_files,
+        "imports": start_imports,
         "jobs": start_jobs,
+        "periodic-jobs": start_periodic_jobs,
         "queries": partial(start_queries, release not in WITHOUT_NESTED_QUERIES),
+        "uuid-keys": start_uuid_keys,
     }
 
 

@@ -1,0 +1,54 @@
+"""Event stores keep their histories and versions, and their queries and sinks keep one row for each key."""
+
+from __future__ import annotations
+
+import pytest
+
+from streamlog.errors import VersionConflictError
+from tests.promises.archives import archives, execute, extract, open_after
+from tests.promises.events import STORES, append_round, run_sinks
+
+KEYS_AS_TEXT = {
+    "accounts": STORES["accounts"][1],
+    "tickets": [key.to_bytes(8, "big").decode() for key in STORES["tickets"][1]],
+    "carts": [f'"{key}"' for key in STORES["carts"][1]],
+}
+"""The keys as the queries and sinks first read them. Another reading would give each key a second row."""
+
+
+@pytest.fixture(params=archives("events"), ids=lambda path: path.parent.name)
+def cluster(request, tmp_path, monkeypatch):
+    extract(request.param, tmp_path)
+    monkeypatch.chdir(tmp_path)
+    with open_after(2, sync="off") as cluster:
+        yield cluster
+
+
+def test_histories_and_versions_are_kept(cluster):
+    for name, (key_format, keys) in STORES.items():
+        store = cluster.event_store(name, key=key_format, value="json")
+        for number, key in enumerate(keys, 1):
+            first, second = history = store.read(key)
+            assert (first.key, first.value) == (key, {"cents": 10 * number})
+            assert (second.key, second.value) == (key, {"cents": 10 * number + 1})
+            assert history.version == second.offset + 1
+            with pytest.raises(VersionConflictError):
+                store.append(key, [{"cents": 0}], expected=first.offset + 1)
+            store.append(key, [{"cents": 5}], expected=history.version)
+            assert [event.value for event in store.read(key, after=history.version)] == [{"cents": 5}]
+
+
+def test_queries_add_to_the_stored_totals(cluster):
+    append_round(cluster, 2)
+    for name, keys in KEYS_AS_TEXT.items():
+        totals = sorted(map(tuple, cluster.sql(f"SELECT * FROM {name}_totals")))
+        assert totals == list(zip(keys, [33, 63, 93, 123], strict=True))
+
+
+def test_sinks_update_the_stored_rows(cluster):
+    append_round(cluster, 2)
+    run_sinks(cluster)
+    for name, keys in KEYS_AS_TEXT.items():
+        unquoted = [key.strip('"') for key in keys]  # Unlike a query, a sink decodes a JSON string.
+        rows = execute(f"{name}.db", f"SELECT key, cents FROM {name} ORDER BY cents")
+        assert rows == list(zip(unquoted, [12, 22, 32, 42], strict=True))

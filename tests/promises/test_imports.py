@@ -1,0 +1,39 @@
+"""An import copies only what has changed since an earlier release ran it, and its sink and queries follow."""
+
+from __future__ import annotations
+
+from collections import Counter
+from decimal import Decimal
+
+import pytest
+
+from tests.promises.archives import archives, execute, extract, open_after
+from tests.promises.imports import run_import
+
+
+@pytest.mark.parametrize("archive", archives("imports"), ids=lambda path: path.parent.name)
+def test_import_with_its_sink_and_queries_resumes(archive, tmp_path, monkeypatch):
+    extract(archive, tmp_path)
+    monkeypatch.chdir(tmp_path)
+    # A sink that starts from scratch would overwrite this.
+    execute("report.db", "UPDATE products SET shelf = 'edited' WHERE id = 1")
+    execute("shop.db", "UPDATE products SET shelf = 'b', sold = 1 WHERE id = 2")
+    execute("shop.db", "DELETE FROM products WHERE id = 3")
+    execute("shop.db", "INSERT INTO products VALUES (6, 'a', 6.5, 0)")
+    for hours in (1, 2):  # The second start reads what the first has stored.
+        with open_after(hours, sync="off") as cluster:
+            run_import(cluster)
+            keys = Counter(
+                record.key for partition in cluster.topic("products") for record in partition.read()
+            )
+            versions = dict(map(tuple, cluster.sql("SELECT * FROM versions")))
+            worth = dict(map(tuple, cluster.sql("SELECT * FROM worth")))
+        assert keys == {b'{"id":%d}' % number: count for number, count in enumerate([1, 3, 2, 1, 2, 1], 1)}
+        assert versions == {"a": 4, "b": 4}
+        assert worth == {"a": Decimal("7.75"), "b": Decimal("6.50")}
+        assert execute("report.db", "SELECT id, shelf, price, sold FROM products ORDER BY id") == [
+            (1, "edited", 1.25, 1),
+            (2, "b", 2.5, 1),
+            (4, "b", 4, 0),
+            (6, "a", 6.5, 0),
+        ]
