@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from typing import Any
 
-from streamlog.backends.local.opening import open_cluster
+from streamlog.backends.local.opening import can_open_later, open_cluster
 from streamlog.backends.remote import KAFKA, connect_kafka
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.schemas import remote_registry, with_registry
-from streamlog.errors import ConfigError
+from streamlog.errors import ClusterLockedError, ConfigError
 from streamlog.runtime import platform
 
 DIRECTORY = "streamlog://"
@@ -56,6 +57,25 @@ def _connected(url: str, options: dict[str, Any]) -> Cluster:
         return connect_kafka(url, {name: value for name, value in options.items() if name != "shared"})
     check_location(url)
     return open_cluster(directory_of(url), **options)
+
+
+def connect_or_join(url: str) -> Cluster:
+    """Connect to a cluster. A directory is opened exclusively, unless it is already shared."""
+    try:
+        return connect(url)
+    except ClusterLockedError as error:
+        if not error.facts.get("is_shared"):
+            raise
+    return connect(url, shared=True)
+
+
+def deferred_directory(url: str) -> str | None:
+    """Return the absolute path if the URL is a directory that can be opened on first use. Raises ConfigError."""
+    if url.startswith(KAFKA):
+        return None
+    check_location(url)
+    path = directory_of(url)
+    return os.path.realpath(path) if can_open_later(path) else None
 
 
 def directory_of(url: str) -> str:

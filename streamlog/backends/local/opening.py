@@ -257,6 +257,15 @@ def share_by_default() -> Iterator[None]:
         _sharing_by_default.pop()
 
 
+def can_open_later(path: str) -> bool:
+    """Return whether opening a directory later, by its absolute path, is the same as opening it now.
+
+    Raise ConfigError if the path is invalid.
+    """
+    text = _checked_path(path)
+    return not (text.startswith((MEMORY, "~")) or _sharing_by_default or identity(text) in registry.clusters)
+
+
 def discard_if_unused(cluster: Cluster) -> None:
     """Make closing delete the cluster if this opening created it, and nothing is stored in it or uses it."""
     backend: Any = backend_of(cluster)
