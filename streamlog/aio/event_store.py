@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 from typing_extensions import TypeVar
 
 from streamlog.aio.waiting import WAITING_THREADS_MAX, Workers
+from streamlog.client.transactions.queue import warn_if_in_transaction
 
 if TYPE_CHECKING:
     from streamlog.client.events import event_store
@@ -64,6 +65,7 @@ class EventStore(Generic[K, V]):
 
         If the task is cancelled, the events may still be stored.
         """
+        warn_if_in_transaction("append()", self.name)
         async with self._appending:
             return await self._call(
                 partial(self._blocking.append, key, events, expected=expected, timeout=timeout)

@@ -19,6 +19,7 @@ import asyncio
 import weakref
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
 from streamlog.aio.consumer import Consumer, calls_of
@@ -114,7 +115,8 @@ class Transaction(NeedsAsyncWith):
             None if consumer is None else await calls_of(consumer).run(lambda blocking: blocking)
         )
         blocking = producer._blocking.transaction(blocking_consumer)
-        beginning = producer._workers.submit(blocking.__enter__, waits=True)
+        # In the thread's own context, other tasks' calls would appear to be inside this transaction.
+        beginning = producer._workers.submit(lambda: Context().run(blocking.__enter__), waits=True)
         producer._track_transition(beginning)
         try:
             await asyncio.shield(beginning)

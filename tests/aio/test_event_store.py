@@ -39,3 +39,24 @@ def test_waiting_appends_leave_a_thread_for_the_end_of_the_transaction():
             assert [event.value for event in await store.read(b"a")] == [b"first", *[b"later"] * 40]
 
     asyncio.run(main())
+
+
+def test_only_the_task_with_the_transaction_is_warned(caplog):
+    async def main():
+        async with streamlog.aio.open(":memory:") as cluster:
+            store = await cluster.event_store("accounts", partitions=2)
+            has_begun = asyncio.Event()
+
+            async def other_request():
+                await has_begun.wait()
+                await asyncio.gather(*[store.append(b"b", [b"1"]) for _ in range(20)])
+
+            other = asyncio.create_task(other_request())
+            async with cluster.producer(transactional_id="t") as producer, producer.transaction():
+                has_begun.set()
+                await other
+                assert not caplog.text
+                await store.append(b"a", [b"1"])
+            assert "[write-outside-transaction]" in caplog.text
+
+    asyncio.run(main())

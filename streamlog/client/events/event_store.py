@@ -19,6 +19,7 @@ from streamlog.client.producing.partitioner import Crc32Partitioner
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer, record_serializer
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS
 from streamlog.client.timeouts import milliseconds
+from streamlog.client.transactions.queue import warn_if_in_transaction
 from streamlog.config import ProducerConfig
 from streamlog.config.durations import AWARE_DATETIME, timestamp_ms
 from streamlog.core.cluster.topic_changes import is_event_store
@@ -192,6 +193,7 @@ class EventStore(Generic[K, V]):
             if expected is not None and actual != expected:
                 raise self._conflict(key, expected, actual)
             return actual
+        warn_if_in_transaction("append()", self.name)
         appender = component_of(self._cluster, Appender, Appender)
         try:
             offset = appender.append(self.name, number, conditional(batch, expected), timeout_ms)

@@ -15,6 +15,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
+from streamlog import pitfalls
 from streamlog.errors import ClosedError, IllegalStateError, ProducerBusyError
 
 if TYPE_CHECKING:
@@ -130,6 +131,21 @@ class TransactionQueue:
     def _entries_of_other_queues(self) -> tuple[Entry, ...]:
         others = [entry for entry in _context_entries.get() if entry.queue is not self]
         return tuple([entry for entry in others if entry in entry.queue or entry.is_aborted])
+
+
+def warn_if_in_transaction(call: str, topic: str) -> None:
+    """Warn if the caller has an open transaction, which `call`, such as `"append()"`, does not take part in.
+
+    An asyncio method calls this in its task, because worker threads do not have the task's context.
+    """
+    for entry in _context_entries.get():
+        if entry in entry.queue:
+            message = (
+                f"{call} is not part of the open transaction of {entry.queue._transactional_id!r}, so its "
+                "records stay if that is aborted"
+            )
+            pitfalls.warn("write-outside-transaction", f"topic {topic!r}", message)
+            return
 
 
 def nesting_error() -> IllegalStateError:

@@ -17,4 +17,12 @@ PITFALLS: tuple[Pitfall, ...] = (
         "The serde of a pydantic model was given an instance of a subclass, and writes only the model's own fields.",
         "To keep them, declare a union of the subclasses, as in `serde.json(Opened | Closed)`.",
     ),
+    Pitfall(
+        "write-outside-transaction",
+        "A call that writes without a producer, such as an event store's `append`, is not part of the "
+        "transaction around it. An abort does not undo it, and a retry repeats it.",
+        "Send the records with the transaction's producer, or return them from the `process` handler. If they "
+        "are independent, write them outside the block, or pass exactly_once=False to `process`.",
+        "call",
+    ),
 )

@@ -318,3 +318,32 @@ def test_kafka_explains_why_it_has_no_event_stores(tmp_path):
         with pytest.raises(UnsupportedOperationError, match="KAFKA-2260"):
             accounts(remote)
         assert remote.topics == []
+
+
+def test_append_in_a_transaction_warns_and_its_remedies_do_not(cluster, caplog):
+    store = accounts(cluster)
+    with cluster.producer(transactional_id="t", **SERDES) as producer, ThreadPoolExecutor(1) as pool:
+        with producer.transaction() as transaction:
+            pool.submit(store.append, "b", ["another thread"]).result()
+            producer.send("accounts", "undone", key="a")
+            transaction.abort()
+        store.append("a", ["outside"])
+        assert not caplog.text
+        with producer.transaction() as transaction:
+            store.append("a", ["inside"])
+            transaction.abort()
+    assert "append() is not part of the open transaction of 't'" in caplog.text
+    assert values(store.read("a")) == ["outside", "inside"]
+
+
+@pytest.mark.parametrize("exactly_once", [True, False])
+def test_append_in_process_warns_unless_it_may_be_repeated(cluster, caplog, exactly_once):
+    store = accounts(cluster)
+    cluster.event_store("commands", partitions=2).append(b"a", [b"open"])
+
+    def handle(command):
+        store.append("a", [1])
+
+    group = cluster.consumer_group("g", ["commands"])
+    cluster.process(group, handle, exactly_once=exactly_once, stop_at_end=True)
+    assert ("[write-outside-transaction]" in caplog.text) == exactly_once
