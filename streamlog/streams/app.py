@@ -6,14 +6,14 @@ from contextlib import nullcontext
 from os import PathLike, fspath
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 
-from streamlog.backends.connecting import connect
+from streamlog.backends.connecting import connect_or_join, deferred_directory
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.internals import AsyncCluster, blocking_of
 from streamlog.client.cluster.registry import MEMORY
 from streamlog.client.groups.error_policy import check_on_error
 from streamlog.client.suggestions import unknown_argument
 from streamlog.config.durations import Duration, duration_ms, in_unit_of
-from streamlog.errors import ClusterLockedError, ConfigError, IllegalStateError
+from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.runtime import is_main_thread
 from streamlog.streams.hooks import Hooks
 from streamlog.streams.program import Options, Program
@@ -81,9 +81,9 @@ class Streams(SuggestsNames):
         Args:
             cluster: An open cluster, or a URL for `streamlog.connect`: a directory, `":memory:"` or
                 `"kafka://host:9092"`. A cluster that is opened from a URL is available as `app.cluster`, and
-                stays open until you close it or the process exits. A directory is opened exclusively, unless
-                it is already shared. A `":memory:"` cluster is also closed once nothing refers to it, to the
-                application or to a view of its stores.
+                stays open until you close it or the process exits. A directory is opened on first use, and
+                exclusively unless it is already shared. A `":memory:"` cluster is also closed once nothing
+                refers to it, to the application or to a view of its stores.
             name: The name of the application. It identifies the application's state and committed offsets.
                 Processes that use the same name share the work.
             exactly_once: Whether to commit output, state and offsets in one transaction. If false,
@@ -570,8 +570,8 @@ def _check_topic(topic: object) -> None:
         )
 
 
-def _opened(cluster: object) -> Cluster | None:
-    """Return the cluster that the argument selects, or None for a private one, which is opened lazily."""
+def _opened(cluster: object) -> Cluster | str | None:
+    """Return the cluster that the argument selects or, to open it lazily, its directory (None for a private one)."""
     if isinstance(cluster, AsyncCluster):
         return blocking_of(cluster)
     if isinstance(cluster, Cluster):
@@ -585,9 +585,4 @@ def _opened(cluster: object) -> Cluster | None:
             allowed="an open cluster, a directory, ':memory:', kafka://host:port",
         )
     url = fspath(cluster)
-    try:
-        return None if url == MEMORY else connect(url)
-    except ClusterLockedError as error:
-        if not error.facts.get("is_shared"):
-            raise
-    return connect(url, shared=True)
+    return None if url == MEMORY else deferred_directory(url) or connect_or_join(url)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
-from streamlog.backends.connecting import connect
+from streamlog.backends.connecting import connect, connect_or_join
 from streamlog.client import serde
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.private import open_private
@@ -69,12 +69,14 @@ class Options(Struct, frozen=True, kw_only=True):
 class Program:
     """The steps and options of an application.
 
-    If `cluster` is None, a private in-memory cluster is opened on first use. A process can have only a
-    limited number of clusters open, and an application that `TopologyDriver` runs never needs its own.
+    If `cluster` is a directory, or None for a private in-memory cluster, it is opened on first use. An
+    application that `TopologyDriver` runs never needs its own, and another process may have locked it.
     """
 
-    def __init__(self, name: str, cluster: Cluster | None, options: Options, hooks: Hooks) -> None:
+    def __init__(self, name: str, cluster: Cluster | str | None, options: Options, hooks: Hooks) -> None:
+        self._directory, cluster = (cluster, None) if isinstance(cluster, str) else (None, cluster)
         self.name, self._cluster, self.options, self.hooks = name, cluster, options, hooks
+        self._schema_cluster: Cluster | None = None
         self.run = RunState()
         self.runtime: Runtime = ThreadedRuntime() if cluster is None else runtime_of(cluster)
         self._opening = self.runtime.lock()
@@ -109,7 +111,8 @@ class Program:
         if self._cluster is None:
             with self._opening:
                 if self._cluster is None:
-                    self._cluster = open_private(lambda: connect(MEMORY))
+                    path = self._directory
+                    self._cluster = connect_or_join(path) if path else open_private(lambda: connect(MEMORY))
         return self._cluster
 
     @property
@@ -119,8 +122,13 @@ class Program:
 
     @property
     def has_cluster(self) -> bool:
-        """Whether `cluster` has been opened."""
-        return self._cluster is not None
+        """Whether `cluster` can hold anything, unlike a private one that has not been opened."""
+        return self._cluster is not None or self._directory is not None
+
+    @property
+    def has_unopened_directory(self) -> bool:
+        """Whether reading `cluster` would open a directory."""
+        return self._cluster is None and self._directory is not None
 
     # -- definition ------------------------------------------------------------------------------------------
 
@@ -197,12 +205,19 @@ class Program:
             from streamlog.streams.rows.schema_formats import SchemaFormat
 
             codec = given if isinstance(given, serde.SchemaSerde) else serde.SCHEMA
-            format = SchemaFormat(
-                codec, option == "key", self.name, lambda: (self.run.substitute or self).cluster, topic
-            )
+            format = SchemaFormat(codec, option == "key", self.name, self._cluster_of_formats, topic)
             self.schema_formats.append(format)
             return format
         return format_of(given, option, self._nonce)
+
+    def _cluster_of_formats(self) -> Cluster:
+        return self._schema_cluster or self.cluster
+
+    def use_schemas_of(self, cluster: Cluster | None) -> None:
+        """Make the formats use another cluster's schema registry and topics, or with None, the program's own."""
+        self._schema_cluster = cluster
+        for format in self.schema_formats:
+            format.reset()
 
     def key_format(self, given: object) -> Format:
         """Return the format of the keys that a step computes. The default is "str"."""
@@ -242,8 +257,7 @@ class Program:
 
     def _set_substitute(self, other: Program | None) -> None:
         self.run.substitute = other
-        for format in self.schema_formats:
-            format.reset()
+        self.use_schemas_of(None if other is None else other.cluster)
 
     def background_run(self, stop_at_end: bool, loop: AbstractEventLoop) -> ThreadedRun:
         """Prepare a run for `streamlog.aio`, which cannot import this package. Async steps run on `loop`."""

@@ -645,7 +645,7 @@ class Stream(SuggestsNames, Generic[K, V]):
             node = schema_sink(self.node, topic, format, value is not None, self.key_format, keys)
         else:
             node = sink(self.node, topic, format, converts=value is not None)
-        node.key_format = keys or self.key_format
+        node.format, node.key_format = format, keys or self.key_format
         self.program.add(node)
         if isinstance(topic, str):
             self.program.outputs.setdefault(topic, partitions)

@@ -26,7 +26,7 @@ class KeyNumbers:
         self._remedy = "CAST them to a DECIMAL with a scale" if program is None else None
         self._spellings = NumberSpellings(types_in) if program is None or program.hooks.checks_keys else None
         self._stored: list[Any] = []
-        self._example: Any = None
+        self.example: Any = None
         """A computed key, whose fields are compared with those of the stored keys in `_unchecked`."""
         self._unchecked: list[Any] = []
         self.needs_encoding = False
@@ -69,10 +69,10 @@ class KeyNumbers:
 
     def _check_fields(self, keys: Sequence[Any]) -> None:
         """Warn if the store has keys from before their dataclass gained a field, or stored its defaults."""
-        if self._example is None:
-            self._example = next((key for key in keys if key is not None), None)
-        while self._example is not None and self._unchecked:
-            if field := omitted_default(self._example, self._unchecked.pop()):
+        if self.example is None:
+            self.example = next((key for key in keys if key is not None), None)
+        while self.example is not None and self._unchecked:
+            if field := omitted_default(self.example, self._unchecked.pop()):
                 self._spellings = None
                 message = (
                     f"its keys include {field}, but the store has keys without that field, which are separate "

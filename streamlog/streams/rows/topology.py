@@ -131,7 +131,7 @@ class Node:
         self.topic = topic
         """For a source, the topic that it reads."""
         self.format = format
-        """For a source, the format of the values."""
+        """For a source or a sink, the format of the values."""
         self.key_format: Format | None = None
         """For a source or a sink, the format of the keys."""
         self.is_table = is_table

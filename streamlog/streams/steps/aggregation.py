@@ -59,6 +59,8 @@ def add_aggregation(
     program = of.program
     format = aggregates.store_format(program.format("json", "value"))
     numbers = of.key_format.numbers if key is None else KeyNumbers(f"the aggregation {name!r}", program)
+    if key is not None:
+        key_format.numbers = numbers
     spec = AggregationSpec(
         aggregates, key, windows, late, StoreSpec(name, format, key_format, windows), start, counter, numbers
     )
