@@ -231,7 +231,7 @@ class Environment:
             engine = open_with_readers(path, opener, read_only, _is_open_here)
         claim = None
         try:
-            claim = claim_lock_file(path, read_only)
+            claim = claim_lock_file(path, engine, read_only)
             check_complete(path, (engine.info()["last_pgno"] + 1) * engine.stat()["psize"])
             # An explicit `map_bytes` also limits the size, so it needs a reserve for deletions too.
             bytes_max = map_bytes if disk_bytes_max is None else disk_bytes_max

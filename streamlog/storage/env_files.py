@@ -98,12 +98,14 @@ def open_with_readers(
     return engine
 
 
-def claim_lock_file(path: str, read_only: bool) -> LockFileClaim | WriterClaim | None:
+def claim_lock_file(
+    path: str, engine: lmdb.Environment, read_only: bool
+) -> LockFileClaim | WriterClaim | None:
     """Return the claim on the lock file that a process keeps while it has a store open. Raises StorageError."""
     if HAS_PRIVATE_MUTEXES and not read_only:
         from streamlog.storage import private_mutexes
 
-        return private_mutexes.WriterClaim(path)
+        return private_mutexes.WriterClaim(path, engine.info()["last_txnid"], engine.max_readers())
     return LockFileClaim(path) if filesystem.is_store_name(os.path.basename(path)) else None
 
 

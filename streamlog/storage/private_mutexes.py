@@ -26,23 +26,46 @@ from streamlog.errors import ClosedError
 from streamlog.runtime import new_process_lock, platform
 from streamlog.runtime.platform import unix
 from streamlog.storage.filesystem import ENGINE_LOCK, FILE_MODE, translated
-from streamlog.storage.reader_table import HEADER, IDLE, LINE_BYTES, ReaderTable, mutex_bytes
+from streamlog.storage.reader_table import (
+    HEADER,
+    IDLE,
+    LINE_BYTES,
+    SEMAPHORE_PREFIX,
+    ReaderTable,
+    mutex_bytes,
+    unknown_layout,
+)
 from streamlog.storage.statistics import PIDS_MAX
 from streamlog.storage.stopped_processes import wait_for_process
 
 NEW_FILE_LINES: Final = 1028
 """The size of a lock file that a reader creates, which fits a writer with the default `max_readers`."""
 _NAME_BYTES: Final = 32
-_NAME_PREFIX: Final = b"/MDB"
 _WRITER_BYTE: Final = 1 << 31
 """The writer locks this byte, which is above all ids. The bytes of the slots follow it."""
 
 
 def _layout(start: bytes) -> tuple[int, int]:
     """Return the position of the latest commit's id, and the first slot, given the start of the file."""
-    has_mutex = start.startswith(HEADER) and not start.startswith(HEADER + _NAME_PREFIX)
+    has_mutex = start.startswith(HEADER) and not start.startswith(HEADER + SEMAPHORE_PREFIX)
     commit_at = len(HEADER) + (mutex_bytes() if has_mutex else _NAME_BYTES)
     return commit_at, -(-(commit_at + 12) // LINE_BYTES) + 1
+
+
+def _has_known_layout(table: bytes, newest_commit: int, slot_count: int) -> bool:
+    """Return whether `_layout` finds the values that LMDB has just written. The header omits the fields' sizes."""
+    commit_at, first = _layout(table)
+    return (
+        table.startswith(HEADER)
+        and int.from_bytes(table[commit_at : commit_at + 8], sys.byteorder) == newest_commit
+        and len(table) // LINE_BYTES - first == slot_count
+    )
+
+
+def _has_other_format(header: bytes) -> bool:
+    """Return whether an LMDB with another lock format has initialized the file. A new file has no format yet."""
+    magic, lock_format = header[:4], header[4:]
+    return magic == HEADER[:4] and any(lock_format) and header != HEADER
 
 
 class WriterClaim:
@@ -50,13 +73,16 @@ class WriterClaim:
 
     _descriptor = -1
 
-    def __init__(self, path: str) -> None:
-        """Raises StorageError or StreamlogTimeoutError."""
+    def __init__(self, path: str, newest_commit: int, slot_count: int) -> None:
+        """Check the file against the numbers that LMDB reports. Raises StorageError or StreamlogTimeoutError."""
         file = os.path.join(path, ENGINE_LOCK)
         try:
             with translated(f"write {file}", path):
                 descriptor = self._descriptor = platform.open_descriptor(file, os.O_RDWR)
-                self._prepare_table(platform.pread(descriptor, os.fstat(descriptor).st_size, 0))
+                table = platform.pread(descriptor, os.fstat(descriptor).st_size, 0)
+                if not _has_known_layout(table, newest_commit, slot_count):
+                    raise unknown_layout(path)
+                self._prepare_table(table)
                 wait_for_process(
                     lambda: unix.lock_bytes_for_process(descriptor, unix.EXCLUSIVE, _WRITER_BYTE), path, int
                 )
@@ -73,7 +99,7 @@ class WriterClaim:
         platform.pwrite(self._descriptor, len(slots).to_bytes(4, sys.byteorder), commit_at + 8)
         # Named semaphores would outlive a killed writer, and the next one might be a user who may not remove them.
         for start in (len(HEADER), LINE_BYTES):
-            if table.startswith(_NAME_PREFIX, start):
+            if table.startswith(SEMAPHORE_PREFIX, start):
                 unix.unlink_semaphore(table[start : start + _NAME_BYTES].partition(b"\0")[0])
 
     def release(self) -> None:
@@ -99,6 +125,8 @@ class MutexFreeTable(ReaderTable):
         )
         self._file = open(descriptor, "r+b", buffering=0)  # noqa: SIM115
         try:
+            if _has_other_format(platform.pread(descriptor, len(HEADER), 0)):
+                raise unknown_layout(path)
             if os.fstat(descriptor).st_size < 4 * LINE_BYTES:
                 platform.pwrite(descriptor, b"\0", NEW_FILE_LINES * LINE_BYTES - 1)  # this cannot shorten it
             self._map = mmap.mmap(descriptor, os.fstat(descriptor).st_size // LINE_BYTES * LINE_BYTES)

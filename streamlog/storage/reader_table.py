@@ -27,7 +27,7 @@ from functools import cache
 from struct import Struct
 from typing import Any, Final, NoReturn
 
-from streamlog.errors import ClosedError, ReadersFullError
+from streamlog.errors import ClosedError, ReadersFullError, StorageError
 from streamlog.runtime import SystemRandom, new_process_lock, platform
 from streamlog.runtime.platform import unix
 from streamlog.storage.filesystem import ENGINE_LOCK
@@ -38,6 +38,9 @@ IDLE: Final = (1 << 64) - 1
 """The commit in a slot that no snapshot is using."""
 LINE_BYTES: Final = 64
 HEADER: Final = Struct("=II").pack(0xBEEFC0DE, 0x10001)
+"""The magic number and the lock format, with which the file starts."""
+SEMAPHORE_PREFIX: Final = b"/MDB"
+"""The start of a semaphore's name, which replaces the mutex if LMDB was built to use semaphores."""
 _OWNER_DIED: Final = 1 << 30
 """A bit of a mutex's first word. The lower bits are the id of the thread that holds it."""
 
@@ -65,6 +68,15 @@ def mutex_bytes() -> int:
     except (ImportError, OSError, AttributeError):
         return 0
     return len(mutex.raw.rstrip(b"\xff"))
+
+
+def unknown_layout(path: str) -> StorageError:
+    """Return the error for a lock file that must not be written, because its fields may be elsewhere."""
+    return StorageError(
+        f"{os.path.join(path, ENGINE_LOCK)} has an unknown layout, probably from another build of LMDB; close other "
+        "programs that use it, and open the directory for writing with the lmdb version that streamlog requires",
+        path=path,
+    )
 
 
 class _ClosedMemory:
@@ -95,8 +107,9 @@ class ReaderTable:
                 initialize(self._share)
             self._share()
             self._map = mmap.mmap(self._file.fileno(), 0)
-            if self._map[: len(HEADER)] != HEADER:
-                raise OSError(errno.EINVAL, f"{ENGINE_LOCK} has an unknown format")
+            start = self._map[:LINE_BYTES]
+            if not start.startswith(HEADER) or start.startswith(HEADER + SEMAPHORE_PREFIX):
+                raise unknown_layout(path)
             self._words, self._longs = memoryview(self._map).cast("I"), memoryview(self._map).cast("Q")
             commit_at = len(HEADER) + mutex_bytes()
             self._commit, self._count = commit_at // 8, commit_at // 4 + 2

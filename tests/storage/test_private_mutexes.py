@@ -15,7 +15,7 @@ pytestmark = pytest.mark.posix("LMDB's semaphores")
 PROGRAM = """
 import sys, tests.macos
 import lmdb, streamlog
-from streamlog.storage import stopped_processes
+from streamlog.storage import private_mutexes, stopped_processes
 from streamlog.storage.env import Environment
 
 path = sys.argv[1]
@@ -103,3 +103,32 @@ def test_wait_for_another_user_of_the_mutexes_is_bounded(start):
     assert writer(WRITER) == "StreamlogTimeoutError"
     foreign.kill()
     assert writer(f"{WRITER}; overwrite(store, [1])") == "None"
+
+
+def test_reader_does_not_write_a_lock_file_of_another_format(start, tmp_path):
+    process, file = start(f"{WRITER}; overwrite(store, [1]); store.close()"), tmp_path / "lock.mdb"
+    content = bytearray(file.read_bytes())
+    content[4] += 1
+    file.write_bytes(content)
+    assert process(f"{READER}; store.snapshot()") == "StorageError"
+    assert file.read_bytes() == content
+    assert process(f"{WRITER}; store.close(); {READER}; result = store.snapshot().get(b'key')[0]") == "1"
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda table: table[:4] + b"\2" + table[5:],
+        lambda table: table[:16] + bytes(8) + table[16:-8],
+        lambda table: table + table[128:],
+    ],
+    ids=["format", "larger mutex", "larger slots"],
+)
+def test_writer_does_not_write_a_lock_file_of_another_layout(start, tmp_path, change):
+    process, file = start(f"{WRITER}; overwrite(store, [1]); store.close()"), tmp_path / "lock.mdb"
+    claim = "private_mutexes.WriterClaim(path, newest_commit=1, slot_count=6).release()"
+    assert process(claim) == "None"
+    table = change(file.read_bytes())
+    file.write_bytes(table)
+    assert process(claim) == "StorageError"
+    assert file.read_bytes() == table

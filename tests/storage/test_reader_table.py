@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from streamlog.errors import ClosedError, ReadersFullError, StreamlogTimeoutError
+from streamlog.errors import ClosedError, ReadersFullError, StorageError, StreamlogTimeoutError
 from streamlog.storage import reader_table, stopped_processes
 from streamlog.storage.env import Environment
 from streamlog.storage.statistics import is_being_read
@@ -107,6 +107,21 @@ def test_full_table_reuses_the_slots_of_dead_readers_only(start, tmp_path):
     other.process.wait()
     environment.snapshot().close()
     environment.close()
+
+
+@pytest.mark.parametrize(("position", "content"), [(4, b"\2"), (8, b"/MDBr")], ids=["format", "semaphores"])
+def test_lock_file_of_another_lmdb_is_not_written(start, tmp_path, position, content):
+    other, file = start("w"), tmp_path / "lock.mdb"
+    with file.open("r+b") as opened:
+        os.pwrite(opened.fileno(), content, position)
+    before = file.read_bytes()
+    with pytest.raises(StorageError, match=r"lock\.mdb has an unknown layout.*close other programs"):
+        Environment.open(tmp_path, read_only=True, max_readers=4)
+    assert file.read_bytes() == before
+    other.process.kill()
+    other.process.wait()
+    Environment.open(tmp_path, max_readers=4).close()
+    assert start("r")("environment.snapshot().get(b'missing')") == "None"
 
 
 def test_slot_of_a_dropped_snapshot_is_used_again(tmp_path):
