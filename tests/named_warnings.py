@@ -25,8 +25,9 @@ logging.getLogger({logger!r}).addFilter(record_warning)
 
 
 @contextmanager
-def warnings_as_errors(*expected: str) -> Iterator[None]:
-    """Fail unless the block causes exactly the warnings with these names."""
+def warnings_as_errors(*names: str) -> Iterator[set[str]]:
+    """Fail unless the block causes exactly the warnings with these names. It may change the yielded set of them."""
+    expected = set(names)
     with tempfile.TemporaryDirectory() as folder:
         log = Path(folder, "warnings.txt")
         log.touch()
@@ -42,7 +43,7 @@ def warnings_as_errors(*expected: str) -> Iterator[None]:
             mock.patch.dict(os.environ, PYTHONPATH=search_path),
             mock.patch.object(logger, "filters", [record_warning]),
         ):
-            yield
+            yield expected
         messages += log.read_text().splitlines()
-    names = {message.rpartition(" [")[2].removesuffix("]") for message in messages}
-    assert names == set(expected), "\n".join([f"expected the warnings {expected}, but got:", *messages])
+    caused = {message.rpartition(" [")[2].removesuffix("]") for message in messages}
+    assert caused == expected, "\n".join([f"expected the warnings {sorted(expected)}, but got:", *messages])
