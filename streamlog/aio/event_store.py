@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
+from contextvars import copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic
 from weakref import WeakKeyDictionary
@@ -11,7 +12,6 @@ from weakref import WeakKeyDictionary
 from typing_extensions import TypeVar
 
 from streamlog.aio.waiting import WAITING_THREADS_MAX, Workers
-from streamlog.client.transactions.queue import warn_if_in_transaction
 
 if TYPE_CHECKING:
     from streamlog.client.events import event_store
@@ -65,11 +65,27 @@ class EventStore(Generic[K, V]):
 
         If the task is cancelled, the events may still be stored.
         """
-        warn_if_in_transaction("append()", self.name)
         async with self._appending:
             return await self._call(
                 partial(self._blocking.append, key, events, expected=expected, timeout=timeout)
             )
 
+    async def append_many(
+        self,
+        events: Mapping[K, Iterable[V | Record[Any, V]]],
+        *,
+        expected: Mapping[K, int] | None = None,
+        timeout: Seconds | None = None,
+    ) -> dict[K, int]:
+        """Store the events of several keys, all or none, and return their new versions.
+
+        If the task is cancelled, the events may still be stored.
+        """
+        async with self._appending:
+            return await self._call(
+                partial(self._blocking.append_many, events, expected=expected, timeout=timeout)
+            )
+
     async def _call(self, call: Callable[[], ResultT]) -> ResultT:
-        return await self._workers.submit(call, waits=True)
+        """Make a call in the task's context, which identifies its transaction and its `process` worker."""
+        return await self._workers.submit(partial(copy_context().run, call), waits=True)

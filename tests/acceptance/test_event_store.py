@@ -1,6 +1,7 @@
-"""Four processes increment counters in an event store, while they are killed and their brokers fail.
+"""Four processes increment counters and make transfers, while they are killed and their brokers fail.
 
 Every key's history must be 1, 2, 3 and so on. It must have every append that returned, and none that conflicted.
+The ledger's total never changes, no balance is negative, and every confirmed transfer is stored once.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ import pytest
 
 import streamlog
 from streamlog.errors import StreamlogError, VersionConflictError
+from streamlog.testing.fuzz.transfers import Ledger
 from tests.waiting import until
 
 KEYS = [f"counter-{number}" for number in range(6)]
@@ -36,6 +38,7 @@ def increment_for_ever(folder, name, brokers):
     notes = os.open(Path(folder, f"{name}.notes"), os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     cluster = streamlog.open(Path(folder, "data"), shared=True, brokers=brokers)
     store = open_counters(cluster, replication_factor=brokers)
+    ledger = Ledger(cluster, replication_factor=brokers)
     if brokers > 1:
         threading.Thread(target=fail_brokers, args=(cluster, notes), daemon=True).start()
     for number in itertools.count():
@@ -49,6 +52,8 @@ def increment_for_ever(folder, name, brokers):
         else:
             os.write(notes, f"returned {attempt}\n".encode())
             assert store.read(key, after=expected)[0].value[1] == attempt
+        result = "paid" if ledger.transfer(random, attempt) else "unpaid"
+        os.write(notes, f"{result} {attempt}\n".encode())
         time.sleep(0.002)
 
 
@@ -71,7 +76,7 @@ def notes_of(folder, kind, name="*"):
 @pytest.mark.storm
 @pytest.mark.parametrize("brokers", [1, 3])
 @pytest.mark.parametrize("kills", [6, pytest.param(100, marks=pytest.mark.long)])
-def test_counters_lose_no_increment(tmp_path, brokers, kills):
+def test_counters_and_transfers_are_stored_once(tmp_path, brokers, kills):
     rng, names, running, killed = random.Random(1), itertools.count(), {}, Counter()
 
     def start():
@@ -110,17 +115,21 @@ def test_counters_lose_no_increment(tmp_path, brokers, kills):
             process.kill()
             process.wait()
     returned, conflicts = set(notes_of(tmp_path, "returned")), set(notes_of(tmp_path, "conflict"))
+    paid, unpaid = notes_of(tmp_path, "paid"), notes_of(tmp_path, "unpaid")
     for mode in ("r", "rw"):
         with streamlog.open(tmp_path / "data", mode=mode) as cluster:
             stored = stored_attempts(cluster)
             assert returned <= stored
             assert not conflicts & stored
+            Ledger(cluster).verify(dict.fromkeys(paid, True) | dict.fromkeys(unpaid, False))
     with streamlog.open(tmp_path / "data", mode="r") as reader:
         assert reader.verify().problems == []
     crashes = len(notes_of(tmp_path, "crashed"))
     print(
         f"{len(returned)} appends, {len(conflicts)} conflicts, {killed[True]} owners killed, {crashes} crashes"
     )
+    print(f"{len(paid)} transfers, {len(unpaid)} conflicts")
+    assert paid and unpaid
     assert killed[True] and conflicts and (crashes or brokers == 1)
 
 

@@ -1,4 +1,4 @@
-"""Counters in an event store, with failing brokers, and with guests whose links are cut and owners killed."""
+"""Counters and transfers in event stores, with failing brokers, and with guests whose links are cut and owners killed."""
 
 from __future__ import annotations
 
@@ -9,13 +9,16 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
+from streamlog.broker.partitions import event_stores
 from streamlog.broker.partitions.event_stores import EventStores
+from streamlog.broker.requests.conditional_batches import conditions_of
 from streamlog.client.cluster.internals import backend_of
 from streamlog.cluster.sharing.memory import memory_transport
 from streamlog.errors import StreamlogError, VersionConflictError
 from streamlog.testing import Simulation
 from streamlog.testing.checkers import InvariantViolatedError
 from streamlog.testing.fuzz.options import draw
+from streamlog.testing.fuzz.transfers import Ledger
 from streamlog.testing.fuzz.workload import run
 from tests.sharing import open_guest
 from tests.sim.other_clients import OTHER_CLIENTS
@@ -38,7 +41,15 @@ def run_counters_only(seed):
 def test_counters_survive_broker_failures():
     counts = run_counters_only(1).counts
     assert [
-        event for event in ("conditional appends", "version conflicts", "elections") if not counts[event]
+        event
+        for event in (
+            "conditional appends",
+            "version conflicts",
+            "transfers",
+            "transfer conflicts",
+            "elections",
+        )
+        if not counts[event]
     ] == []
 
 
@@ -55,6 +66,13 @@ def test_append_without_a_version_check_is_detected(monkeypatch):
         run_counters_only(1)
 
 
+@pytest.mark.storm
+def test_transfer_that_checks_only_its_first_key_is_detected(monkeypatch):
+    monkeypatch.setattr(event_stores, "conditions_of", lambda batch: conditions_of(batch)[:1])
+    with pytest.raises(InvariantViolatedError, match="overdrawn"):
+        run_counters_only(1)
+
+
 class Process:
     """An opening of the directory. Killing it closes its backend under its writer."""
 
@@ -64,12 +82,15 @@ class Process:
         self.store = self.cluster.event_store(
             "counters", key="str", value="json", partitions=2, replication_factor=world.brokers
         )
+        self.ledger = Ledger(self.cluster, replication_factor=world.brokers)
         self.task = world.simulation.spawn(self.run)
 
     def run(self):
         try:
             while not self.is_ending:
                 self.increment(self.world.random.choice(KEYS), next(self.world.attempts))
+                attempt = next(self.world.attempts)
+                self.world.transfers[attempt] = self.ledger.transfer(self.world.random, attempt)
                 self.world.simulation.sleep(0.02)
         except StreamlogError:
             if not self.is_killed:
@@ -107,6 +128,7 @@ class World:
         self.simulation, self.random = Simulation(seed), random.Random(seed)
         self.attempts, self.cut_frames = itertools.count(), Counter()
         self.returned, self.rejected = {key: set() for key in KEYS}, set()
+        self.transfers = {}
 
     def cuts(self, frame):
         is_cut = self.random.random() < 0.05
@@ -138,9 +160,11 @@ def test_resent_appends_do_not_conflict_with_themselves(tmp_path, seed, brokers)
             process.is_ending = True
             process.task.result()
         assert all(running[0].read(key) for key in KEYS)
+        running[0].ledger.verify(world.transfers)
     finally:
         for process in running:
             backend_of(process.cluster).close()
         world.simulation.end_actors()
     assert world.rejected
+    assert set(world.transfers.values()) == {True, False}
     assert world.cut_frames["Results"], "no reply to an append was lost"

@@ -18,11 +18,10 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.broker.partitions.reading import corrupt_at
-from streamlog.broker.requests.conditional_batches import expected_version, version_after
+from streamlog.broker.requests.conditional_batches import conditions_of, expects_versions, version_after
 from streamlog.errors import (
     ConcurrentTransactionsError,
     CorruptRecordError,
-    InvalidRecordError,
     OffsetNotAvailableError,
     StreamlogError,
     VersionConflictError,
@@ -134,26 +133,27 @@ class EventStores:
         where = {"topic": partition.topic, "partition": partition.number}
         if not partition.config.event_store:  # a client can see the topic's change just before this broker
             return OffsetNotAvailableError(f"topic {partition.topic!r} is not an event store", **where)
-        expected, stable_offset = expected_version(batch), _stable_offset(draft)
-        if expected is None and stable_offset == state.log_end_offset:
+        stable_offset = _stable_offset(draft)
+        if not expects_versions(batch) and stable_offset == state.log_end_offset:
             return None
         if (reason := self.index(turn, draft)) is not None:
             return reason
         key_index, key_reading = _storage()
         reader = key_reading.KeyReader(turn.transaction, partition.log_id, partition.topic, partition.number)
         try:
-            keys = {key for key, _ in batch.entries()}
-            if len(keys) != 1 or None in keys:
-                return InvalidRecordError("the records of a conditional batch must have one key", **where)
-            last, is_open = reader.last(
-                keys.pop(), state.log_start_offset, stable_offset, state.log_end_offset
-            )
+            conditions = conditions_of(batch)
+            latest = [
+                reader.last(key, state.log_start_offset, stable_offset, state.log_end_offset)
+                for key, _ in conditions
+            ]
         except key_index.UNREADABLE as error:
             return _readable_error(partition, error)
-        actual = version_after(last)
-        if expected is not None and (actual > expected or (actual < expected and not is_open)):
-            return VersionConflictError(f"expected version {expected}, not {actual}", actual=actual, **where)
-        if is_open:
+        for index, (last, is_open) in enumerate(latest):
+            actual, expected = version_after(last), conditions[index][1]
+            if expected is not None and (actual > expected or (actual < expected and not is_open)):
+                message = f"expected version {expected}, not {actual}"
+                return VersionConflictError(message, actual=actual, condition=index, **where)
+        if any(is_open for _, is_open in latest):
             return ConcurrentTransactionsError(
                 f"a transaction that is still open has written to the same key in {partition.name}", **where
             )

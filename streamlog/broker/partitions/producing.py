@@ -10,7 +10,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from streamlog.broker.requests.api import AddPartitions, Produce, Produced
-from streamlog.broker.requests.conditional_batches import CONDITIONAL
+from streamlog.broker.requests.conditional_batches import CONDITIONAL, as_stored
 from streamlog.broker.turns.pending import DEFER, Pending, Turn
 from streamlog.errors import InvalidTxnStateError, StreamlogError, VersionConflictError
 from streamlog.format.batch_header import LOG_APPEND_TIME, TRANSACTIONAL
@@ -51,6 +51,7 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
                 if type(rejection) is VersionConflictError and draft.state.high_watermark < end_offset:
                     waiting.append((partition, end_offset, len(results) - 1))
                 continue
+            batch = as_stored(batch)
         append_time = batch.max_timestamp if batch.attributes & LOG_APPEND_TIME else -1
         if known is None:
             base_offset = draft.append(turn, batch)

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, cast
 
 from msgspec.structs import replace
 from typing_extensions import TypeVar
 
-from streamlog.broker.requests.conditional_batches import VERSION_MAX, conditional, version_after
+from streamlog.broker.requests.conditional_batches import VERSION_MAX, Condition, conditional, version_after
 from streamlog.client import serde
 from streamlog.client.cluster.internals import backend_of, check_open, component_of
-from streamlog.client.events.appending import Appender
+from streamlog.client.events.appending import Appender, EncodedEvent, EventBatch, too_large_error
+from streamlog.client.events.pending import pending_events, warn_of_pending
 from streamlog.client.events.reading import read_key
 from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.partitioner import Crc32Partitioner
@@ -30,9 +31,10 @@ from streamlog.errors import (
     InvalidTimestampError,
     RecordTooLargeError,
     SerializationError,
+    UnsupportedOperationError,
     VersionConflictError,
 )
-from streamlog.format.batch import seal_columnar
+from streamlog.errors.wording import invalid_argument
 from streamlog.record import NO_TIMESTAMP, Headers, Record
 from streamlog.values.foreign_types import changed_class, is_pydantic
 
@@ -41,7 +43,6 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.config.durations import Seconds
     from streamlog.core.replica.replica import ReplicaState
-    from streamlog.format.batch import Batch
     from streamlog.storage.key_reading import KeyReader
 
 K = TypeVar("K", default=Any)
@@ -66,6 +67,27 @@ class History(list[Record[K, V]]):
     """
 
     version: int = 0
+
+
+class _PendingHistory(History[K, V]):
+    """A history that ends with outputs of `process`, which have no offsets and therefore no version yet."""
+
+    def __init__(self, events: list[Record[K, V]], topic: str, stored_version: int) -> None:
+        super().__init__(events)
+        self._topic, self._stored_version = topic, stored_version
+
+    @property
+    def version(self) -> int:  # type: ignore[override]
+        warn_of_pending(self._topic, "history.version")
+        return self._stored_version
+
+
+class _Change(NamedTuple):
+    """One key's part of an append."""
+
+    key: Any
+    events: Iterable[Any]
+    expected: int | None
 
 
 class EventStore(Generic[K, V]):
@@ -104,6 +126,8 @@ class EventStore(Generic[K, V]):
     def read(self, key: K, *, after: int = 0, timeout: Seconds | None = None) -> History[K, V]:
         """Read a key's events, including those of every append that has returned in any process.
 
+        In a `process` handler, they are followed by that worker's uncommitted outputs, whose offset is -1.
+
         Args:
             key: The key.
             after: A version, such as that of a snapshot. Only later events are returned.
@@ -131,12 +155,18 @@ class EventStore(Generic[K, V]):
                 option="after",
                 value=after,
             )
+        version = version_after(records[-1] if records else None)
+        if pending := pending_events(self._backend, self.name, number, data):
+            if not after:
+                return _PendingHistory(self._deserialized(records + pending), self.name, version)
+            # A snapshot that had these events would get them again once they are stored.
+            warn_of_pending(self.name, "read(after=...)")
         history: History[K, V] = History(self._deserialized(records[1:] if after else records))
-        history.version = version_after(records[-1] if records else None)
+        history.version = version
         return history
 
     def last(self, key: K, *, timeout: Seconds | None = None) -> Record[K, V] | None:
-        """Read a key's latest event.
+        """Read a key's latest event, which is the last one that `read` would return.
 
         Args:
             key: The key.
@@ -149,7 +179,10 @@ class EventStore(Generic[K, V]):
             SerializationError: The key is `None` or cannot be serialized.
             DeserializationError: The event cannot be deserialized.
         """
-        last = self._last_record(*self._locate(key), milliseconds("last", timeout, DEFAULT_TIMEOUT_MS))
+        timeout_ms = milliseconds("last", timeout, DEFAULT_TIMEOUT_MS)
+        data, number = self._locate(key)
+        pending = pending_events(self._backend, self.name, number, data)
+        last = pending[-1] if pending else self._last_record(data, number, timeout_ms)
         return None if last is None else self._deserialized([last])[0]
 
     def append(
@@ -162,7 +195,8 @@ class EventStore(Generic[K, V]):
     ) -> int:
         """Store all of the events or none, and block until they are as durable as the cluster makes them.
 
-        If an open transaction has written to the key, wait for it to end first.
+        If an open transaction has written to the key, wait for it to end first. An append is never part of a
+        producer's transaction; to change several keys together, use `append_many`.
 
         Args:
             key: The key of all the events.
@@ -184,31 +218,79 @@ class EventStore(Generic[K, V]):
         """
         if expected is not None:
             _check_version("expected", expected)
-        timeout_ms = milliseconds("append", timeout, DEFAULT_TIMEOUT_MS)
-        self._backend.check_may_write("appending events")
-        data, number = self._locate(key)
-        batch = self._batch(key, data, events)
-        if batch is None:
-            actual = version_after(self._last_record(data, number, timeout_ms))
-            if expected is not None and actual != expected:
-                raise self._conflict(key, expected, actual)
-            return actual
-        warn_if_in_transaction("append()", self.name)
-        appender = component_of(self._cluster, Appender, Appender)
-        try:
-            offset = appender.append(self.name, number, conditional(batch, expected), timeout_ms)
-        except VersionConflictError as error:
-            raise self._conflict(key, expected, error.actual) from None
-        except RecordTooLargeError as error:
-            raise RecordTooLargeError(
-                f"the events of one append to {self.name!r} take {error.size_bytes} bytes, more than the topic's "
-                f"max.message.bytes={error.allowed_bytes}; append fewer at a time, or raise that option",
-                **error.facts,
-            ) from None
-        return offset + batch.record_count
+        return self._append("append", [_Change(key, events, expected)], timeout)[0]
 
-    def _locate(self, key: K) -> tuple[bytes, int]:
-        """Return a key as bytes, and its partition."""
+    def append_many(
+        self,
+        events: Mapping[K, Iterable[V | Record[Any, V]]],
+        *,
+        expected: Mapping[K, int] | None = None,
+        timeout: Seconds | None = None,
+    ) -> dict[K, int]:
+        """Store the events of several keys, all or none. The store must have one partition.
+
+        It blocks and fails as `append` does.
+
+        Args:
+            events: The events of each key. They are stored in this order, with no others between them.
+            expected: The version that each key must have. A key that is omitted may have any version. A key
+                without events is only checked.
+            timeout: The maximum time to wait, in seconds. Defaults to 60.
+
+        Returns:
+            The new version of each key in `events`.
+
+        Raises:
+            VersionConflictError: The error's `key` does not have its expected version, so nothing was stored.
+            UnsupportedOperationError: The store has more than one partition.
+        """
+        expected = {} if expected is None else expected
+        if not isinstance(events, Mapping):
+            raise invalid_argument("events", events, "a dict with a list of events for each key", brief=True)
+        if not isinstance(expected, Mapping):
+            raise invalid_argument("expected", expected, "a dict with a version for each key", brief=True)
+        for version in expected.values():
+            _check_version("expected", version)
+        if (count := self._partition_count()) > 1:
+            raise UnsupportedOperationError(
+                f"append_many() needs an event store with one partition, but {self.name!r} has {count}. Each "
+                "partition is written separately, so a failure could store only some of the events; create a "
+                "store with partitions=1",
+                topic=self.name,
+            )
+        changes = [_Change(key, own, expected.get(key)) for key, own in events.items()]
+        changes += [_Change(key, [], version) for key, version in expected.items() if key not in events]
+        return dict(zip(events, self._append("append_many", changes, timeout), strict=False))
+
+    def _append(self, call: str, changes: list[_Change], timeout: Seconds | None) -> list[int]:
+        """Append to keys of one partition in one batch, which makes it atomic. Return their versions."""
+        timeout_ms = milliseconds(call, timeout, DEFAULT_TIMEOUT_MS)
+        self._backend.check_may_write("appending events")
+        batch, number = EventBatch(self._backend, self.name), 0
+        conditions: list[Condition] = []
+        versions: dict[bytes, int] = {}
+        for change in changes:
+            data, number = self._locate(change.key)
+            conditions.append((data, change.expected))
+            batch.extend(data, number, self._encoded(call, change.key, data, change.events))
+            if data not in batch.ends:
+                versions[data] = version_after(self._last_record(data, number, timeout_ms))
+                if change.expected not in (None, versions[data]):
+                    raise self._conflict(change.key, change.expected, versions[data])
+        if batch.ends:
+            warn_if_in_transaction(f"{call}()", self.name)
+            appender = component_of(self._cluster, Appender, Appender)
+            try:
+                offset = appender.append(self.name, number, conditional(batch.seal(), conditions), timeout_ms)
+            except VersionConflictError as error:
+                change = changes[error.facts.get("condition", 0)]
+                raise self._conflict(change.key, change.expected, error.actual) from None
+            except RecordTooLargeError as error:
+                raise too_large_error(self.name, number, error.size_bytes, error.allowed_bytes) from None
+            versions.update({data: offset + end for data, end in batch.ends.items()})
+        return [versions[data] for data, _ in conditions]
+
+    def _partition_count(self) -> int:
         check_open(self._cluster)
         topic = self._backend.topic(self.name)
         if not is_event_store(topic.config):
@@ -216,44 +298,42 @@ class EventStore(Generic[K, V]):
                 f"topic {self.name!r} was deleted and recreated as a plain topic; call event_store() again",
                 topic=self.name,
             )
+        return len(topic.partitions)
+
+    def _locate(self, key: K) -> tuple[bytes, int]:
+        """Return a key as bytes, and its partition."""
+        count = self._partition_count()
         data = self._serialize(key, None, ())[0]
         if data is None:
             raise SerializationError(f"the key of an event in {self.name!r} cannot be None", topic=self.name)
-        return data, partition_of(data, len(topic.partitions))
+        return data, partition_of(data, count)
 
     def _last_record(self, data: bytes, number: int, timeout_ms: int) -> Record | None:
         return read_key(self._backend, self.name, number, data, partial(_last, data), timeout_ms)
 
-    def _batch(self, key: K, data: bytes, events: Iterable[V | Record[Any, V]]) -> Batch | None:
-        """Encode the events as one batch, which makes them atomic. Return None if there are none."""
+    def _encoded(self, call: str, key: K, data: bytes, events: Iterable[Any]) -> Iterator[EncodedEvent]:
+        """Serialize a key's events one at a time."""
         if type(events) is not list and (
             isinstance(events, _SINGLE_EVENTS)
             or is_pydantic(type(events))
             or not isinstance(events, Iterable)
         ):
             raise SerializationError(
-                f"append() expects a list of events, not {type(events).__name__} {events!r:.80}; to append one "
+                f"{call}() expects a list of events, not {type(events).__name__} {events!r:.80}; to append one "
                 "event, put it in a list",
                 topic=self.name,
             )
         now_ms = self._backend.runtime.clock.wall_ms()
-        values, headers, timestamps = [], [], []
         for event in events:
             if isinstance(event, Record):
-                given, own_headers = event.value, check_headers(event.headers)
-                timestamps.append(_checked_timestamp(event.timestamp, now_ms))
+                given, headers = event.value, check_headers(event.headers)
+                timestamp = _checked_timestamp(event.timestamp, now_ms)
             else:
-                given, own_headers = event, ()
-                timestamps.append(now_ms)
-            _, value, own_headers = self._serialize(key, given, own_headers)
+                given, headers, timestamp = event, (), now_ms
+            _, value, headers = self._serialize(key, given, headers)
             if self._may_be_unreadable:
-                self._check_readable(given, Record(self.name, key=data, value=value, headers=own_headers))
-            values.append(value)
-            headers.append(own_headers)
-        if not values:
-            return None
-        keys = [data] * len(values)
-        return seal_columnar(keys, values, headers=headers if any(headers) else None, timestamps=timestamps)
+                self._check_readable(given, Record(self.name, key=data, value=value, headers=headers))
+            yield value, headers, timestamp
 
     def _check_readable(self, event: object, record: Record) -> None:
         """Reject an event that would fail or mislead every later read of its key, since it cannot be deleted."""

@@ -149,7 +149,7 @@ class ProcessRun(GroupRun):
             is_finished = False
             try:
                 with self._make_producer(self._producer_options, **own) as producer:
-                    failure = complete(_ProcessWorker(self, consumer, producer).work())
+                    failure = complete(ProcessWorker(self, consumer, producer).work())
                 is_finished = True
             except StreamlogError as error:
                 if self.is_stopping and isinstance(error, _FENCED):
@@ -222,7 +222,7 @@ class ProcessRun(GroupRun):
         return topic, Record(topic, partition, -1, timestamp, key, value, headers)
 
 
-class _ProcessWorker(GroupWorker):
+class ProcessWorker(GroupWorker):
     """A worker that commits the outputs of each poll together with its offsets."""
 
     _run: ProcessRun
@@ -232,6 +232,8 @@ class _ProcessWorker(GroupWorker):
         self.consumer, self._producer = consumer, producer
         self._attempt = partial(run.outputs_of, producer)
         self._outputs: dict[str, list[Output]] = defaultdict(list)
+        self._by_key: dict[str, dict[bytes | None, list[Output]]] = {}
+        """The same outputs by key, for the topics that the handler has read in this poll."""
         self._handled = Handled([], 0, 0, 0)
         self._singly = 0
         """The number of records to retry one at a time, to isolate a rejected output."""
@@ -251,6 +253,19 @@ class _ProcessWorker(GroupWorker):
             raise _no_topic(record)
         for topic, output in result:
             self._outputs[topic or ""].append(output)
+            if topic in self._by_key:
+                self._by_key[topic][_key_of(output)].append(output)
+
+    def pending_outputs(self, backend: object, topic: str, key: bytes) -> list[Output]:
+        """Return the serialized outputs of the current poll for one key of a cluster's topic."""
+        if backend is not self._run._backend:
+            return []
+        if (by_key := self._by_key.get(topic)) is None:
+            by_key = defaultdict(list)
+            for output in self._outputs.get(topic, ()):
+                by_key[_key_of(output)].append(output)
+            self._by_key[topic] = by_key
+        return by_key.get(key, [])
 
     async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
         letter = letters.letter(record, error, self, self._producer.config.max_request_size)
@@ -286,12 +301,14 @@ class _ProcessWorker(GroupWorker):
     async def _transact(self, handle: Callable[[], Awaitable[Handled]]) -> BaseException | None:
         """Call `handle`, and commit its outputs and the positions. Return the error that ends the run."""
         run, producer = self._run, self._producer
-        self._outputs.clear()
+        self._outputs, self._by_key = defaultdict(list), {}
         self._handled = Handled([], 0, 0, 0)
         try:
             with producer.transaction(self.consumer) if run.exactly_once else nullcontext():
                 self._handled = handled = await handle()
-                for topic, outputs in self._outputs.items():
+                # A task that the handler has left behind must not see them as both pending and stored.
+                sent, self._outputs, self._by_key = self._outputs, defaultdict(list), {}
+                for topic, outputs in sent.items():
                     producer.send_many(topic, outputs)
                 if not run.exactly_once:
                     producer.flush()
@@ -300,7 +317,7 @@ class _ProcessWorker(GroupWorker):
             return self._on_aborted(error) or self._poll_interval_error()
         if handled.records:
             letters = 0 if run.letters is None else handled.skipped
-            self._report(handled, sum(map(len, self._outputs.values())) - letters)
+            self._report(handled, sum(map(len, sent.values())) - letters)
             run.history.on_commit()
         return handled.failure
 
@@ -317,6 +334,11 @@ class _ProcessWorker(GroupWorker):
             if isinstance(aborted.__cause__, _REJECTIONS):
                 return self._run.sizes.explained(aborted.__cause__)  # the dead letter was rejected too
             return None  # the record is read again, and `on_error` applies again
+
+
+def _key_of(output: Output) -> bytes | None:
+    key: bytes | None = output.key if isinstance(output, Record) else output[0]
+    return key
 
 
 def _merged(producer: Mapping[str, Any], serializers: Mapping[str, Any]) -> dict[str, Any]:

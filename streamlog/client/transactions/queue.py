@@ -136,7 +136,7 @@ class TransactionQueue:
 def warn_if_in_transaction(call: str, topic: str) -> None:
     """Warn if the caller has an open transaction, which `call`, such as `"append()"`, does not take part in.
 
-    An asyncio method calls this in its task, because worker threads do not have the task's context.
+    An asyncio method must call this in its task's context, which worker threads do not inherit.
     """
     for entry in _context_entries.get():
         if entry in entry.queue:

@@ -22,7 +22,8 @@ PITFALLS: tuple[Pitfall, ...] = (
         "A call that writes without a producer, such as an event store's `append`, is not part of the "
         "transaction around it. An abort does not undo it, and a retry repeats it.",
         "Send the records with the transaction's producer, or return them from the `process` handler. If they "
-        "are independent, write them outside the block, or pass exactly_once=False to `process`.",
+        "are independent, write them outside the block, or pass exactly_once=False to `process`. To change "
+        "several keys of an event store together, use `append_many` without a transaction.",
         "call",
     ),
 )

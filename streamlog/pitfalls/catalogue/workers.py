@@ -33,4 +33,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Keep jobs in a topic that is not compacted, or give each job its own key.",
         "job",
     ),
+    Pitfall(
+        "version-omits-pending-events",
+        "The events that a `process` handler returns get their versions only at the end of the poll, so a "
+        "snapshot or an expected version does not cover them.",
+        "Pass max_poll_records=1 to process(), which stores each record's events before the next is handled.",
+        "read",
+    ),
 )

@@ -1,7 +1,7 @@
 """The event store of a simulation run, whose writers increment counters by reading and appending.
 
 Each event is `[count, writer's attempt]`. Every key's counts must be 1, 2, 3 and so on. A read must have every
-append that had returned, and none that was rejected with a conflict.
+append that had returned, and none that was rejected with a conflict. Other writers make `transfers` in a second store.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import StreamlogError, VersionConflictError
 from streamlog.testing.checkers import InvariantViolatedError
+from streamlog.testing.fuzz.transfers import Ledger
 
 if TYPE_CHECKING:
     from streamlog.client.events.event_store import History
@@ -33,17 +34,34 @@ class Counters:
             replication_factor=workload.options.replication_factor,
             config=topic_config,
         )
+        self._ledger = Ledger(
+            workload.cluster, replication_factor=workload.options.replication_factor, config=topic_config
+        )
+        self._transfers: dict[int, bool] = {}
         self._returned: dict[str, set[int]] = {key: set() for key in KEYS}
         self._rejected: set[int] = set()
         self._attempts = 0
 
     def spawn_writers(self) -> list[Any]:
         """Start the clients that run until the faults end."""
-        return [self._workload._spawn("counter", number, self._increment) for number in range(WRITERS)]
+        roles = ("counter", self._increment), ("teller", self._transfer)
+        return [self._workload._spawn(role, number, run) for role, run in roles for number in range(WRITERS)]
 
     def verify(self) -> None:
         for key in KEYS:
             self._read(key, None)
+        self._ledger.verify(self._transfers)
+
+    def _transfer(self, rng: random.Random) -> None:
+        workload, timeout = self._workload, self._workload.options.delivery_timeout_ms / 1_000
+        while not workload.faults_ended:
+            attempt, self._attempts = self._attempts, self._attempts + 1
+            try:
+                self._transfers[attempt] = is_confirmed = self._ledger.transfer(rng, attempt, timeout)
+                workload.counts["transfers" if is_confirmed else "transfer conflicts"] += 1
+            except StreamlogError as error:
+                workload.simulation.note(f"transfer {attempt}: {type(error).__name__}: {str(error)[:200]}")
+            workload.simulation.sleep(rng.choice((0.01, 0.5, 2.0)))
 
     def _increment(self, rng: random.Random) -> None:
         workload, timeout = self._workload, self._workload.options.delivery_timeout_ms / 1_000
