@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import ExitStack
-from functools import partial
+from functools import partial, wraps
 from inspect import signature
+from types import AsyncGeneratorType, CoroutineType
 from typing import TYPE_CHECKING, Any
 
 from streamlog.benchmarking.completion import Stage
@@ -29,8 +30,14 @@ if TYPE_CHECKING:
     from streamlog.client.report import Report
 
 
+class NeedsEventLoop(BaseException):
+    """Ends a trial whose handler turns out to be asynchronous. It is not an `Exception`, which `on_error` could skip."""
+
+
 class Handler(Pipeline):
     """A function that `ConsumerGroup.run` calls, or `Cluster.process` if there is an output topic."""
+
+    method = "run"
 
     def __init__(
         self, handler: Callable[..., Any], topic: str, output: str | None, options: dict[str, Any]
@@ -47,25 +54,44 @@ class Handler(Pipeline):
         """The group of the current trial, with the handler's API: blocking or asyncio."""
         self._loop: AbstractEventLoop | None = None
         """One loop for all trials, because a handler's sessions and locks are bound to the first that uses them."""
+        self._is_async = False
+        try:
+            check_blocking(handler)
+        except ConfigError:
+            self._is_async = True
 
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
         self._cluster, self._group = cluster, None
-        run: Callable[[], object] = partial(self._run, cluster)
-        try:
-            check_blocking(self._handler)
-        except ConfigError:
+        run: Callable[[], object] = partial(self._run, cluster, self._watched())
+        if self._is_async:
             import asyncio
 
             loop = self._loop = self._loop or asyncio.new_event_loop()
             run = partial(loop.run_until_complete, self._run_async(cluster))
         self._threads = [stack.enter_context(Background("the handler", run, self._stop, timeout))]
 
-    def _run(self, cluster: Any) -> Any:
+    def _watched(self) -> Callable[[Any], Any]:
+        """Return the handler for the blocking API. Only a call shows whether it wraps an async function."""
+        handler = self._handler
+
+        @wraps(handler, updated=())
+        def watched(given: Any) -> Any:
+            result = handler(given)
+            if result is not None and isinstance(result, (CoroutineType, AsyncGeneratorType)):
+                if isinstance(result, CoroutineType):
+                    result.close()
+                self._is_async = True
+                raise NeedsEventLoop
+            return result
+
+        return watched
+
+    def _run(self, cluster: Any, handler: Callable[[Any], Any]) -> Any:
         """Run the handler on a blocking cluster, or return the coroutine that does so on an asyncio one."""
         group = self._group = cluster.consumer_group("benchmark", [self.topic])
         if self.output is None:
-            return group.run(self._handler, **self._options)
-        return cluster.process(group, self._handler, self.output, **self._options)
+            return getattr(group, self.method)(handler, **self._options)
+        return cluster.process(group, handler, self.output, **self._options)
 
     async def _run_async(self, cluster: Cluster) -> None:
         from streamlog.aio.cluster import Cluster as AsyncCluster
@@ -73,7 +99,7 @@ class Handler(Pipeline):
 
         threads = Workers()
         try:
-            await self._run(AsyncCluster(threads, cluster))
+            await self._run(AsyncCluster(threads, cluster), self._handler)
         finally:
             threads.close()
 
@@ -108,18 +134,22 @@ class Handler(Pipeline):
         return [SetupCounts()]
 
 
+class BatchHandler(Handler):
+    """A function that `ConsumerGroup.run_batches` calls."""
+
+    method = "run_batches"
+
+
 class JobHandler(Handler):
     """A function that `ShareGroup.run` calls. A job counts as finished once all earlier ones in its partition are."""
 
     offsets_topic = SHARE_STATE_TOPIC
 
-    def _run(self, cluster: Any) -> Any:
+    def _run(self, cluster: Any, handler: Callable[[Any], Any]) -> Any:
         of_run = signature(ShareGroup.run).parameters
         options = {name: value for name, value in self._options.items() if name not in of_run}
         group = self._group = cluster.share_group("benchmark", [self.topic], **options)
-        return group.run(
-            self._handler, **{name: self._options[name] for name in self._options.keys() & of_run}
-        )
+        return group.run(handler, **{name: self._options[name] for name in self._options.keys() & of_run})
 
     def group(self, cluster: Cluster, name: str) -> ShareGroup:
         return cluster.share_group(name)

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from streamlog.benchmarking.handlers import Handler, JobHandler
+from streamlog.benchmarking.handlers import BatchHandler, Handler, JobHandler, NeedsEventLoop
 from streamlog.benchmarking.inputs import open_inputs
 from streamlog.benchmarking.pipelines import Applications, Command, Pipeline
 from streamlog.benchmarking.results import BenchmarkResult
 from streamlog.benchmarking.search import estimate, highest_rate
 from streamlog.benchmarking.settings import BACKLOG_RECORDS, Settings, check_number
 from streamlog.benchmarking.trial import Trials
-from streamlog.errors import ConfigError
+from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.runtime.platform import load_average
 from streamlog.streams.app import Streams
 
@@ -46,6 +46,7 @@ def benchmark_pipeline(
     setup: Callable[[Cluster], object] | None = None,
     timeout: float = 30.0,
     queue: bool = False,
+    batches: bool = False,
     **options: Any,
 ) -> BenchmarkResult:
     """Feed records to a pipeline, and measure its throughput and latency.
@@ -79,6 +80,7 @@ def benchmark_pipeline(
             fixed rate after the last record.
         queue: Run the handler in a job queue, as `ShareGroup.run` does. A job counts as finished once the
             earlier jobs of its partition are, so its latency is an upper bound.
+        batches: Call the handler with lists of records, as `ConsumerGroup.run_batches` does.
         **options: For a handler, the options of its group and of `run` or `Cluster.process`, such as `workers`.
 
     Returns:
@@ -102,14 +104,20 @@ def benchmark_pipeline(
     )
     check_number("repeats", repeats)
     check_number("timeout", timeout)
-    subject = _pipeline_of(pipeline, topic, output, queue, options)
+    subject = _pipeline_of(pipeline, topic, output, queue, batches, options)
     if output == subject.topic:
         raise ConfigError(f"output={output!r} is also the input topic; choose another", option="output")
     with closing(subject), open_inputs(records, subject.formats) as inputs:
         settings = replace(settings, warmup=inputs.fitting(0, warmup))
         if backlog is not None:
             settings = replace(settings, backlog=inputs.fitting(settings.warmup, backlog))
-        trials, capacities = _repeat(Trials(subject, inputs, settings, setup, timeout), settings, repeats)
+        runner = Trials(subject, inputs, settings, setup, timeout)
+        try:
+            trials, capacities = _repeat(runner, settings, repeats)
+        except BenchmarkError as error:
+            if not isinstance(error.__cause__, NeedsEventLoop):
+                raise
+            trials, capacities = _repeat(runner, settings, repeats)  # now with the asyncio API
     notes = [*inputs.notes, *subject.notes, *(note for trial in trials for note in trial.notes)]
     if load_average() > 1.5 * (os.cpu_count() or 1):
         notes.append("the machine was busy: its load average exceeded its number of CPUs")
@@ -124,13 +132,21 @@ def benchmark_pipeline(
 
 
 def _pipeline_of(
-    given: Any, topic: str | None, output: str | None, is_queue: bool, options: dict[str, Any]
+    given: Any,
+    topic: str | None,
+    output: str | None,
+    is_queue: bool,
+    takes_batches: bool,
+    options: dict[str, Any],
 ) -> Pipeline:
     """Return the pipeline for the arguments of `benchmark_pipeline`, or raise ConfigError."""
     if is_queue and (output is not None or not callable(given)):
         raise ConfigError("queue=True needs a handler, and no output", option="queue")
+    if takes_batches and (is_queue or output is not None or not callable(given)):
+        raise ConfigError("batches=True needs a handler, and neither output nor queue", option="batches")
     if callable(given):
-        return (JobHandler if is_queue else Handler)(given, topic or "input", output, options)
+        kind = JobHandler if is_queue else BatchHandler if takes_batches else Handler
+        return kind(given, topic or "input", output, options)
     if options:
         option = next(iter(options))
         raise ConfigError(f"unknown argument {option!r}; only a handler takes further options", option=option)

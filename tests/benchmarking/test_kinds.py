@@ -23,7 +23,8 @@ def patient(monkeypatch):
 
 
 @pytest.mark.parametrize("options", [{}, {"output": "out"}, {"queue": True}], ids=str)
-def test_async_handler_runs_in_one_event_loop(options):
+@pytest.mark.parametrize("is_wrapped", [False, True])
+def test_async_handler_runs_in_one_event_loop(options, is_wrapped):
     loops, totals = set(), []
 
     async def handle(record):
@@ -31,7 +32,8 @@ def test_async_handler_runs_in_one_event_loop(options):
         totals.append(record.value["total"])
         await asyncio.sleep(0.01)
 
-    result = measure(handle, ORDERS, repeats=2, value_deserializer="json", **options)
+    handler = (lambda record: handle(record)) if is_wrapped else handle
+    result = measure(handler, ORDERS, repeats=2, on_error="skip", value_deserializer="json", **options)
     assert 0 < result.records_per_second <= 100
     assert (len(loops), sorted(totals)) == (1, sorted([*range(12)] * 2))
     assert loops.pop().is_closed()
@@ -50,6 +52,27 @@ def test_job_is_finished_only_after_its_retry(load):
     assert sorted(attempts) == [1] * 12 + [2]
     assert result.p99_ms >= 195 if load else result.records_per_second <= 52
     assert not any("idle" in note for note in result.notes)
+
+
+@pytest.mark.parametrize("kind", ["blocking", "async", "wrapped"])
+def test_batch_handler_gets_lists(kind):
+    sizes = []
+
+    def count(records):
+        sizes.append(len(records))
+
+    async def insert(records):
+        count(records)
+
+    handler = {"blocking": count, "async": insert, "wrapped": lambda records: insert(records)}[kind]
+    measure(handler, ORDERS, batches=True, max_poll_records=4)
+    assert (sum(sizes), max(sizes)) == (12, 4)
+
+
+@pytest.mark.parametrize("options", [{"output": "out"}, {"queue": True}], ids=str)
+def test_batches_are_only_for_consumer_groups(options):
+    with pytest.raises(ConfigError, match="batches=True needs"):
+        measure(print, ORDERS, batches=True, **options)
 
 
 def test_idle_workers_are_reported():

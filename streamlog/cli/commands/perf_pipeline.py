@@ -40,7 +40,7 @@ Examples:
   streamlog perf pipeline --exec 'node app.js {bootstrap}' --topic in --output out --from-topic orders"""
 _SETTINGS: Final = (
     *("rate", "backlog", "p99_ms", "seconds", "warmup", "repeats"),
-    *("topic", "output", "partitions", "sync", "timeout", "queue"),
+    *("topic", "output", "partitions", "sync", "timeout", "queue", "batches"),
 )
 
 
@@ -65,6 +65,7 @@ def add_parsers(perf: Commands) -> None:
     add("--topic", metavar="TOPIC", help="the pipeline's input topic")
     add("--output", metavar="TOPIC", help="a handler's output, or a command's if it keeps each record's key")
     add("--queue", action="store_true", default=None, help="run the handler in a job queue")
+    add("--batches", action="store_true", default=None, help="call the handler with lists of records")
     add("--partitions", type=whole(1), metavar="N", help="partitions of each topic (default 2)")
     add("--sync", choices=SYNC_MODES, help="durability of the temporary cluster (default off)")
     add("--setup", metavar="FILE.py:NAME", help="call this function with each new cluster")
