@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from streamlog.client import serde
 from streamlog.values.branches import without_tags
 
 if TYPE_CHECKING:
@@ -52,7 +53,22 @@ def data_matches(wanted: Any, data: Any) -> bool:
         return wanted.encode() == data or (isinstance(data, RegisteredData) and wanted in _meanings(data))
     if wanted is None or isinstance(wanted, (bytes, bytearray, memoryview)) or not isinstance(data, bytes):
         return bool(wanted == data)
-    return bool(wanted == data) or any(_is_equal(wanted, value) for value in _meanings(data))
+    if wanted == data:
+        return True
+    return any(_is_equal(wanted, value) for value in _meanings(data)) and _can_decode(type(wanted), data)
+
+
+def _can_decode(cls: type, data: bytes) -> bool:
+    """Return false if a class rejects plain JSON. The comparison is more lenient, for example with a strict model."""
+    from streamlog.schemas.instances import has_fields
+
+    if isinstance(data, RegisteredData) or not has_fields(cls):
+        return True
+    try:
+        _json_decoder(cls)(data)
+    except (ValueError, msgspec.DecodeError):
+        return False
+    return True
 
 
 def _meanings(data: bytes) -> Iterator[Any]:
@@ -82,11 +98,8 @@ def _is_equal_instance(wanted: Any, value: Any) -> bool:
     from streamlog.schemas.instances import fields_of_instance, has_fields
 
     cls: Any = type(wanted)
-    if hasattr(wanted, "model_dump"):  # pydantic can write names or aliases that it does not accept
-        with suppress(ValueError):
-            dumps = (wanted.model_dump(mode="json", by_alias=flag, warnings=False) for flag in (False, True))
-            if value in dumps:
-                return True
+    if hasattr(wanted, "model_dump") and _is_readable_dump(wanted, value):
+        return True
     try:
         if not has_fields(cls):
             return bool(wanted == msgspec.convert(value, cls))
@@ -94,6 +107,16 @@ def _is_equal_instance(wanted: Any, value: Any) -> bool:
         return is_equal and not _is_changed_by_parsing(wanted, value)
     except (ValueError, TypeError, LookupError, AttributeError, msgspec.ValidationError):
         return False
+
+
+def _is_readable_dump(wanted: Any, value: Any) -> bool:
+    """Return whether a pydantic model writes this value and reads it back. It can write names that it ignores."""
+    with suppress(ValueError, TypeError):
+        dumps = [wanted.model_dump(mode="json", by_alias=flag, warnings=False) for flag in (False, True)]
+        if value in dumps:
+            decoded = type(wanted).model_validate_json(json.dumps(value))
+            return decoded.model_dump(mode="json", warnings=False) in dumps
+    return False
 
 
 def _is_changed_by_parsing(parsed: Any, value: Any) -> bool:
@@ -115,3 +138,8 @@ def _builder(cls: Any) -> Callable[[Any], Any]:
     from streamlog.schemas.classes import builder
 
     return builder(cls)
+
+
+@lru_cache(128)
+def _json_decoder(cls: Any) -> Callable[[bytes], Any]:
+    return serde.json(cls).deserialize

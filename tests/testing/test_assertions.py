@@ -122,10 +122,38 @@ def test_registered_string_key_matches_a_string(cluster: Cluster) -> None:
     assert_records(cluster, "orders", [("alice", ANY)])
 
 
-@pytest.mark.parametrize("value", [b'{"id": 1}', b'{"order_id": 1}'])
-def test_model_matches_its_aliases_or_its_names(value: bytes) -> None:
-    assert differences([Aliased(id=1)], [Record(value=value)]) == []
-    assert differences([Aliased(id=2)], [Record(value=value)]) != []
+class ByName(Aliased, populate_by_name=True):
+    pass
+
+
+class Defaulted(pydantic.BaseModel):
+    order_id: int = pydantic.Field(0, alias="id")
+
+
+class WrittenAlias(pydantic.BaseModel):
+    order_id: int = pydantic.Field(serialization_alias="id")
+
+
+class Strict(pydantic.BaseModel, strict=True):
+    id: int
+
+
+@pytest.mark.parametrize(
+    ("expected", "readable", "unreadable"),
+    [
+        (Aliased(id=1), b'{"id": 1}', b'{"order_id": 1}'),
+        ([Aliased(id=1)], b'[{"id": 1}]', b'[{"order_id": 1}]'),
+        (ByName(id=1), b'{"order_id": 1}', b'{"order_id": 2}'),
+        (ByName(id=1), b'{"id": 1}', b'{"id": 2}'),
+        (Defaulted(id=1), b'{"id": 1}', b'{"order_id": 1}'),
+        (WrittenAlias(order_id=1), b'{"order_id": 1}', b'{"id": 1}'),
+        (Strict(id=1), b'{"id": 1}', b'{"id": 1.0}'),
+        (Aliased(id=1), b'{"id": 1}', '{"id": 1}'.encode("utf-16")),
+    ],
+)
+def test_model_matches_only_what_it_can_decode(expected: Any, readable: bytes, unreadable: bytes) -> None:
+    assert differences([expected], [Record(value=readable)]) == []
+    assert differences([expected], [Record(value=unreadable)]) != []
 
 
 @pytest.mark.parametrize("ordered", [True, False])
