@@ -1,4 +1,4 @@
-"""Asyncio versions of `settle`, `wait_for_records`, `read_records` and `assert_records`.
+"""Asyncio versions of `settle`, `wait_for_records`, `wait_until`, `read_records` and `assert_records`.
 
 They wait in a worker thread, so the event loop keeps running the code under test. They accept a blocking
 cluster too, such as the `streamlog_cluster` fixture.
@@ -7,20 +7,24 @@ cluster too, such as the `streamlog_cluster` fixture.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from streamlog.aio.cluster import with_blocking
 from streamlog.aio.waiting import Workers
 from streamlog.client.cluster.cluster import Cluster as BlockingCluster
+from streamlog.client.cluster.internals import AsyncCluster, blocking_of
+from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
 from streamlog.record import Record
-from streamlog.testing import assertions, records, settling
+from streamlog.testing import assertions, conditions, records, settling
 
 if TYPE_CHECKING:
     from streamlog.aio import Cluster
 
-__all__ = ["assert_records", "read_records", "settle", "wait_for_records"]
+__all__ = ["assert_records", "read_records", "settle", "wait_for_records", "wait_until"]
+
+T = TypeVar("T")
 
 
 async def settle(
@@ -69,6 +73,50 @@ async def wait_for_records(
     return found
 
 
+async def wait_until(
+    predicate: Callable[[], Awaitable[T | None] | T | None],
+    timeout: Seconds = 10.0,
+    *,
+    cluster: Cluster | BlockingCluster | None = None,
+) -> T:
+    """Call a function repeatedly until its result is true, and return that result.
+
+    Args:
+        predicate: A plain or async function without arguments. It runs on this event loop.
+        timeout: Maximum time to wait, in seconds. A call that is still running a second later is cancelled.
+        cluster: The cluster to describe on failure. Defaults to all that are open in this process.
+
+    Returns:
+        The first true result.
+
+    Raises:
+        AssertionError: The timeout expired. The message shows the last result, and each group's lag.
+    """
+    __tracebackhide__ = True
+    blocking = blocking_of(cluster) if isinstance(cluster, AsyncCluster) else cluster
+    conditions.check_arguments(predicate, blocking)
+    loop, timeout_ms = asyncio.get_running_loop(), milliseconds("wait_until", timeout, 0)
+    deadline = loop.time() + timeout_ms / 1000
+    while True:
+        result = predicate()
+        if isinstance(result, Awaitable):
+            call = asyncio.ensure_future(result)
+            try:
+                result = await asyncio.wait_for(call, max(0, deadline - loop.time()) + 1)
+            except asyncio.TimeoutError:
+                if not call.cancelled():
+                    raise  # the predicate's own error
+                last_result = "the predicate did not return"
+                break
+        if result:
+            return result
+        if loop.time() >= deadline:
+            last_result = repr(result)
+            break
+        await asyncio.sleep(records.POLL_MS / 1000)
+    raise await asyncio.to_thread(conditions.timeout_error, timeout_ms, last_result, blocking)
+
+
 async def read_records(cluster: Cluster | BlockingCluster, topic: str) -> list[Record]:
     """Return all committed records that a topic currently has.
 
@@ -87,7 +135,12 @@ async def read_records(cluster: Cluster | BlockingCluster, topic: str) -> list[R
 
 
 async def assert_records(
-    cluster: Cluster | BlockingCluster, topic: str, expected: Iterable[Any], *, ordered: bool = True
+    cluster: Cluster | BlockingCluster,
+    topic: str,
+    expected: Iterable[Any],
+    *,
+    ordered: bool = True,
+    quiet: bool | Seconds = False,
 ) -> None:
     """Assert that a topic's committed records are exactly the expected ones.
 
@@ -98,13 +151,16 @@ async def assert_records(
         topic: The name of the topic.
         expected: One item per record: a value, a `(key, value)` tuple, a `Record` or a predicate.
         ordered: Whether the records of each partition must be in the given order.
+        quiet: The seconds for which no further record may arrive. `True` means 1.5.
 
     Raises:
         AssertionError: The records differ.
         UnknownTopicOrPartitionError: The topic does not exist.
     """
     __tracebackhide__ = True
-    await _in_thread(cluster, lambda core: assertions.assert_records(core, topic, expected, ordered=ordered))
+    await _in_thread(
+        cluster, lambda core: assertions.assert_records(core, topic, expected, ordered=ordered, quiet=quiet)
+    )
 
 
 async def _in_thread(cluster: Cluster | BlockingCluster, work: Callable[[BlockingCluster], Any]) -> Any:

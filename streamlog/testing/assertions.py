@@ -8,28 +8,41 @@ checked per partition and not across partitions.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.schemas import may_have_schemas
+from streamlog.client.timeouts import milliseconds
+from streamlog.config.durations import Seconds
 from streamlog.errors.wording import plural
 from streamlog.record import Record
 from streamlog.testing.matching import data_matches, with_decoded_data
-from streamlog.testing.records import read_records
+from streamlog.testing.observing import check_cluster, check_may_wait
+from streamlog.testing.records import RecordsMissingError, read_records, wait_for_records
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
+QUIET_SECONDS: Final = 1.5
+"""Clients usually linger for at most a second, and librdkafka can take as long to find a new topic."""
 LINES_MAX: Final = 20
 """Maximum number of lines shown for each kind of difference."""
 INTERLEAVINGS_MAX: Final = 64
 """Maximum number of candidate interleavings that `_is_interleaving` keeps at each step."""
 
 
-def assert_records(cluster: Cluster, topic: str, expected: Iterable[Any], *, ordered: bool = True) -> None:
+def assert_records(
+    cluster: Cluster,
+    topic: str,
+    expected: Iterable[Any],
+    *,
+    ordered: bool = True,
+    quiet: bool | Seconds = False,
+) -> None:
     """Assert that a topic's committed records are exactly the expected ones.
 
-    The topic is read as it is now. To wait for records first, use `settle` or `wait_for_records`.
+    By default the topic is read as it is now. To wait for records first, use `settle` or `wait_for_records`.
 
     In expected keys and values, a string matches its UTF-8 encoding. A dict, list, number or string also matches
     data that decodes to an equal value, with its registered schema or as JSON. A dataclass, pydantic model or
@@ -43,19 +56,29 @@ def assert_records(cluster: Cluster, topic: str, expected: Iterable[Any], *, ord
             key, value and headers), or a predicate that takes a record.
         ordered: Whether the records of each partition must be in the given order. The order across partitions
             is never checked.
+        quiet: Assert that nothing else arrives, by first watching the topic for this many seconds. `True`
+            means 1.5, which covers the usual linger time of Kafka clients. An extra record ends the wait.
 
     Raises:
         AssertionError: The records differ. The message lists the missing, extra and out-of-order records, and
             identifies stored records by topic, partition and offset.
         UnknownTopicOrPartitionError: The topic does not exist.
+        IllegalStateError: `quiet` would block a running event loop. Use `streamlog.testing.aio` there.
 
     Example:
         ```python
         assert_records(cluster, "orders", [b"first", ("alice", {"total": 12})])
+        assert_records(cluster, "refunds", [], quiet=True)
         ```
     """
     __tracebackhide__ = True
+    check_cluster("assert_records", cluster)
     wanted = list(expected)
+    if quiet:
+        check_may_wait("assert_records")
+        quiet_ms = milliseconds("assert_records", QUIET_SECONDS if quiet is True else quiet, 0)
+        with suppress(RecordsMissingError):
+            wait_for_records(cluster, topic, len(wanted) + 1, quiet_ms / 1000)
     records = read_records(cluster, topic)
     lines = differences(wanted, records, ordered=ordered)
     if lines and may_have_schemas(cluster):

@@ -126,6 +126,7 @@ def unused_fault_warnings(faults: Faults, cluster: Cluster) -> Iterator[str]:
 def describe_state(cluster: Cluster) -> str:
     """Describe the topics, their last records and each group's progress for a failed test's report."""
     from streamlog.client.cluster.queue_reports import COUNTS, queue_names, queue_reports
+    from streamlog.testing.settling_members import known_starts
 
     lines = []
     try:
@@ -143,6 +144,8 @@ def describe_state(cluster: Cluster) -> str:
                 return "\n".join(lines)
             for name in cluster.groups:
                 group = cluster.consumer_group(name)
+                if not group.members() and (starts := known_starts(cluster, name)):
+                    group = cluster.consumer_group(name, sorted({tp.topic for tp in starts}))
                 members = plural(len(group.members()), "member")
                 lines.append(f"group {name}  {group.state}, {members}, {_describe_progress(group)}")
             for report in queue_reports(cluster, queue_names(cluster, QUEUES_MS), QUEUES_MS):

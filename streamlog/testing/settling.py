@@ -17,7 +17,7 @@ A Kafka cluster (`streamlog.connect`) sends no notifications, so it is polled ev
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -27,6 +27,7 @@ import msgspec
 
 from streamlog.backends.local.admin import brokers_of
 from streamlog.backends.local.membership import Membership
+from streamlog.broker.coordinators.read_history import Start
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.broker.turns.watching import Watch, Watched, Watcher
 from streamlog.client.cluster.internals import backend_of, consumers_of, producers_of
@@ -44,11 +45,12 @@ from streamlog.core.cluster.cluster_image import (
 from streamlog.core.group.consumer_protocol import decode_subscription
 from streamlog.core.group.group_state import State
 from streamlog.core.group.lag import partitions_read
-from streamlog.errors import ConfigError, StreamlogError, UnsupportedOperationError
+from streamlog.errors import ConfigError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
+from streamlog.testing.settling_members import known_starts, listeners_of, unfinished_joins
 from streamlog.testing.settling_queues import QueueCheck
 from streamlog.wire.handlers.authorized_operations import is_client_authorized
 from streamlog.wire.handlers.patterns import matching_topics
@@ -68,6 +70,15 @@ NO_GROUPS: Final = "no consumer group exists; consumers without a group are not 
 UNASSIGNED: Final = "unassigned, because the members have not discovered it yet"
 NOT_STARTED: Final = "assigned, but the consumer has not started reading"
 REMOVED: Final = "its consumer was removed from the group, and has neither rejoined nor closed"
+NO_MEMBERS: Final = "unread records remain, and the group has no members"
+NEVER_COMMITTED: Final = (
+    "a member fetched records and left without committing them; if that is intended, name the other groups "
+    "in groups="
+)
+UNKNOWN_PROGRESS: Final = (
+    "has neither members nor commits, so its consumer may be joining or may have failed; if it is unused, "
+    "name the other groups in groups="
+)
 SHARED_ID: Final = (
     "; its position is uncertain because other consumers use its client.id, so give each its own"
 )
@@ -121,8 +132,14 @@ class NotSettledError(AssertionError):
 def settle(cluster: Cluster, timeout: Seconds = 10.0, groups: str | Iterable[str] | None = None) -> None:
     """Wait until every consumer group has its assignment and has read and committed all records.
 
-    The call also waits for the pending records of producers in this process. Unless it is named in `groups`,
-    a group without members counts as finished if it has nothing left to read.
+    The call also waits for the pending records of streamlog's own producers in this process. Unless it is
+    named in `groups`, a group without members counts as finished if it has nothing left to read in the topics
+    that its members subscribed to. A member that is joining is awaited.
+
+    The call sees only commits. A Kafka client that commits before it flushes its producer has output that no
+    broker knows of yet, and auto-commit can precede the work itself. Use `wait_for_records`, `wait_until` or
+    `assert_records(..., quiet=True)` for such a service. A service that has not begun to join is invisible
+    too, so pass `groups` if there are several.
 
     A job queue has settled when it has no waiting or running job. That includes scheduled jobs that are due
     and, if it has members, retries that fall due within nine tenths of the timeout.
@@ -203,7 +220,34 @@ def _stuck_consumers(cluster: Cluster, groups: list[str] | None, queues: list[st
     find_stuck = _stuck if isinstance(backend_of(cluster), BrokerCluster) else _stuck_remote
     if groups is not None and queues:
         groups = [name for name in groups if name not in queues or name in cluster.groups]
-    return [stuck for stuck in find_stuck(cluster, groups) if not (queues and stuck.why == NO_GROUPS)]
+    # Joins come first, so that a member whose join completes in between is found in its group.
+    joining = list(_stuck_joins(cluster, groups))
+    found = find_stuck(cluster, groups)
+    return [*(stuck for stuck in found if not ((queues or joining) and stuck.why == NO_GROUPS)), *joining]
+
+
+def _stuck_joins(cluster: Cluster, groups: list[str] | None) -> Iterator[Stuck]:
+    for name, is_trying in sorted(set(unfinished_joins(cluster))):
+        if is_trying and (groups is None or name in groups):
+            yield Stuck(name, "has a member that is still joining")
+        elif groups is None and name not in cluster.groups:  # the join has left no trace at the coordinator
+            yield from _stuck_without_members(cluster, name, ())
+
+
+def _unfinished(cluster: Cluster, group: str, tp: TopicPartition, start: Start) -> Iterator[Stuck]:
+    """Yield an entry if former members have left work in a partition that has no commit."""
+    partition = cluster.topic(tp.topic)[tp.partition]
+    offset, end = max(start.offset, partition.log_start_offset), partition.high_watermark
+    if offset < end and _has_records(cluster, tp, offset):
+        yield Stuck(group, NEVER_COMMITTED if start.has_fetched else NO_MEMBERS, tp, end=end)
+
+
+def _stuck_without_members(
+    cluster: Cluster, group: str, committed: Container[TopicPartition]
+) -> Iterator[Stuck]:
+    for tp, start in known_starts(cluster, group).items():
+        if tp not in committed:
+            yield from _unfinished(cluster, group, tp, start)
 
 
 def _warn_of_limits(cluster: Cluster, brokers: BrokerCluster | None, groups: list[str] | None) -> None:
@@ -247,11 +291,7 @@ def _written(cluster: Cluster) -> int:
 
 def _unsupported_requests(cluster: Cluster) -> Iterator[Stuck]:
     """Yield an entry for each unsupported request, which may be the reason why a client is stuck."""
-    try:
-        listeners = list(brokers_of(cluster).listeners)
-    except UnsupportedOperationError:
-        return  # the brokers run in another process
-    for listener in listeners:
+    for listener in listeners_of(cluster):
         for rejection in listener.rejections.unsupported:
             yield Stuck(None, f"the listener rejected an unsupported request from {rejection}")
 
@@ -396,6 +436,8 @@ class _ProgressCheck:
             for consumer in consumers_of(cluster)
             if isinstance(membership := engine_of(consumer).membership, Membership)
         }
+        self._starts: dict[TopicPartition, Start] = {}
+        """The starts of the group that is being checked."""
         # The fetches of Kafka clients: (client, topic, partition) -> offset
         self._fetches: dict[tuple[str, str, int], int] = {}
         for listener in list(self._backend.listeners):
@@ -425,6 +467,9 @@ class _ProgressCheck:
         }
         # Committed offsets show what a group reads only if it has no subscription.
         former = set() if names else {tp for tp in committed if tp.topic in topics}
+        if not group.members:
+            yield from _stuck_without_members(self._cluster, group.group_id, {*committed, *abandoned})
+        self._starts = known_starts(self._cluster, group.group_id)
         for tp in sorted(wanted | owners.keys() | abandoned | former):
             owner, where = owners.get(tp), committed.get(tp)
             if owner is None and tp in wanted:
@@ -477,8 +522,10 @@ class _ProgressCheck:
                 why = NOT_STARTED + reader.doubt
                 yield Stuck(group.group_id, why, tp, None, None, end, reader.name, reader.error)
                 return
-            if reader.started_at_end:
-                return  # it started at the end, and no records have arrived since
+            if reader.started_at_end:  # no records have arrived since, but it may have skipped some
+                if tp in self._starts and self._starts[tp].has_fetched:
+                    yield from _unfinished(self._cluster, group.group_id, tp, self._starts[tp])
+                return
         start = view.log_start_offset if committed is None else max(committed, view.log_start_offset)
         if start >= end:
             return
@@ -487,8 +534,7 @@ class _ProgressCheck:
         elif not _has_records(self._cluster, tp, start):
             return  # only transaction markers and aborted records remain
         elif reader is None:
-            cause = "the group has no members" if owner is None else "its static member has stopped"
-            why = f"unread records remain, and {cause}"
+            why = NO_MEMBERS if owner is None else "unread records remain, and its static member has stopped"
         elif reader.position is None or reader.position < end:
             why = "not read to the end"
         else:
@@ -571,6 +617,11 @@ def _stuck_remote_partitions(cluster: Cluster, name: str, members: Sequence[Grou
     }
     topics = {tp.topic for tp in owners}.union(*(consumer.subscription for consumer in own))
     committed, existing = cluster.consumer_group(name).offsets(), cluster.topics
+    starts = known_starts(cluster, name)
+    if not members:
+        yield from _stuck_without_members(cluster, name, committed)
+        if not (committed or starts):
+            yield Stuck(name, UNKNOWN_PROGRESS)
     # Committed offsets show what a group reads only if nothing else does.
     for tp in partitions_read(
         topics,
@@ -585,7 +636,10 @@ def _stuck_remote_partitions(cluster: Cluster, name: str, members: Sequence[Grou
         reader = _own_reader(readers[tp], owner, tp, end) if tp in readers and tp not in committed else None
         if reader is not None and not reader.has_position:
             yield Stuck(name, NOT_STARTED, tp, None, None, end, owner, reader.error)
-        elif committed.get(tp, 0) < end and not (reader is not None and reader.started_at_end):
+        elif reader is not None and reader.started_at_end:
+            if tp in starts and starts[tp].has_fetched:
+                yield from _unfinished(cluster, name, tp, starts[tp])
+        elif committed.get(tp, 0) < end and (members or tp in committed or tp not in starts):
             start = max(committed.get(tp, 0), partition.log_start_offset)
             if _has_records(cluster, tp, start):
                 yield Stuck(

@@ -56,6 +56,7 @@ class FaultyRequests:
         """Apply the rules to a request. Replaces `Requests.handle`."""
         if not self._faults._rules:
             return self._handle(exchange)
+        exchange.listener.readers.on_arrival(exchange)  # `settle` also waits for a delayed or rejected join
         fault, ms = self._faults.judge(APIS[exchange.api_key].name, topics_of(exchange))
         if not ms:
             return self._apply(exchange, fault)

@@ -199,7 +199,7 @@ def test_failure_report_shows_the_cluster_state(run: Run) -> None:
             "  <Record orders-0@1 key=None value=b'two' *",
             "group billing  Empty, 0 members, lag {'orders-0': 1}",
             "group invoices  Empty, 0 members, no lag on orders-0",
-            "group mail  Empty, 0 members, no committed offsets",
+            "group mail  Empty, 0 members, lag {'orders-0': 2}",
             "--streamlog-seed=7",
         ]
     )

@@ -12,6 +12,7 @@ from re import Pattern
 from typing import TYPE_CHECKING, TypeAlias
 
 from streamlog import pitfalls
+from streamlog.broker.coordinators.read_history import Start, history_of
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import (
     ConfigError,
@@ -147,8 +148,10 @@ class Assignment:
             if engine.cluster.config.auto_create_topics:
                 for name in wanted:
                     engine.cluster.topic_for_client(name)
-            else:
-                warn_of_missing([name for name in wanted if name not in engine.cluster.topics])
+            existing = engine.cluster.topics
+            if not engine.cluster.config.auto_create_topics:
+                warn_of_missing([name for name in wanted if name not in existing])
+            history_of(engine.cluster).add_topics(engine.config.group_id, wanted, existing)
             self.pattern, self.topics = None, tuple(sorted(set(wanted)))
         else:
             self.pattern, self.topics = wanted, ()
@@ -248,6 +251,7 @@ class Assignment:
         """Start reading a partition."""
         engine = self._engine
         assigned = engine.assigned[tp] = engine.backend.open_partition(tp)
+        self._record_start(assigned)
         if engine.config.stop_at_end:
             engine.ends.set(assigned)
         return assigned
@@ -259,9 +263,18 @@ class Assignment:
         if assigned is not None:
             if assigned.has_uncommitted:
                 engine.commits.lost.add(tp)
+            self._record_start(assigned)
             engine.filled.pop(assigned, None)
             engine.backend.close_partition(assigned)
             assigned.buffer, assigned.next_index = [], 0
+
+    def _record_start(self, assigned: AssignedPartition) -> None:
+        """Record the first offset that this member has yet to process."""
+        if self.is_subscribed:
+            engine, has_fetched = self._engine, assigned.has_uncommitted
+            start = Start(assigned.uncommitted_from if has_fetched else assigned.position, has_fetched)
+            history = history_of(engine.cluster)
+            history.add_start(str(engine.config.group_id), assigned.tp, assigned.partition.topic_id, start)
 
     def _drop_several(self, partitions: Sequence[TopicPartition]) -> None:
         for tp in partitions:

@@ -163,9 +163,11 @@ class Fetching:
                 has_errors = True
                 response = {**_failed(wanted["partition"]), "preferred_read_replica": preferred.broker_id}
             else:
+                readers = self._exchange.listener.readers
                 if is_new:
-                    readers = self._exchange.listener.readers
                     readers.on_fetch(self._exchange, (topic, wanted["partition"]), wanted["fetch_offset"])
+                if read.size_bytes:
+                    readers.on_records(self._exchange, (topic, wanted["partition"]))
                 found_bytes += read.size_bytes
                 left -= read.size_bytes
                 is_cut = is_cut or read.is_cut

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streamlog.broker.coordinators.read_history import history_of
 from streamlog.broker.requests.api import GroupRequest
 from streamlog.broker.requests.coordinator_api import (
     DeleteGroup,
@@ -149,6 +150,7 @@ def _delete(exchange: Exchange, group_id: str) -> None:
         raise GroupIdNotFoundError(f"group {group_id!r} does not exist", group_id=group_id)
     else:
         exchange.broker.call(GroupRequest(group_id, DeleteGroup(token=0)), REQUEST_WAIT_MS)
+        history_of(exchange.cluster).remove(group_id)
 
 
 def offset_delete(exchange: Exchange) -> None:

@@ -7,7 +7,7 @@ that it has a position. A Fetch names its client ID, which consumers often share
     there are members that hold it under that client ID. It started at the lowest of those offsets, or later.
 
 A connection that no member accounts for belongs to a consumer without a group, and is ignored.
-Only the reactor thread changes this state. Any thread may call `members`, `fetched` and `undiscovered`.
+Only the reactor thread changes this state. Any thread may call the methods that only read it.
 
 Not implemented: recognizing a consumer without a group that has the client ID of a member, and that begins to
 read between that member's assignment and its first fetch.
@@ -18,6 +18,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.broker.coordinators.read_history import Start, history_of
 from streamlog.broker.requests.coordinator_api import (
     JOIN_EPOCH,
     ConsumerGroupHeartbeat,
@@ -31,6 +32,7 @@ from streamlog.broker.requests.coordinator_api import (
 from streamlog.errors import (
     FencedInstanceIdError,
     FencedMemberEpochError,
+    MemberIdRequiredError,
     UnknownMemberIdError,
 )
 
@@ -42,6 +44,8 @@ if TYPE_CHECKING:
     from streamlog.wire.server.connection import Connection
 
 Partition = tuple[str, int]
+JOIN_GROUP: Final = 11
+CONSUMER_GROUP_HEARTBEAT: Final = 68
 RECONNECT_US: Final = 600_000_000
 """The time for which a disconnected member is remembered."""
 
@@ -50,7 +54,7 @@ class StartPosition:
     """The evidence of where a member started to read one assigned partition."""
 
     def __init__(self) -> None:
-        self.has_started = False
+        self.has_started = self.has_fetched = False
         self.offset: int | None = None
         """The lowest offset at which it may have started."""
         self.is_shared = False
@@ -74,8 +78,8 @@ class StartPosition:
 class ConnectedMember:
     """A member as its client sees it. The coordinator may already have removed it."""
 
-    def __init__(self, exchange: Exchange) -> None:
-        self.client_id, self.connection = exchange.client_id, exchange.connection
+    def __init__(self, exchange: Exchange, group_id: str) -> None:
+        self.group_id, self.client_id, self.connection = group_id, exchange.client_id, exchange.connection
         self.assignment: set[Partition] = set()
         """The last assignment that it received."""
         self.starts: dict[Partition, StartPosition] = {}
@@ -103,10 +107,17 @@ class Readers:
         self._fetchers: dict[tuple[str, Partition], dict[Connection, bool]] = {}
         """The connections by client ID and partition, and whether each may belong to a member."""
         self._lookups: dict[str, TopicLookups] = {}
+        self._joins: dict[tuple[str, str], tuple[Connection, bool]] = {}
+        """The joins that have not succeeded, by group and client ID, and whether each may still do so."""
 
     def members(self, group_id: str) -> dict[str, ConnectedMember]:
         """Return the members that have joined a group and have not asked to leave, by member ID."""
         return self._groups.get(group_id, {}).copy()
+
+    def unfinished_joins(self) -> list[tuple[str, bool]]:
+        """Return the group of each client that has begun to join, and whether it is still trying."""
+        joins = self._joins.copy().items()
+        return [(group_id, is_trying and not peer.closed) for (group_id, _), (peer, is_trying) in joins]
 
     def fetched(self) -> set[Partition]:
         """Return the partitions that current or recent connections have fetched."""
@@ -146,9 +157,32 @@ class Readers:
             fetchers[connection] = bool(waiting) or sum(fetchers[peer] for peer in peers) < len(holders)
         for start in waiting if fetchers[connection] else ():
             start.add_fetch(connection, offset, connected | {start})
+            _record_start(exchange, holders[start], partition, start)
+
+    def on_records(self, exchange: Exchange, partition: Partition) -> None:
+        """Record that a fetch has found records."""
+        for start, member in self._holders.get((exchange.client_id, partition), {}).items():
+            if start.has_started and not (start.has_fetched or start.is_shared):
+                start.has_fetched = True
+                _record_start(exchange, member, partition, start)
+
+    def on_arrival(self, exchange: Exchange) -> None:
+        """Record a request if it is an attempt to join a group. Idempotent."""
+        request = exchange.message
+        names: Iterable[str] = ()
+        if exchange.api_key == JOIN_GROUP and request["protocol_type"] == "consumer":
+            with suppress(ValueError, IndexError):
+                names = decode_subscription(bytes(request["protocols"][0]["metadata"])).topics
+        elif exchange.api_key == CONSUMER_GROUP_HEARTBEAT and request["member_epoch"] == JOIN_EPOCH:
+            names = request["subscribed_topic_names"] or ()
+        else:
+            return
+        self._joins[request["group_id"], exchange.client_id] = exchange.connection, True
+        history_of(exchange.cluster).add_topics(request["group_id"], names, exchange.cluster.topics)
 
     def on_request(self, exchange: Exchange, group_id: str, event: Any) -> None:
         """Record what a member gives up with a group request."""
+        self.on_arrival(exchange)
         members = self._groups.get(group_id, {})
         if isinstance(event, LeaveGroup):
             for name in {leaving.member_id for leaving in event.members} & members.keys():
@@ -179,6 +213,8 @@ class Readers:
 
     def on_reply(self, exchange: Exchange, group_id: str, event: Any, reply: Any) -> None:
         """Record what a member learns from the coordinator's reply or error."""
+        if isinstance(event, (JoinGroup, LeaveGroup, ConsumerGroupHeartbeat)):
+            self._end_join(exchange, group_id, event, reply)
         if isinstance(reply, BaseException):
             is_lost = isinstance(reply, (UnknownMemberIdError, FencedMemberEpochError, FencedInstanceIdError))
             if is_lost and (member := self.members(group_id).get(getattr(event, "member_id", ""))):
@@ -202,6 +238,11 @@ class Readers:
             for name, member in self.members(group_id).items():
                 if member.connection.closed and now_us - member.connection.used_us > RECONNECT_US:
                     self._remove(group_id, name)
+        self._joins = {
+            key: (connection, is_trying)
+            for key, (connection, is_trying) in self._joins.items()
+            if now_us - connection.used_us <= RECONNECT_US
+        }
         clients = {member.client_id for members in self._groups.values() for member in members.values()}
         self._lookups = {
             client_id: lookups
@@ -215,12 +256,21 @@ class Readers:
             if (remaining := {peer: is_member for peer, is_member in fetchers.items() if not peer.closed})
         }
 
+    def _end_join(self, exchange: Exchange, group_id: str, event: Any, reply: Any) -> None:
+        key = group_id, exchange.client_id
+        if self._joins.get(key) != (exchange.connection, True):
+            return  # the join, if any, is that of another client with the same ID
+        if not isinstance(event, LeaveGroup) and not isinstance(reply, BaseException):
+            del self._joins[key]
+        elif not (isinstance(reply, MemberIdRequiredError) or getattr(reply, "retriable", False)):
+            self._joins[key] = exchange.connection, False
+
     def _member(self, exchange: Exchange, group_id: str, member_id: str) -> ConnectedMember:
         if member_id not in self._groups.get(group_id, ()):
             for name, member in self.members(group_id).items():
                 if member.connection is exchange.connection:  # the client has rejoined with a new ID
                     self._remove(group_id, name)
-            self._groups.setdefault(group_id, {})[member_id] = ConnectedMember(exchange)
+            self._groups.setdefault(group_id, {})[member_id] = ConnectedMember(exchange, group_id)
         return self._groups[group_id][member_id]
 
     def _assign(self, exchange: Exchange, member: ConnectedMember, partitions: Iterable[Partition]) -> None:
@@ -233,6 +283,7 @@ class Readers:
         for partition in member.assignment - member.starts.keys():
             start = member.starts[partition] = StartPosition()
             self._holders.setdefault((member.client_id, partition), {})[start] = member
+            _record_start(exchange, member, partition, start)
 
     def _keep(self, member: ConnectedMember, partitions: Collection[Partition]) -> None:
         for partition in member.starts.keys() - partitions:
@@ -245,3 +296,12 @@ class Readers:
         self._keep(self._groups[group_id].pop(member_id), ())
         if not self._groups[group_id]:
             del self._groups[group_id]
+
+
+def _record_start(
+    exchange: Exchange, member: ConnectedMember, partition: Partition, start: StartPosition
+) -> None:
+    """Copy a start to the history, which outlives the member."""
+    if (topic := exchange.cluster.topics.get(partition[0])) is not None:
+        known = Start(start.offset or 0, start.has_fetched)
+        history_of(exchange.cluster).add_start(member.group_id, partition, topic.topic_id, known)
