@@ -95,7 +95,7 @@ def _is_equal(wanted: Any, value: Any) -> bool:
 
 def _is_equal_instance(wanted: Any, value: Any) -> bool:
     """Return whether a plain value is a form of a date, a decimal, a dataclass, a pydantic model or the like."""
-    from streamlog.schemas.instances import fields_of_instance, has_fields
+    from streamlog.values.instances import fields_of_instance, has_fields
 
     cls: Any = type(wanted)
     if hasattr(wanted, "model_dump") and _is_readable_dump(wanted, value):
@@ -121,7 +121,7 @@ def _is_readable_dump(wanted: Any, value: Any) -> bool:
 
 def _is_changed_by_parsing(parsed: Any, value: Any) -> bool:
     """Return whether parsing `value` has dropped an unknown field, or has read a string as a number."""
-    from streamlog.schemas.instances import fields_of_instance, has_fields
+    from streamlog.values.instances import fields_of_instance, has_fields
 
     if isinstance(value, list) and isinstance(parsed, (list, tuple)):
         return any(map(_is_changed_by_parsing, parsed, value))

@@ -9,6 +9,7 @@ they are compared with keys of another format or schema version.
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from math import isfinite
 from typing import Any, Final
 
@@ -39,6 +40,14 @@ def written_key(value: Any) -> bytes:
 def unquoted(key: bytes) -> bytes:
     """Remove JSON's quotes from a UUID, date, time or decimal, and return any other key unchanged."""
     return key[1:-1] if key[:1] == b'"' == key[-1:] and is_typed_string(key[1:-1]) else key
+
+
+def text_of(key: bytes) -> bytes:
+    """Return the text of a computed key, without the quotes that JSON gives a UUID, a date or an enum."""
+    if key[:1] == b'"':
+        with suppress(msgspec.DecodeError, UnicodeError):
+            return msgspec.json.decode(key, type=str).encode()
+    return key
 
 
 def is_typed_string(key: bytes) -> bool:

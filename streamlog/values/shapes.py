@@ -70,6 +70,8 @@ class Field(msgspec.Struct, frozen=True):
     """The number that identifies a Protobuf field across versions."""
     message: str | None = None
     """The Protobuf message that has the field. The number means something else in other messages."""
+    is_required: bool = False
+    """Whether the class of a declared topic rejects a record that lacks the field."""
 
 
 class TypeShape(msgspec.Struct, frozen=True, dict=True):

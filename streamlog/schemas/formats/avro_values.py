@@ -19,8 +19,8 @@ from uuid import UUID
 
 from streamlog.errors.wording import did_you_mean
 from streamlog.schemas.formats.avro_names import Named, ambiguous_records, branch_name, definition_of
-from streamlog.schemas.instances import fields_of_instance
 from streamlog.values.branches import TAG, Branch
+from streamlog.values.instances import fields_of_instance
 from streamlog.values.numbers import NON_FINITE
 from streamlog.values.shapes import Convert, Misfit, TypeShape, from_json, unexpected
 from streamlog.values.times import EPOCH

@@ -1,0 +1,143 @@
+"""Derive the shape of the JSON that a Python type is written as. A type whose JSON is unknown has the shape `any`."""
+
+from __future__ import annotations
+
+from collections import abc, deque
+from datetime import date, datetime, time
+from decimal import Decimal
+from enum import Enum
+from typing import Any, Final, Literal, get_args, get_origin
+from uuid import UUID
+
+import msgspec
+from msgspec.structs import replace
+
+from streamlog.values.dataclass_unions import TAG, tags_of
+from streamlog.values.descriptions import Encoding, common_shape
+from streamlog.values.foreign_types import encode_hook, is_pydantic, union_members
+from streamlog.values.instances import NO_DEFAULT, ClassField, fields_of_class, has_fields
+from streamlog.values.shapes import ANY, Field, TypeShape
+
+_KINDS: Final[dict[type, str]] = {
+    bool: "boolean", int: "long", float: "double", str: "string", bytes: "bytes", Decimal: "decimal", UUID: "uuid",
+    datetime: "timestamp", date: "date", time: "time",
+}  # fmt: skip
+"""A subclass comes before its base."""
+_OF_PYDANTIC: Final = {
+    **dict.fromkeys(("AwareDatetime", "PastDatetime", "FutureDatetime"), "timestamp"),
+    **dict.fromkeys(("PastDate", "FutureDate"), "date"),
+    "NaiveDatetime": "local",
+    "EmailStr": "string",
+}
+_ARRAYS: Final = (list, set, frozenset, deque, tuple, abc.Sequence, abc.Set, abc.MutableSequence)
+_MAPS: Final = (dict, abc.Mapping, abc.MutableMapping)
+
+
+def encoding_of_type(format: str, annotation: Any) -> Encoding:
+    """Return the description of keys or values of a type that are written in a format."""
+    classes = union_members(annotation)
+    tag, names = _tags(classes)
+    if not tag:
+        return Encoding(format, _shape(annotation, ()))
+    members = {}
+    for name, cls in zip(names, classes, strict=True):
+        fields = [field for field in _shape(cls, ()).fields if field.name != tag]
+        tag_field = Field(tag, _shape(type(name), ()), is_required=True)
+        members[str(name)] = TypeShape("record", fields=(tag_field, *fields))
+    return Encoding(format, _union(list(members.values())), tag, members)
+
+
+def _tags(classes: tuple[Any, ...]) -> tuple[str, list[Any]]:
+    """Return the field that distinguishes the classes of a union, and its value in each. It is "" if there is none."""
+    if len(classes) < 2 or not all(_shape(cls, ()).kind == "record" for cls in classes):
+        return "", []
+    if tags := tags_of(classes):
+        return TAG, list(tags.values())
+    constants = [
+        {
+            field.name: _json_form(get_args(field.annotation)[0])
+            for field in fields_of_class(cls)
+            if get_origin(field.annotation) is Literal and len(get_args(field.annotation)) == 1
+        }
+        for cls in classes
+    ]
+    for name in constants[0]:
+        values = [own.get(name) for own in constants]
+        if len(set(values) - {None}) == len(classes):
+            return name, values
+    return "", []
+
+
+def _union(shapes: list[TypeShape]) -> TypeShape:
+    """Return the shape of a union. The default of one class does not apply to the values of another."""
+    return common_shape(shapes).mapped(
+        lambda part: replace(part, fields=tuple(replace(field, default=None) for field in part.fields))
+    )
+
+
+def _shape(annotation: Any, outer: tuple[type, ...]) -> TypeShape:
+    """Return the shape of an annotation within the classes `outer`."""
+    members = union_members(annotation)
+    if len(members) != 1:
+        return _union([_shape(member, outer) for member in members])
+    (annotation,) = members
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    if hasattr(annotation, "__supertype__"):  # a NewType
+        return _shape(annotation.__supertype__, outer)
+    if origin is Literal:
+        return _union([_shape(type(value), outer) for value in arguments if value is not None])
+    if origin in _ARRAYS:
+        elements = [_shape(argument, outer) for argument in arguments if argument is not ...]
+        return TypeShape("array", elements[0] if len(elements) == 1 else _union(elements))
+    if origin in _MAPS and arguments:
+        return TypeShape("map", _shape(arguments[1], outer))
+    if origin is not None or not isinstance(annotation, type) or annotation in outer:
+        return ANY
+    if issubclass(annotation, Enum):
+        return _union([_shape(type(member.value), outer) for member in annotation])
+    if annotation is bytes and any(map(is_pydantic, outer)):
+        return TypeShape("string")  # pydantic writes bytes as UTF-8, not as base64
+    if has_fields(annotation):
+        return _record(annotation, outer)
+    if annotation.__module__.startswith("pydantic."):
+        return TypeShape(_OF_PYDANTIC.get(annotation.__name__, "any"))
+    return TypeShape(next((kind for cls, kind in _KINDS.items() if issubclass(annotation, cls)), "any"))
+
+
+def _record(cls: Any, outer: tuple[type, ...]) -> TypeShape:
+    is_array = issubclass(cls, tuple) or getattr(getattr(cls, "__struct_config__", None), "array_like", False)
+    if is_array or getattr(cls, "__pydantic_root_model__", False):
+        return ANY
+    fields = [
+        Field(
+            field.name,
+            _shape(field.annotation, (*outer, cls)),
+            _json_form(field.default),
+            is_required=_is_required(cls, field),
+        )
+        for field in fields_of_class(cls)
+    ]
+    fields += [
+        Field(info.alias or name, _shape(info.return_type, (*outer, cls)))
+        for name, info in getattr(cls, "model_computed_fields", {}).items()
+    ]
+    return TypeShape("record", fields=tuple(fields))
+
+
+def _is_required(cls: Any, field: ClassField) -> bool:
+    """Return whether a class rejects data without a field, which then has neither a default nor a factory."""
+    if field.default is not NO_DEFAULT:
+        return False
+    if is_pydantic(cls):
+        infos = cls.model_fields if hasattr(cls, "model_fields") else cls.__pydantic_fields__
+        return bool(infos[field.attribute].is_required())
+    info: Any = msgspec.inspect.type_info(cls)
+    return any(own.required for own in info.fields if own.name == field.attribute)
+
+
+def _json_form(default: Any) -> Any:
+    """Return a default as JSON would decode it, or None if it has no such form."""
+    try:
+        return msgspec.json.decode(msgspec.json.encode(default, enc_hook=encode_hook, order="deterministic"))
+    except TypeError:
+        return None

@@ -1,0 +1,76 @@
+"""Write and read a union of standard dataclasses, which msgspec cannot distinguish by itself.
+
+Each object starts with the name of its class, as in `{"type":"Deposit","cents":500}`. A tagged `msgspec.Struct` is
+written in the same way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
+
+import msgspec
+
+from streamlog.values.foreign_types import is_pydantic
+
+TAG: Final = "type"
+
+
+class _Tagged(msgspec.Struct):
+    type: str
+
+
+def tags_of(classes: tuple[Any, ...]) -> dict[type, str]:
+    """Return the tag of each class, or an empty dict unless they are several standard dataclasses.
+
+    Raises:
+        TypeError: The tags would not identify the classes.
+    """
+    if len(classes) < 2 or any(
+        is_pydantic(cls) or not hasattr(cls, "__dataclass_fields__") for cls in classes
+    ):
+        return {}
+    tags = {cls: _tag_of(cls) for cls in classes}
+    if len(set(tags.values())) < len(tags):
+        raise TypeError("two classes of the union have the same name")
+    return tags
+
+
+def _tag_of(cls: Any) -> str:
+    if TAG not in cls.__dataclass_fields__:
+        return str(cls.__name__)
+    annotation = get_type_hints(cls)[TAG]
+    if get_origin(annotation) is not Literal or list(map(type, get_args(annotation))) != [str]:
+        raise TypeError(
+            f"a union writes the class name in {TAG!r}, so the field {cls.__name__}.{TAG} must be renamed or be a "
+            "Literal with one string"
+        )
+    return str(get_args(annotation)[0])
+
+
+def tagging(encode: Callable[[Any], bytes], tags: Mapping[type, str]) -> Callable[[Any], bytes]:
+    """Wrap an encoder so that it adds the tag."""
+    from dataclasses import fields
+
+    names = {cls: [field.name for field in fields(cls)] for cls in tags}
+
+    def serialize(value: Any) -> bytes:
+        cls = type(value)
+        if cls not in tags:
+            raise TypeError(f"expected {' or '.join(member.__name__ for member in tags)}, got {cls.__name__}")
+        return encode({TAG: tags[cls], **{name: getattr(value, name) for name in names[cls]}})
+
+    return serialize
+
+
+def by_tag(decoder: Any, decoders: Mapping[str, Callable[[bytes], Any]]) -> Callable[[bytes], Any]:
+    """Return a function that applies the decoder of the class that the data names. `decoder` is msgspec's class."""
+    read_tag = decoder(_Tagged).decode
+
+    def deserialize(data: bytes) -> Any:
+        tag = read_tag(data).type
+        if tag not in decoders:
+            raise msgspec.ValidationError(f"its {TAG} is {tag!r:.80}, not {' or '.join(decoders)}")
+        return decoders[tag](data)
+
+    return deserialize

@@ -1,0 +1,194 @@
+"""The description of a topic's records, and the rules that combine the descriptions of several writers.
+
+    format      bytes
+    bytes       anything
+    text        UTF-8; with a shape, the text of an integer, a UUID or a date
+    int64       an integer as 8 big-endian bytes
+    json        JSON; with a shape, that of a class, whose decimals and times are strings
+    msgpack     the same as MessagePack
+    computed    a key that a stream has computed, in the plain form of `values.keys`
+    row         the key of an imported row: a JSON object of its key columns
+    schema      data with a registered schema, which describes it
+    custom      the output of the application's own serde
+
+These structs are stored as JSON, so add fields only with a default. A reader treats a format that it does not know
+as `custom`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from streamlog.values.shapes import ANY, Field, TypeShape
+
+TABLE: Final = "table"
+"""The kind of a topic in which a record replaces the earlier one with its key."""
+EVENTS: Final = "events"
+"""The kind of a topic in which every record counts."""
+_TYPE_NAMES: Final = {"long": "integer", "local": "timestamp without time zone", "record": "object"}
+
+
+class Encoding(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The format and the type of a topic's keys or values."""
+
+    format: str
+    shape: TypeShape = ANY
+    """The type. The fields of a record are the columns, and their defaults are in JSON form."""
+    tag: str = ""
+    """The field that names the class, if the type is a union of classes."""
+    members: dict[str, TypeShape] = {}
+    """The classes of such a union, by the text of their tag. `shape` has the fields of all of them."""
+    window_ms: int | None = None
+    """If each key ends with `@START`, the size of that window. It is 0 if they end with `@START-END`."""
+
+    def __str__(self) -> str:
+        is_implied = self.shape.kind in ("any", "record") or self.format == "int64" or self == TEXT
+        name = self.format if is_implied else f"{self.format} ({type_name(self.shape)})"
+        return name if self.window_ms is None else f"{name} with a window"
+
+
+TEXT: Final = Encoding("text", TypeShape("string"))
+
+
+class Description(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The contents of a topic, according to one writer or to all of them. A part that is None is unknown."""
+
+    key: Encoding | None = None
+    value: Encoding | None = None
+    kind: str | None = None
+    """`TABLE` or `EVENTS`."""
+    is_declared: bool = False
+    """Whether it comes from `declare_topic`."""
+    source: str = ""
+    """The identity of the table or the files that the writer copies. The keys of two sources may collide."""
+
+    @property
+    def columns(self) -> tuple[Field, ...]:
+        """The fields of the values, if a class has declared them."""
+        return () if self.value is None else self.value.shape.fields
+
+
+def type_name(shape: TypeShape) -> str:
+    """Return the name of a type as users see it."""
+    name = _TYPE_NAMES.get(shape.kind, shape.kind)
+    return name if shape.element is None else f"{name} of {type_name(shape.element)}"
+
+
+def merged(descriptions: Sequence[Description]) -> Description:
+    """Combine the descriptions of a topic's writers, oldest first. A part on which they disagree is unknown."""
+    is_declared = any(description.is_declared for description in descriptions)
+    kinds = {description.kind for description in descriptions} - {None}
+    sources = {description.source for description in descriptions} - {""}
+    return Description(
+        _common_encoding(description.key for description in descriptions),
+        _common_encoding(description.value for description in descriptions),
+        kinds.pop() if len(kinds) == 1 and (is_declared or len(sources) <= 1) else None,
+        is_declared,
+    )
+
+
+def _common_encoding(given: Iterable[Encoding | None]) -> Encoding | None:
+    encodings = [encoding for encoding in given if encoding is not None]
+    if len({(encoding.format, encoding.window_ms) for encoding in encodings}) != 1:
+        return None
+    typed = [encoding for encoding in encodings if encoding.shape != ANY] or encodings
+    versions: dict[str, list[TypeShape]] = {}
+    for encoding in typed:
+        for name, shape in encoding.members.items():
+            versions.setdefault(name, []).append(shape)
+    return replace(
+        typed[0],
+        shape=common_shape([encoding.shape for encoding in typed]),
+        tag=max(encoding.tag for encoding in typed),
+        members={name: common_shape(shapes) for name, shapes in versions.items()},
+    )
+
+
+def common_shape(shapes: Sequence[TypeShape]) -> TypeShape:
+    """Return the type that holds the JSON of all the shapes. A record has the fields of all, with the last defaults."""
+    kind = _common_kind({shape.kind for shape in shapes})
+    if kind in ("array", "map"):
+        return TypeShape(kind, common_shape([shape.element or ANY for shape in shapes]))
+    if kind != "record":
+        return TypeShape(kind)
+    versions: dict[str, list[Field]] = {}
+    for shape in shapes:
+        for field in shape.fields:
+            versions.setdefault(field.name, []).append(field)
+    fields = [
+        Field(
+            name,
+            common_shape([field.shape for field in same]),
+            next((field.default for field in reversed(same) if not field.is_required), None),
+            is_required=len(same) == len(shapes) and all(field.is_required for field in same),
+        )
+        for name, same in versions.items()
+    ]
+    return TypeShape(kind, fields=tuple(fields))
+
+
+def _common_kind(kinds: set[str]) -> str:
+    if kinds in ({"long", "double"}, {"long", "decimal"}):
+        kinds = kinds - {"long"}
+    return next(iter(kinds)) if len(kinds) == 1 else "any"
+
+
+def contradiction(earlier: Description, later: Description) -> str | None:
+    """Describe the first difference that one topic cannot have in two declarations, or return None."""
+    assert earlier.key and earlier.value and later.key and later.value
+    if earlier.kind != later.kind:
+        return f"table={earlier.kind == TABLE}, not table={later.kind == TABLE}"
+    if str(earlier.key) != str(later.key):
+        return f"keys as {earlier.key}, not {later.key}"
+    if earlier.value.format != later.value.format:
+        return f"values as {earlier.value}, not {later.value}"
+    for _, old, new in _counterparts(earlier.key, later.key):
+        # Any change to the fields of a key changes its bytes, and so its partition and its row.
+        if _signature(old) != _signature(new):
+            return f"keys of type {_signature(old)}, not {_signature(new)}"
+    for path, old, new in _counterparts(earlier.value, later.value):
+        if "any" not in (old.kind, new.kind) and _common_kind({old.kind, new.kind}) == "any":
+            part = f"the field {'.'.join(path)!r}" if path else "values"
+            return f"{part} of type {type_name(old)}, not {type_name(new)}"
+    return None
+
+
+def _signature(shape: TypeShape) -> str:
+    names = ", ".join(sorted(field.name for field in shape.fields))
+    return f"({names})" if names else type_name(shape)
+
+
+def missing_fields(earlier: Encoding, later: Encoding) -> list[str]:
+    """Return the fields that the later class requires, and that the records of the earlier one lack."""
+    return [
+        ".".join((*path, field.name))
+        for path, old, new in _counterparts(earlier, later)
+        if old.kind == "record"
+        for field in new.fields
+        if field.is_required and all(field.name != known.name for known in old.fields)
+    ]
+
+
+def _counterparts(
+    earlier: Encoding, later: Encoding
+) -> Iterator[tuple[tuple[str, ...], TypeShape, TypeShape]]:
+    """Yield the path and both shapes of each part that two versions of a type have in common."""
+    pending: list[tuple[tuple[str, ...], TypeShape, TypeShape]] = [((), earlier.shape, later.shape)]
+    if earlier.members and later.members:
+        shared = [name for name in later.members if name in earlier.members]
+        pending = [((name,), earlier.members[name], later.members[name]) for name in shared]
+    while pending:
+        path, old, new = pending.pop(0)
+        yield path, old, new
+        if old.element is not None and new.element is not None:
+            pending.append((path, old.element, new.element))
+        known = {field.name: field.shape for field in old.fields}
+        pending += [
+            ((*path, field.name), known[field.name], field.shape)
+            for field in new.fields
+            if field.name in known
+        ]
