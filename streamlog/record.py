@@ -38,6 +38,12 @@ _REPR_BYTES_MAX = 24
 _NONE: Any = None
 
 
+class _Named(Protocol):
+    """A topic's handle, which the output of `Cluster.process` can have in place of a name."""
+
+    name: str
+
+
 class TopicPartition(NamedTuple):
     """A named tuple that identifies one partition of one topic. It sorts by topic, then by partition.
 
@@ -83,7 +89,7 @@ class Record(msgspec.Struct, Generic[K_co, V_co], frozen=True):
 
         def __init__(
             self,
-            topic: str = "",
+            topic: str | _Named = "",
             partition: int = -1,
             offset: int = NO_OFFSET,
             timestamp: int | datetime = NO_TIMESTAMP,

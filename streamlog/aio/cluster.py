@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Generator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Generator, Mapping
 from functools import partial
 from pathlib import Path
 from re import Pattern
@@ -43,19 +43,28 @@ from streamlog.client.cluster.internals import (
     runtime_of,
 )
 from streamlog.client.cluster.topic import Partition as BlockingPartition
-from streamlog.client.cluster.topic import PartitionInfo, TopicInfo
+from streamlog.client.cluster.topic import PartitionInfo, TopicInfo, records_of
 from streamlog.client.cluster.topic import Topic as BlockingTopic
 from streamlog.client.consuming.consumer import Consumer as BlockingConsumer
 from streamlog.client.groups.consumer_group import execute_run
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
+from streamlog.client.handles import (
+    Formats,
+    Handle,
+    K,
+    TopicList,
+    V,
+    formats_of,
+)
 from streamlog.client.producing.awaiting import CallersLoop
 from streamlog.client.producing.failures import attach
 from streamlog.client.queues.share_group import ShareGroup as BlockingShareGroup
 from streamlog.client.report import Report
 from streamlog.client.signatures import typed_as
 from streamlog.client.suggestions import SuggestsNames
+from streamlog.client.transactions.queue import warn_if_in_transaction
 from streamlog.metrics import Metrics
-from streamlog.record import Record
+from streamlog.record import HeadersLike, Record, RecordMetadata
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
@@ -212,7 +221,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         """The sorted names of all topics, excluding internal ones."""
         return self._blocking.topics
 
-    def topic(self, name: str) -> Topic:
+    def topic(self, name: str | Handle) -> Topic:
         """Return an existing topic.
 
         Args:
@@ -228,8 +237,32 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
 
     def _topic(self, blocking: BlockingTopic) -> Topic:
         return Topic(
-            self._workers, backend_of(self._blocking), blocking.name, self._blocking.consumer, self._blocking
+            self._workers,
+            backend_of(self._blocking),
+            blocking.name,
+            self._blocking.consumer,
+            self._blocking,
+            formats_of(blocking),
         )
+
+    @typed_as(signatures.aio_declare_topic)
+    async def declare_topic(
+        self,
+        name: str,
+        *,
+        key: Any = None,
+        value: Any = None,
+        table: bool = False,
+        partitions: int | None = None,
+        replication_factor: int | None = None,
+        config: Mapping[str, Any] | None = None,
+        replace: bool = False,
+        **options: Any,
+    ) -> Topic:
+        """Create a topic or find it, and store what it holds. See `streamlog.Cluster.declare_topic`."""
+        options.update(key=key, value=value, table=table, replace=replace)
+        options.update(partitions=partitions, replication_factor=replication_factor, config=config)
+        return self._topic(await self._workers.call(self._blocking.declare_topic, name, **options))
 
     async def create_topic(
         self,
@@ -285,7 +318,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         """
         await self._workers.call(self._blocking.alter_config, config, broker)
 
-    async def delete_topic(self, name: str) -> None:
+    async def delete_topic(self, name: str | Handle) -> None:
         """Delete a topic and its records.
 
         Args:
@@ -318,7 +351,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         return self._blocking.ui(port, allow_changes, allow_faults)
 
     async def describe_partitions(
-        self, topics: str | Iterable[str] | None = None
+        self, topics: TopicList | None = None
     ) -> dict[str, tuple[PartitionState, ...]]:
         """Return the state of many partitions in one call. See `streamlog.Cluster.describe_partitions`."""
         return await self._workers.call(self._blocking.describe_partitions, topics)
@@ -393,7 +426,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
     def consumer_group(
         self,
         group_id: str,
-        topics: str | Iterable[str] | Pattern[str] | None = None,
+        topics: TopicList | Pattern[str] | None = None,
         *,
         config: Mapping[str, Any] | None = None,
         **options: Any,
@@ -416,7 +449,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
     def share_group(
         self,
         group_id: str,
-        topics: str | Iterable[str] | None = None,
+        topics: TopicList | None = None,
         *,
         config: Mapping[str, Any] | None = None,
         **options: Any,
@@ -457,7 +490,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         self,
         group: ConsumerGroup,
         handler: Callable[[Record], Any],
-        to: str | None = None,
+        to: str | Handle | None = None,
         *,
         exactly_once: bool = True,
         workers: int = 1,
@@ -465,7 +498,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         retries: int = 0,
         backoff: float | str | timedelta = BACKOFF,
         max_backoff: float | str | timedelta | None = None,
-        dead_letters: str | None = None,
+        dead_letters: str | Handle | None = None,
         stop_at_end: bool = False,
         key_serializer: Any = None,
         value_serializer: Any = None,
@@ -682,7 +715,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
             raise first
 
 
-class Topic(TopicInfo):
+class Topic(TopicInfo[K, V]):
     """The asyncio version of `streamlog.Topic`.
 
     Get one from `cluster.topic()` or `cluster.create_topic()`. `topic[0]` is the first partition, and
@@ -698,10 +731,11 @@ class Topic(TopicInfo):
         name: str,
         make_consumer: Callable[..., BlockingConsumer],
         cluster: BlockingCluster | None = None,
+        formats: Formats | None = None,
     ) -> None:
         """Create the handle. `make_consumer` is the blocking `Cluster.consumer` method."""
-        super().__init__(backend, name, make_consumer)
-        self._blocking = BlockingTopic(backend, name, make_consumer, cluster)
+        super().__init__(backend, name, make_consumer, formats=formats)
+        self._blocking = BlockingTopic(backend, name, make_consumer, cluster, formats)
         self._make_partition = partial(Partition, workers, backend, name)
         self._workers = workers
 
@@ -715,6 +749,29 @@ class Topic(TopicInfo):
     def partitions(self) -> tuple[Partition, ...]:
         """The topic's partitions, in order."""
         return tuple(self[number] for number in range(len(self)))
+
+    async def write(
+        self,
+        value: V,
+        key: K | None = None,
+        headers: HeadersLike | None = None,
+        partition: int | None = None,
+        timestamp: int | datetime | None = None,
+    ) -> RecordMetadata:
+        """Write one record, and wait until it is stored. See `streamlog.Topic.write`.
+
+        If the task is cancelled, the record may still be stored.
+        """
+        warn_if_in_transaction("write()", self.name)
+        write = partial(records_of(self._blocking).write, value, key, headers, partition, timestamp)
+        return await self._workers.submit(write, waits=True)
+
+    async def read(self) -> AsyncIterator[Record[K, V]]:
+        """Iterate with `async for` over the committed records that the topic has now."""
+        batches = records_of(self._blocking).batches()
+        while (records := await self._workers.submit(partial(next, batches, None), waits=True)) is not None:
+            for record in records:
+                yield record
 
     async def add_partitions(self, total: int) -> None:
         """Increase the number of partitions.

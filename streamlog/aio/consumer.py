@@ -12,6 +12,7 @@ from streamlog.aio.waiting import Workers
 from streamlog.client.consuming.commits import checked_offsets
 from streamlog.client.consuming.consumer import Consumer as BlockingConsumer
 from streamlog.client.consuming.offsets import Partitions, checked_partitions
+from streamlog.client.handles import TopicList
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import milliseconds
 from streamlog.record import K_co, OffsetAndTimestamp, Record, TopicPartition, V_co
@@ -160,7 +161,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
 
     async def subscribe(
         self,
-        topics: str | Iterable[str] | Pattern[str],
+        topics: TopicList | Pattern[str],
         *,
         on_assigned: Handler | None = None,
         on_revoked: Handler | None = None,

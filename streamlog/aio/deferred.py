@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.aio.missing_await import NeedsAwait
+from streamlog.client.handles import Handle, name_of
 from streamlog.client.producing.awaiting import raise_would_block, reject_asyncio_wait
 from streamlog.client.producing.checks import checked_outgoing
 from streamlog.client.producing.producer_batch import SendFuture, SentMany, joined
@@ -36,7 +37,8 @@ class DeferredSend:
     """The pending result of a record that could not be batched immediately. Awaitable like a SendFuture."""
 
     def __init__(self, record: tuple[Any, ...]) -> None:
-        self.topic: str = record[0]
+        self.destination: str | Handle = record[0]
+        self.topic: str = name_of(self.destination)
         self.record = record
         self.batching: asyncio.Future[SendFuture] = asyncio.get_running_loop().create_future()
         self.is_reported = False
@@ -97,8 +99,9 @@ class SendingMany(NeedsAwait):
 
     _how_to_await = "`sent = await producer.send_many(...)`"
 
-    def __init__(self, topic: str, items: list[Any]) -> None:
-        self.topic = topic
+    def __init__(self, topic: str | Handle, items: list[Any]) -> None:
+        self.destination: Any = topic
+        self.topic: str = name_of(topic)
         self.batching: asyncio.Future[SentMany] = asyncio.get_running_loop().create_future()
         self.is_reported = False
         self._items = items
@@ -114,7 +117,7 @@ class SendingMany(NeedsAwait):
         while self._batched < self._count or not portions:
             await producer._wait_for_space()
             portion = portion_of(self._items, self._batched)
-            portions.append(producer._blocking.send_many(self.topic, portion))
+            portions.append(producer._blocking.send_many(self.destination, portion))
             self._batched += len(portion)
             await asyncio.sleep(0)
         self.batched(joined(portions))

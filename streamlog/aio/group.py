@@ -11,7 +11,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from streamlog.aio.consumer import Consumer, calls_of
@@ -22,6 +22,10 @@ from streamlog.client.groups.batches import BatchWorker
 from streamlog.client.groups.consumer_group import prepare_outputs, stoppable
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.groups.worker import GroupWorker, Run
+from streamlog.client.handles import (
+    Handle,
+    TopicList,
+)
 from streamlog.client.report import Report
 from streamlog.client.signatures import typed_as
 from streamlog.config import ConsumerConfig
@@ -161,7 +165,7 @@ class ConsumerGroup(Generic[K_co, V_co]):
         self,
         to: str | int | datetime | Mapping[TopicPartition, int] = "earliest",
         *,
-        topics: Iterable[str] | None = None,
+        topics: TopicList | None = None,
         dry_run: bool = False,
     ) -> dict[TopicPartition, int]:
         """Reset the group's committed offsets. The group must have no live members.
@@ -202,7 +206,7 @@ class ConsumerGroup(Generic[K_co, V_co]):
         retries: int = 0,
         backoff: float | str | timedelta = BACKOFF,
         max_backoff: float | str | timedelta | None = None,
-        dead_letters: str | None = None,
+        dead_letters: str | Handle | None = None,
         stop_at_end: bool = False,
         **options: Any,
     ) -> Report:
@@ -260,7 +264,7 @@ class ConsumerGroup(Generic[K_co, V_co]):
         retries: int = 0,
         backoff: float | str | timedelta = BACKOFF,
         max_backoff: float | str | timedelta | None = None,
-        dead_letters: str | None = None,
+        dead_letters: str | Handle | None = None,
         stop_at_end: bool = False,
         **options: Any,
     ) -> Report:

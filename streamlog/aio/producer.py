@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Generic, NoReturn
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, overload
 
 from streamlog.aio.deferred import (
     PORTION_BYTES_MAX,
@@ -30,6 +30,7 @@ from streamlog.aio.deferred import (
 )
 from streamlog.aio.missing_await import NeedsAsyncWith
 from streamlog.aio.waiting import Workers
+from streamlog.client.handles import Handle, K, V, name_of
 from streamlog.client.producing.awaiting import settled
 from streamlog.client.producing.checks import checked_outgoing
 from streamlog.client.producing.failures import attach
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
 
     from streamlog.aio.consumer import Consumer
     from streamlog.aio.transactions import Transaction
+    from streamlog.client.cluster.topic import TopicInfo
     from streamlog.client.producing.backend import LoopBackend
     from streamlog.client.transactions.backend import TransactionBackend
     from streamlog.config.durations import Seconds
@@ -143,11 +145,32 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
                 raise
             attach(exception, error)  # keep the user's exception as the primary one
 
+    @overload
+    def send(
+        self,
+        topic: TopicInfo[K, V],
+        value: V | None = None,
+        key: K | None = None,
+        headers: HeadersLike | None = None,
+        partition: int | None = None,
+        timestamp: int | datetime | None = None,
+    ) -> Awaitable[RecordMetadata]: ...
+    @overload
     def send(
         self,
         topic: str,
         value: V_contra | None = None,
         key: K_contra | None = None,
+        headers: HeadersLike | None = None,
+        partition: int | None = None,
+        timestamp: int | datetime | None = None,
+        on_delivery: None = None,
+    ) -> Awaitable[RecordMetadata]: ...
+    def send(
+        self,
+        topic: str | Handle,
+        value: Any = None,
+        key: Any = None,
         headers: HeadersLike | None = None,
         partition: int | None = None,
         timestamp: int | datetime | None = None,
@@ -164,7 +187,7 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
         periodically to apply backpressure.
 
         Args:
-            topic: The name of the topic.
+            topic: The name of the topic, or a declared topic, whose formats apply where no serializer is set.
             value: The value, as bytes or any object that `value_serializer` accepts. None is a tombstone.
             key: The key, as bytes or any object that `key_serializer` accepts. None means no key.
             headers: A dict or `(name, value)` pairs. Each value is bytes, None, or a string to send as UTF-8.
@@ -183,7 +206,7 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
             raise unknown_argument(self.send, {"on_delivery": on_delivery})
         if self._transaction is not None:
             self._transaction._check_sender()
-        record = (topic, value, key, headers, partition, timestamp)
+        record: tuple[Any, ...] = (topic, value, key, headers, partition, timestamp)
         if not self._deferred and not self._needs_look_up(topic) and not self._backend.is_full:
             return self._blocking.send(*record)
         self._backend.check_sending()
@@ -191,11 +214,17 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
         self._defer(deferred)
         return deferred
 
+    @overload
+    def send_many(
+        self, topic: TopicInfo[K, V], items: Iterable[tuple[K | None, V | None] | RecordLike[K, V]]
+    ) -> Awaitable[SentMany]: ...
+    @overload
     def send_many(
         self,
         topic: str,
         items: Iterable[tuple[K_contra | None, V_contra | None] | RecordLike[K_contra, V_contra]],
-    ) -> Awaitable[SentMany]:
+    ) -> Awaitable[SentMany]: ...
+    def send_many(self, topic: str | Handle, items: Iterable[Any]) -> Awaitable[SentMany]:
         """Queue many records in one call, which is several times faster than calling `send()` for each.
 
         As with `send()`, the records are sent whether or not you await the result, and cancelling the await
@@ -203,7 +232,7 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
         already have been sent.
 
         Args:
-            topic: The name of the topic.
+            topic: The name of the topic, or a declared topic, whose formats apply where no serializer is set.
             items: `(key, value)` pairs or `Record` objects. A `Record` supplies its key, value, headers,
                 timestamp and partition.
 
@@ -219,7 +248,7 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
         must_wait = bool(self._deferred) or self._needs_look_up(topic) or backend.is_full
         if not must_wait and len(portion_of(listed)) == len(listed):
             sending = SendingMany(topic, listed)
-            sending.batched(blocking.send_many(topic, listed))
+            sending.batched(blocking.send_many(sending.destination, listed))
             return sending
         backend.check_sending()
         sending = SendingMany(topic, list(listed))  # copy, because the caller may modify the list
@@ -228,7 +257,7 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
 
     def send_columns(
         self,
-        topic: str,
+        topic: str | Handle,
         values: Sequence[bytes | None],
         keys: Sequence[bytes | None] | None = None,
         *,
@@ -259,7 +288,7 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
         """
         if self._transaction is not None:
             self._transaction._check_sender()
-        backend = self._backend
+        backend, topic = self._backend, name_of(topic)
         backend.check_sending()
         columns: tuple[Any, ...] = (values, keys, timestamps, headers)
         if backend.needs_topic(topic):
@@ -389,7 +418,7 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
             finally:
                 self._on_close(self)
 
-    def partitions_for(self, topic: str) -> list[int]:
+    def partitions_for(self, topic: str | Handle) -> list[int]:
         """Return the partition numbers of a topic.
 
         Args:
@@ -405,12 +434,10 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
 
     # -- deferred records ----------------------------------------------------------------------------------
 
-    def _needs_look_up(self, topic: str) -> bool:
+    def _needs_look_up(self, topic: str | Handle) -> bool:
         """Return whether sending to a topic would block, to create it or to register its schemas."""
-        serializer = self._serializer
-        return self._backend.needs_topic(topic) or (
-            serializer is not None and not serializer.is_prepared(topic)
-        )
+        name, serializer = self._serializer.for_topic(topic)
+        return self._backend.needs_topic(name) or not serializer.is_prepared(name)
 
     async def _finish(self, finish: Callable[[Seconds | None], None], timeout: Seconds | None) -> None:
         try:
@@ -460,8 +487,8 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
             try:
                 if self._backend.needs_topic(deferred.topic):
                     await self._workers.call(self._backend.look_up, deferred.topic)
-                serializer = None if isinstance(deferred, SendingColumns) else self._serializer
-                if serializer is not None and not serializer.is_prepared(deferred.topic):
+                _, serializer = self._serializer.for_topic(deferred.destination)
+                if not isinstance(deferred, SendingColumns) and not serializer.is_prepared(deferred.topic):
                     self._backend.buffer_of(deferred.topic)  # a missing topic must not get a subject
                     await self._workers.call(serializer.prepare, deferred.topic)
                 await deferred.add_to_batches(self)

@@ -15,6 +15,9 @@ from streamlog.aio.time_limit import call_with_timeout
 from streamlog.client import signatures
 from streamlog.client.groups.consumer_group import stoppable
 from streamlog.client.groups.error_policy import BACKOFF
+from streamlog.client.handles import (
+    Handle,
+)
 from streamlog.client.queues.share_consumer import WAIT_MS, share_engine_of
 from streamlog.client.queues.share_group import (
     consumer_config_of,
@@ -96,7 +99,7 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
 
     async def schedule(
         self,
-        topic: str,
+        topic: str | Handle,
         value: V_contra | None,
         key: Any = None,
         *,
@@ -162,7 +165,7 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
         backoff: Seconds = BACKOFF,
         max_backoff: Seconds | None = None,
         timeout: Seconds | None = None,
-        dead_letters: str | None = None,
+        dead_letters: str | Handle | None = None,
         stop_at_end: bool = False,
         **options: Any,
     ) -> Report:

@@ -1,6 +1,6 @@
-"""Apply the serdes that need a record's topic and headers: those of the schema registry, and Confluent's.
+"""Apply serdes to whole records. Those of the schema registry, and Confluent's, need the topic and headers.
 
-    producer:  RecordSerializer(topic, key, value, headers) --> key, value, headers
+    producer:  RecordSerializer.serialize(topic, key, value, headers) --> key, value, headers
     consumer:  deserializer(record) --> key or value
 
 A failure of the registry is not a failure of the record, so it is never reported as a `SerializationError` or
@@ -10,16 +10,17 @@ A failure of the registry is not a failure of the record, so it is never reporte
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client import serde
-from streamlog.errors import ConfigError
+from streamlog.client.handles import Formats, Handle, formats_of
+from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.schemas import SchemaRegistryUnavailableError, is_fault_of_record
+from streamlog.values.foreign_types import changed_class
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.schemas import HasSchemas
-    from streamlog.config import ProducerConfig
     from streamlog.record import Record
 
 HeaderList = list[tuple[str, "bytes | None"]]
@@ -29,6 +30,8 @@ _FRAMES_MAX: Final = 10_000
 
 def needs_record(spec: object) -> bool:
     """Return whether a serializer or deserializer option needs more than the key or value itself."""
+    if isinstance(spec, ByTopic):
+        return any(map(needs_record, spec.serdes.values()))
     return _of_registry(spec) is not None or _is_confluent(spec)
 
 
@@ -116,25 +119,58 @@ class _Side:
 
 
 class RecordSerializer:
-    """A producer's key and value serializers, at least one of which needs the topic."""
+    """A key serializer and a value serializer. Data without one is passed on unchecked."""
 
-    def __init__(self, config: ProducerConfig, cluster: HasSchemas) -> None:
+    def __init__(
+        self,
+        key: object,
+        value: object,
+        cluster: HasSchemas,
+        options: tuple[str, str] = ("key_serializer", "value_serializer"),
+    ) -> None:
+        """Raise ConfigError if a serializer is invalid. `options` has their names, for error messages."""
+        self._given, self._cluster = (key, value), cluster
+        self._plain_key, self._plain_value = map(serde.resolve_serializer, (key, value), options)
         self._sides: list[_Side] = []
-        self._key = self._function(config.key_serializer, "key_serializer", cluster)
-        self._value = self._function(config.value_serializer, "value_serializer", cluster)
+        self._key = self._function(key, options[0], self._plain_key)
+        self._value = self._function(value, options[1], self._plain_value)
+        self.converts = self._plain_key is not None or self._plain_value is not None
+        """Whether there is any serializer."""
         self.adds_headers = any(side.adds_headers for side in self._sides)
         """Whether a serializer may add a header, so that `columns` cannot be used."""
         self._prepared: set[str] = set()
+        self._of_handles: dict[str, tuple[Formats, RecordSerializer]] = {}
 
-    def _function(self, spec: object, option: str, cluster: HasSchemas) -> Callable[[str, Any, Any], Any]:
+    def _function(
+        self, spec: object, option: str, plain: serde.Serializer | None
+    ) -> Callable[[str, Any, Any], Any]:
         if needs_record(spec):
-            self._sides.append(_Side(spec, option, cluster))
+            self._sides.append(_Side(spec, option, self._cluster))
             return self._sides[-1].serialize
-        plain = serde.resolve_serializer(spec, option)
         return lambda topic, value, headers: value if plain is None else plain(value)
 
-    def __call__(self, topic: str, key: Any, value: Any, headers: Any) -> tuple[Any, Any, Any]:
+    def for_topic(self, topic: str | Handle) -> tuple[str, RecordSerializer]:
+        """Return a topic's name and its serializer. A handle's formats apply where no serializer was given."""
+        if not isinstance(topic, Handle):
+            return topic, self
+        name, formats = topic.name, topic._formats
+        if formats is None:
+            return name, self
+        known = self._of_handles.get(name)
+        if known is None or known[0] is not formats:
+            key, value = self._given
+            serializer = RecordSerializer(key or formats.key, value or formats.value, self._cluster)
+            known = self._of_handles[name] = formats, serializer
+        return name, known[1]
+
+    def serialize(self, topic: str, key: Any, value: Any, headers: Any) -> tuple[Any, Any, Any]:
         """Serialize a record, and return its key, value and headers."""
+        if not self._sides:
+            if self._plain_key is not None:
+                key = self._plain_key(key)
+            if self._plain_value is not None:
+                value = self._plain_value(value)
+            return key, value, headers
         if headers:  # a forwarded record's schema ids describe bytes that are being replaced
             headers = self._without_ids(headers)
         if not self.adds_headers:
@@ -148,27 +184,25 @@ class RecordSerializer:
         replaced = [_SCHEMA_HEADERS[side.option.startswith("value")] for side in self._sides]
         return [header for header in check_headers(headers) if header[0] not in replaced]
 
-    def columns(self, topic: str, keys: Iterable[Any], values: Iterable[Any]) -> tuple[list[Any], list[Any]]:
+    def columns(self, topic: str, keys: list[Any], values: list[Any]) -> tuple[list[Any], list[Any]]:
         """Serialize the keys and values of records that have no headers."""
+        if not self._sides:
+            return (
+                keys if self._plain_key is None else list(map(self._plain_key, keys)),
+                values if self._plain_value is None else list(map(self._plain_value, values)),
+            )
         key, value = self._key, self._value
         return [key(topic, item, None) for item in keys], [value(topic, item, None) for item in values]
 
     def is_prepared(self, topic: str) -> bool:
-        """Return whether `prepare` has succeeded for a topic, so that serializing does not block."""
-        return topic in self._prepared
+        """Return whether serializing for a topic does not block, because `prepare` has succeeded or is not needed."""
+        return not self._sides or topic in self._prepared
 
     def prepare(self, topic: str) -> None:
         """Register or look up the schemas for a topic."""
         for side in self._sides:
             side.bind(topic).prepare()
         self._prepared.add(topic)
-
-
-def record_serializer(config: ProducerConfig, cluster: HasSchemas) -> RecordSerializer | None:
-    """Return the serializer for whole records, or None if the producer's serializers need no topic."""
-    if needs_record(config.key_serializer) or needs_record(config.value_serializer):
-        return RecordSerializer(config, cluster)
-    return None
 
 
 class RecordDeserializer:
@@ -202,9 +236,46 @@ class RecordDeserializer:
         return True
 
 
+class ByTopic:
+    """The deserializer option of a consumer whose topics have different formats. Other topics stay bytes."""
+
+    def __init__(self, serdes: Mapping[str, object], option: str, cluster: HasSchemas) -> None:
+        self.serdes, self._is_key = serdes, option.startswith("key")
+        self._functions = {
+            topic: record_deserializer(bound_deserializer(spec, option, cluster), option)
+            for topic, spec in serdes.items()
+        }
+
+    def __call__(self, record: Record) -> Any:
+        if (function := self._functions.get(record.topic)) is not None:
+            return function(record)
+        return record.key if self._is_key else record.value
+
+    def may_block(self, record: Record) -> bool:
+        """Return whether the record's schema may have to be looked up."""
+        function = self._functions.get(record.topic)
+        return isinstance(function, RecordDeserializer) and function.may_block(record)
+
+
+def declared_deserializers(topics: Iterable[Any], cluster: HasSchemas) -> dict[str, object]:
+    """Return the deserializer options that the handles among some topics bring."""
+    topics = list(topics)
+    declared = {topic.name: formats for topic in topics if (formats := formats_of(topic))}
+    options: dict[str, object] = {}
+    for side in ("key", "value") if declared else ():
+        serdes = {name: getattr(formats, side) for name, formats in declared.items()}
+        option = f"{side}_deserializer"
+        options[option] = serdes[topics[0].name] if len(topics) == 1 else ByTopic(serdes, option, cluster)
+    return options
+
+
 def bound_deserializer(spec: object, option: str, cluster: HasSchemas) -> object:
     """Return the value of a deserializer option, bound to the cluster if it needs whole records."""
-    return RecordDeserializer(spec, option, cluster) if needs_record(spec) else spec
+    return (
+        RecordDeserializer(spec, option, cluster)
+        if needs_record(spec) and not isinstance(spec, ByTopic)
+        else spec
+    )
 
 
 def record_deserializer(spec: object, option: str) -> Callable[[Record], Any] | None:
@@ -213,7 +284,7 @@ def record_deserializer(spec: object, option: str) -> Callable[[Record], Any] | 
     Raises:
         ConfigError: `spec` is not a valid deserializer.
     """
-    if isinstance(spec, RecordDeserializer):
+    if isinstance(spec, (RecordDeserializer, ByTopic)):
         return spec
     found = serde.deserializing_function(spec, option)
     if found is None:
@@ -232,3 +303,29 @@ def record_deserializer(spec: object, option: str) -> Callable[[Record], Any] | 
             raise serde.deserialization_error(option, name, data, error) from error
 
     return deserialize
+
+
+def check_readable(
+    verb: str,
+    given: object,
+    record: Record,
+    key_of: Callable[[Record], Any] | None,
+    value_of: Callable[[Record], Any] | None,
+) -> None:
+    """Raise SerializationError if the serialized record of a value would fail or mislead its readers."""
+
+    def rejection(reason: str) -> SerializationError:
+        message = f"cannot {verb} {given!r:.80} to {record.topic!r}, because {reason}"
+        return SerializationError(message, topic=record.topic)
+
+    try:
+        if key_of is not None:
+            key_of(record)
+        read_back = record.value if value_of is None else value_of(record)
+    except DeserializationError as error:
+        raise rejection(f"it could not be read: {error}") from error
+    if classes := changed_class(given, read_back):
+        raise rejection(
+            f"{classes[0].__name__} would be read as {classes[1].__name__}; declare a union of all the classes, "
+            f"which needs {serde.UNION_MEMBERS}"
+        )

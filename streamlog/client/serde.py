@@ -44,6 +44,7 @@ from typing_extensions import TypeVar
 from streamlog import pitfalls
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.wording import closest
+from streamlog.values.dataclass_unions import by_tag, tagging, tags_of
 from streamlog.values.foreign_types import (
     decode_hook,
     encode_hook,
@@ -55,6 +56,8 @@ from streamlog.values.foreign_types import (
 )
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
     from streamlog.client.cluster.schemas import HasSchemas
     from streamlog.client.schema_registry import References
 
@@ -65,7 +68,8 @@ Deserializer = Callable[["bytes | None"], object]
 
 SHOWN_CHARS_MAX = 80
 UNION_MEMBERS = (
-    "pydantic models with a Literal field that names the type, or msgspec.Struct classes with tag=True"
+    "dataclasses, pydantic models with a Literal field that names the type, "
+    "or msgspec.Struct classes with tag=True"
 )
 _BYTES_TYPES = frozenset({bytes, type(None)})
 
@@ -93,6 +97,17 @@ class Serde(msgspec.Struct, Generic[T], frozen=True):
 
     def __repr__(self) -> str:
         return f"<Serde {self.name}>"
+
+
+class TypedSerde(Serde[T], frozen=True, kw_only=True):
+    """A built-in serde that keeps its type, from which a topic's description is derived."""
+
+    of_type: Any = None
+
+    @property
+    def format(self) -> str:
+        """The name without the type: "json", "msgpack" or "text"."""
+        return self.name.partition("(")[0]
 
 
 class BoundSerde(Protocol[T]):
@@ -193,13 +208,16 @@ def json(of_type: None = None) -> Serde[Any]: ...
 @overload
 def json(of_type: type[T]) -> Serde[T]: ...
 @overload
+def json(of_type: TypeForm[T]) -> Serde[T]: ...
+@overload
 def json(of_type: object) -> Serde[Any]: ...
 def json(of_type: Any = None) -> Serde[Any]:
     """Create a serde for UTF-8 JSON.
 
     Args:
         of_type: The type to decode into and validate against, such as a dataclass, `msgspec.Struct`,
-            pydantic model, `TypedDict` or `list[int]`, or a union of pydantic models or of tagged structs.
+            pydantic model, `TypedDict` or `list[int]`, or a union of dataclasses, of pydantic models or of tagged
+            structs. A union of dataclasses writes the class name in the field `type`.
             By default, any JSON value is accepted.
 
     Returns:
@@ -224,6 +242,8 @@ def json(of_type: Any = None) -> Serde[Any]:
 def msgpack(of_type: None = None) -> Serde[Any]: ...
 @overload
 def msgpack(of_type: type[T]) -> Serde[T]: ...
+@overload
+def msgpack(of_type: TypeForm[T]) -> Serde[T]: ...
 @overload
 def msgpack(of_type: object) -> Serde[Any]: ...
 def msgpack(of_type: Any = None) -> Serde[Any]:
@@ -369,8 +389,17 @@ def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any) -> Serd
     encode = encoder(enc_hook=encode_hook).encode
     encode_key = encoder(enc_hook=encode_hook, order="deterministic").encode
     if of_type is None:
-        return Serde(encode, decoder().decode, name, encode_key)
+        return TypedSerde(encode, decoder().decode, name, encode_key)
     classes = union_members(of_type)
+    try:
+        tags = tags_of(classes)
+    except TypeError as error:
+        raise ConfigError(f"unsupported type for {name}: {error}", option=codec, value=name) from None
+    if tags:
+        decode = by_tag(
+            decoder, {tag: _typed_decoder(cls, decoder, codec, name) for cls, tag in tags.items()}
+        )
+        return TypedSerde(tagging(encode, tags), decode, name, tagging(encode_key, tags), of_type=of_type)
     is_model_union = len(classes) > 1 and all(map(is_pydantic, classes))
     adapter = pydantic_adapter(of_type) if is_model_union or is_pydantic(of_type) else None
     if adapter is None:
@@ -380,7 +409,7 @@ def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any) -> Serd
     else:
         decode = _chained(decoder().decode, adapter.validate_python)
     if not (is_model_union or _is_record_class(of_type)):
-        return Serde(encode, decode, name, encode_key)
+        return TypedSerde(encode, decode, name, encode_key, of_type=of_type)
 
     @lru_cache
     def omitted_fields(cls: type) -> list[str]:
@@ -407,7 +436,7 @@ def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any) -> Serd
 
         return serialize
 
-    return Serde(checked(encode), decode, name, checked(encode_key))
+    return TypedSerde(checked(encode), decode, name, checked(encode_key), of_type=of_type)
 
 
 def _chained(first: Callable[[bytes], Any], second: Callable[[Any], Any]) -> Callable[[bytes], Any]:
@@ -483,7 +512,7 @@ def resolve_serializer(spec: object, option: str) -> Serializer | None:
     Raises:
         ConfigError: `spec` is not a valid serializer.
     """
-    serde = _named(spec, option)
+    serde = named(spec, option)
     if serde is BYTES:
         return None
     if serde is not None:
@@ -511,7 +540,7 @@ def resolve_deserializer(spec: object, option: str) -> Deserializer | None:
 
 def deserializing_function(spec: object, option: str) -> tuple[Callable[[Any], object], str] | None:
     """Return the function and the name of a deserializer option, or `None` if the data stays as bytes."""
-    serde = _named(spec, option)
+    serde = named(spec, option)
     if serde is BYTES:
         return None
     return (_callable(spec, option), _name_of(spec)) if serde is None else (serde.deserialize, serde.name)
@@ -598,7 +627,7 @@ def deserialization_error(option: str, name: str, data: bytes, reason: Exception
     )
 
 
-def _named(spec: object, option: str) -> Serde[Any] | None:
+def named(spec: object, option: str) -> Serde[Any] | None:
     """Resolve None, a `Serde` or a serde's name to a `Serde`. Return None for anything else."""
     if spec is None:
         return BYTES

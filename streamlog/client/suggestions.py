@@ -136,6 +136,7 @@ ARGUMENTS: Final[Mapping[str, Mapping[str, str]]] = {
         "topic_configs": "config",
         "if_not_exists": "exist_ok",
     },
+    "declare_topic": {**_FORMATS, "num_partitions": "partitions", "topic_configs": "config"},
     "alter_config": {"topic_configs": "config", "configs": "config"},
     "stream": {**_FORMATS, "time": "timestamp", "timestamp_extractor": "timestamp"},
     "table": {**_FORMATS, "name": "store", "materialized": "store"},

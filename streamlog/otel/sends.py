@@ -17,9 +17,11 @@ from typing import Any
 
 from opentelemetry.trace import Span
 
+from streamlog.aio.cluster import Topic as AsyncTopic
 from streamlog.aio.deferred import DeferredSend, SendingMany
 from streamlog.aio.producer import Producer as AsyncProducer
 from streamlog.aio.share_group import ShareGroup as AsyncShareGroup
+from streamlog.client.cluster.topic import Topic
 from streamlog.client.producing.checks import check_headers, split_items
 from streamlog.client.producing.producer import Producer
 from streamlog.client.producing.producer_batch import SendFuture, SentMany
@@ -45,6 +47,8 @@ def wrap_sends(tracing: Tracing) -> None:
         tracing.replace(producer, "send", _traced_send)
         tracing.replace(producer, "send_many", _traced_send_many)
         tracing.replace(producer, "send_columns", _traced_send_columns)
+    tracing.replace(Topic, "write", _traced_write)
+    tracing.replace(AsyncTopic, "write", _traced_async_write)
     tracing.replace(ShareGroup, "schedule", _traced_schedule)
     tracing.replace(AsyncShareGroup, "schedule", _traced_async_schedule)
 
@@ -159,6 +163,39 @@ def _end_after_batches(span: Span, sent: SentMany) -> None:
         future.add_done_callback(on_delivery)
     if not futures:
         span.end()
+
+
+def _traced_write(tracing: Tracing, write: Method) -> Method:
+    def traced(
+        self: Any, value: Any, key: Any = None, headers: Any = None, *rest: Any, **options: Any
+    ) -> Any:
+        if not _is_traced(tracing):
+            return write(self, value, key, headers, *rest, **options)
+        with _writing(tracing, self.name, record_attributes(key, value), headers) as with_context:
+            return write(self, value, key, with_context, *rest, **options)
+
+    return traced
+
+
+def _traced_async_write(tracing: Tracing, write: Method) -> Method:
+    async def traced(
+        self: Any, value: Any, key: Any = None, headers: Any = None, *rest: Any, **options: Any
+    ) -> Any:
+        if not tracing.is_on:
+            return await write(self, value, key, headers, *rest, **options)
+        with _writing(tracing, self.name, record_attributes(key, value), headers) as with_context:
+            return await write(self, value, key, with_context, *rest, **options)
+
+    return traced
+
+
+@contextmanager
+def _writing(tracing: Tracing, topic: str, attributes: Attributes, headers: Any) -> Iterator[Headers]:
+    """Run a call of `Topic.write` in a span, and yield its headers with the context."""
+    span, [with_context] = tracing.start_send("send", topic, attributes, [check_headers(headers or ())])
+    with ended_on_error(span):
+        yield with_context
+    span.end()
 
 
 def _traced_schedule(tracing: Tracing, schedule: Method) -> Method:

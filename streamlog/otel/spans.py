@@ -14,6 +14,7 @@ from opentelemetry import context, trace
 from opentelemetry.context import Context
 from opentelemetry.trace import Link, Span, SpanContext, SpanKind, StatusCode, TracerProvider
 
+from streamlog.client.handles import Handle, name_of
 from streamlog.client.queues.job import Job
 from streamlog.errors.redacting import describe_error
 from streamlog.otel.propagation import creation_context, custom_context, extract, headers_of, merged
@@ -51,12 +52,12 @@ class Tracing:
             setattr(owner, name, original)
 
     def start_send(
-        self, operation: str, topic: str, attributes: Attributes, all_headers: Sequence[Headers]
+        self, operation: str, topic: str | Handle, attributes: Attributes, all_headers: Sequence[Headers]
     ) -> tuple[Span, list[Headers]]:
         """Start the span for records that are being sent. Also return their headers with its context."""
         kept = [custom_context(headers) if headers else None for headers in all_headers]
         kind = SpanKind.CLIENT if kept and all(kept) else SpanKind.PRODUCER
-        span = self._start(operation, topic, kind, None, attributes, kept)
+        span = self._start(operation, name_of(topic), kind, None, attributes, kept)
         added = headers_of(span)
         return span, [
             headers if custom else merged(headers, added)

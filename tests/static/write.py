@@ -175,13 +175,15 @@ from datetime import timedelta
 from re import Pattern
 from typing import Any, Literal, Protocol, TypeAlias, overload
 
-from typing_extensions import TypeVar, Unpack
+from typing_extensions import TypeForm, TypeVar, Unpack
 
 from streamlog import aio
 from streamlog.aio.consumer_calls import Handler
+from streamlog.client.cluster.topic import Topic, TopicInfo
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.events.event_store import EventStore
 from streamlog.client.groups.consumer_group import ConsumerGroup
+from streamlog.client.handles import Handle, TopicList
 from streamlog.client.producing.producer import Producer
 from streamlog.client.queues.job import Job
 from streamlog.client.queues.share_consumer import ShareConsumer
@@ -237,6 +239,7 @@ METHODS = {
     "consumer_group": Method("MemberOptions"),
     "share_group": Method("ShareGroupOptions"),
     "event_store": Method("TopicOptions", serde=""),
+    "declare_topic": Method("TopicOptions", serde=""),
     "process": Method("MemberOptions", "ConsumerGroup", passed_on=TO_MEMBER),
     "group_consumer": Method("MemberOptions", "ConsumerGroup"),
     "group_run": Method("MemberOptions", "ConsumerGroup", passed_on=TO_MEMBER),
@@ -301,6 +304,39 @@ def outputs(name: str, is_aio: bool) -> list[tuple[str, str]]:
     return [("", "Any")]
 
 
+def of_handles(name: str, prefix: str) -> Iterator[tuple[str, str]]:
+    """Yield the parameters and the result of each overload whose types come from a declared topic."""
+    if name == "declare_topic":
+        keys, values = declared_sides("key"), declared_sides("value")
+        for key, value in product(keys, values):
+            for table, deleted in (("Literal[False] = ...", ""), ("bool", " | None")):
+                parameters = f"name: str, *, {key.parameter}, {value.parameter}, table: {table}"
+                yield parameters, f"{prefix}Topic[{key.type}, {value.type}{deleted}]"
+    topics = "group_id: str, topics: Handle[K, V] | Iterable[Handle[K, V]]"
+    if name == "consumer_group":
+        yield topics, f"{prefix}ConsumerGroup[K, V]"
+    if name == "share_group":
+        yield topics, f"{prefix}ShareGroup[K, V, V]"
+    if name == "process":
+        handler = f"Callable[[Record[GroupK, GroupV]], _{'Async' * bool(prefix)}Outputs[Sent]]"
+        yield (
+            f"group: {prefix}ConsumerGroup[GroupK, GroupV], handler: {handler}, to: TopicInfo[Any, Sent]",
+            "Report",
+        )
+
+
+def declared_sides(side: str) -> list[Side]:
+    """Return the alternatives for `declare_topic`. Strings come before `TypeForm`, which takes them for types."""
+    variable = side[0].upper()
+    return [
+        Side(f'{side}: Literal["bytes"] | None = ...', "bytes"),
+        Side(f'{side}: Literal["str"]', "str"),
+        Side(f'{side}: Literal["int64"]', "int"),
+        Side(f"{side}: type[{variable}] | Serde[{variable}] | str", variable),
+        Side(f"{side}: TypeForm[{variable}]", variable),
+    ]
+
+
 def overloads(full_name: str, function: ast.FunctionDef | ast.AsyncFunctionDef) -> Iterator[str]:
     """Yield the lines that declare one method."""
     name = full_name.removeprefix("aio_")
@@ -308,7 +344,9 @@ def overloads(full_name: str, function: ast.FunctionDef | ast.AsyncFunctionDef) 
     group = f"{prefix}{method.group}[GroupK, GroupV]"
     own = {key: f"    {key}: Any" for key in method.passed_on} | keyword_parameters(function)
     own = {
-        key: text for key, text in own.items() if not re.fullmatch(r"stop_at_end|key|value|.*serializer", key)
+        key: text
+        for key, text in own.items()
+        if not re.fullmatch(r"stop_at_end|key|value|table|.*serializer", key)
     }
     options = f"keywords.{method.options}"
     yield ""
@@ -320,6 +358,13 @@ def overloads(full_name: str, function: ast.FunctionDef | ast.AsyncFunctionDef) 
     define = "async def" if isinstance(function, ast.AsyncFunctionDef) else "def"
     # Editors show the docstring of the first overload for all of them, and do not find the method's own.
     body = f"\n    {json.dumps(ast.get_docstring(function))}"
+    for listed_text, returned in of_handles(name, prefix):
+        is_first_of_many = name == "declare_topic" and body != " ..."
+        yield "@overload" + "  # type: ignore[performance-limit, unused-ignore]" * is_first_of_many
+        yield f"{define} {full_name}(self: object, {listed_text}, **options: Unpack[{options}]) -> {returned}:{body}"
+        body = " ..."
+    if name == "declare_topic":
+        return
     for (key, value), (serializers, result) in product(combinations(method), outputs(name, bool(prefix))):
         types, sent = f"{key.type}, {value.type}", ", Sent" * (name == "share_group")
         if key.type == "Any":

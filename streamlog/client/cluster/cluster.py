@@ -26,6 +26,15 @@ from streamlog.client.cluster.registry import closes_in_thread, registry
 from streamlog.client.cluster.schemas import HasSchemas
 from streamlog.client.cluster.sql import HasSql
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
+from streamlog.client.handles import (
+    Formats,
+    Handle,
+    TopicList,
+    formats_of,
+    has_formats,
+    listed,
+    name_of,
+)
 from streamlog.client.lifeline import Lifeline
 from streamlog.client.retrying import retried
 from streamlog.client.signatures import typed_as
@@ -163,7 +172,7 @@ class Cluster(
         self._check_open()
         return self._admin.add_broker()
 
-    def reassign(self, topic: str, assignment: Mapping[int, Iterable[int] | None]) -> None:
+    def reassign(self, topic: str | Handle, assignment: Mapping[int, Iterable[int] | None]) -> None:
         """Start moving partitions to other brokers (KIP-455).
 
         This method returns as soon as the reassignment has started. The old replicas are removed once the new
@@ -184,10 +193,13 @@ class Cluster(
             ConfigError: `assignment` is not a mapping of that form.
         """
         self._check_open()
-        self._admin.reassign(topic, assignment)
+        self._admin.reassign(name_of(topic), assignment)
 
     def elect_leaders(
-        self, topic: str | None = None, partitions: Iterable[int] | None = None, election: str = "preferred"
+        self,
+        topic: str | Handle | None = None,
+        partitions: Iterable[int] | None = None,
+        election: str = "preferred",
     ) -> None:
         """Trigger a leader election (KIP-460).
 
@@ -205,7 +217,7 @@ class Cluster(
             EligibleLeadersNotAvailableError: No replica can become the leader.
         """
         self._check_open()
-        self._admin.elect_leaders(topic, partitions, election)
+        self._admin.elect_leaders(name_of(topic), partitions, election)
 
     @property
     def config(self) -> dict[str, str]:
@@ -238,7 +250,7 @@ class Cluster(
         self._check_open()
         return sorted(topic.name for topic in list(self._backend.topics.values()) if not topic.is_hidden)
 
-    def topic(self, name: str) -> Topic:
+    def topic(self, name: str | Handle) -> Topic:
         """Return an existing topic.
 
         Args:
@@ -251,13 +263,76 @@ class Cluster(
             UnknownTopicOrPartitionError: The topic does not exist.
         """
         self._check_open()
-        self._backend.topic(name)
-        return self._topic(name)
+        self._backend.topic(name_of(name))
+        return self._topic(name_of(name), formats_of(name))
 
-    def _topic(self, name: str) -> Topic:
+    def _topic(self, name: str, formats: Formats | None = None) -> Topic:
         from streamlog.client.cluster.topic import Topic
 
-        return Topic(self._backend, name, self.consumer, self)
+        return Topic(self._backend, name, self.consumer, self, formats)
+
+    @typed_as(signatures.declare_topic)
+    def declare_topic(
+        self,
+        name: str,
+        *,
+        key: Any = None,
+        value: Any = None,
+        table: bool = False,
+        partitions: int | None = None,
+        replication_factor: int | None = None,
+        config: Mapping[str, Any] | None = None,
+        replace: bool = False,
+        **options: Any,
+    ) -> Topic:
+        """Create a topic or find it, and store what it holds. Call this at every start of the program.
+
+        SQL, sinks, the console and the commands then read the topic with these types, in any process. A topic that
+        this call creates keeps its records unless a retention is given. No option of an existing topic is changed.
+
+        Args:
+            name: The topic name.
+            key: The type of the keys, a format name or a serde. `str`, `int`, `UUID`, `date` and enums are written
+                as plain text, and other types as JSON. By default, keys are bytes.
+            value: The type of the values, a format name or a serde. A class, or a union of classes, is written as
+                JSON. By default, values are bytes.
+            table: Whether a record replaces the earlier one with its key. Such a topic is compacted by default.
+            partitions: The number of partitions. Defaults to the cluster's `num_partitions`.
+            replication_factor: The number of replicas. Defaults to the cluster's `default_replication_factor`.
+            config: Topic options under Kafka's names.
+            replace: Discard the topic's earlier descriptions. Its records stay as they are.
+            **options: Topic options as keywords, such as `retention_ms="30d"`. See `TopicConfig`.
+
+        Returns:
+            The topic. It is accepted wherever a topic's name is, and brings its formats.
+
+        Raises:
+            ConfigError: A format or an option is invalid.
+            TopicAlreadyExistsError: An option differs, as with `create_topic(exist_ok=True)`, or an earlier
+                declaration has another key format, kind or field type.
+
+        Example:
+            ```python
+            orders = cluster.declare_topic("orders", key=str, value=Order, partitions=4)
+            orders.write(Order(1, Decimal("9.50")), key="alice")
+            ```
+        """
+        from streamlog.client.cluster.declaring import declare_topic
+
+        check_topic_options(self.declare_topic, options)
+        self._check_open()
+        formats = declare_topic(
+            self,
+            name,
+            key=key,
+            value=value,
+            table=table,
+            replace=replace,
+            partitions=partitions,
+            replication_factor=replication_factor,
+            overrides={**topic_overrides(config), **topic_overrides(options)},
+        )
+        return self._topic(name, formats)
 
     def create_topic(
         self,
@@ -325,7 +400,7 @@ class Cluster(
         check_declaration(self, name, partitions, replication_factor, overrides)
         return self._topic(name)
 
-    def delete_topic(self, name: str) -> None:
+    def delete_topic(self, name: str | Handle) -> None:
         """Delete a topic and all its records.
 
         Args:
@@ -335,7 +410,7 @@ class Cluster(
             UnknownTopicOrPartitionError: The topic does not exist.
         """
         self._check_open()
-        self._backend.delete_topic(name)
+        self._backend.delete_topic(name_of(name))
 
     # -- clients ---------------------------------------------------------------------------------------------
 
@@ -365,10 +440,10 @@ class Cluster(
     def _make_producer(self, config: ProducerConfig, loop: CallersLoop | None = None) -> Producer:
         """Create a producer from parsed options. `loop` is the caller's event loop, which must not block."""
         from streamlog.client.producing.producer import Producer  # lazy: speeds up programs that only read
-        from streamlog.client.record_serdes import record_serializer
+        from streamlog.client.record_serdes import RecordSerializer
 
         self._check_open()
-        serializer = record_serializer(config, self)
+        serializer = RecordSerializer(config.key_serializer, config.value_serializer, self)
         backend, lifeline = self._clients.producer(config, loop), Lifeline()
         producer = Producer(backend, self._producers.remove, None, serializer)
         handle = Producer(backend, lambda _: self._producers.remove(producer), lifeline, serializer)
@@ -408,7 +483,7 @@ class Cluster(
 
             detached = {name: bound_deserializer(spec, name, self) for name, spec in detached.items()}
         consumer = self._clients.consumer(msgspec.structs.replace(config, **detached), self._consumers.remove)
-        handle = consumer_handle(consumer, msgspec.structs.replace(consumer.config, **given), lifeline)
+        handle = consumer_handle(consumer, msgspec.structs.replace(consumer.config, **given), lifeline, self)
         self._consumers.add(consumer, handle, lifeline)
         return handle
 
@@ -416,7 +491,7 @@ class Cluster(
     def consumer_group(
         self,
         group_id: str,
-        topics: str | Iterable[str] | Pattern[str] | None = None,
+        topics: TopicList | Pattern[str] | None = None,
         *,
         config: Mapping[str, Any] | None = None,
         **options: Any,
@@ -428,7 +503,8 @@ class Cluster(
         Args:
             group_id: The name of the group.
             topics: A topic name, several names, or a compiled regular expression. It can be omitted if you
-                only inspect or manage the group.
+                only inspect or manage the group. Declared topics bring their formats, and make the group read
+                only committed records by default.
             config: Consumer options for the members, under Kafka's names.
             **options: Consumer options as keywords. They take precedence over `config`. See `ConsumerConfig`.
 
@@ -441,7 +517,6 @@ class Cluster(
         """
         from streamlog.client.cluster.letters import open_outputs
         from streamlog.client.cluster.offset_history import OffsetHistory
-        from streamlog.client.consuming.assignment import checked_topics
         from streamlog.client.groups.consumer_group import ConsumerGroup
 
         self._check_open()
@@ -450,12 +525,15 @@ class Cluster(
                 f"invalid group_id={group_id!r}: expected a non-empty string", group_id=group_id
             )
         parsed = self._clients.consumer_config.from_options({**options, "group_id": group_id}, config)
-        wanted = None if topics is None else checked_topics(topics)
+        topics = listed(topics)
+        given = {str(name).replace(".", "_") for name in (*options, *(config or ()))}
+        if has_formats(topics) and "isolation_level" not in given:
+            parsed = parsed.replaced({"isolation_level": "read_committed"})
         on_reset = self._consumers.deferred_commits.discard
         return ConsumerGroup(
             self._backend,
             group_id,
-            wanted,
+            topics,
             parsed,
             self._make_consumer,
             on_reset,
@@ -468,7 +546,7 @@ class Cluster(
         self,
         group: ConsumerGroup,
         handler: Callable[[Record], Any],
-        to: str | None = None,
+        to: str | Handle | None = None,
         *,
         exactly_once: bool = True,
         workers: int = 1,
@@ -476,7 +554,7 @@ class Cluster(
         retries: int = 0,
         backoff: float | str | timedelta = BACKOFF,
         max_backoff: float | str | timedelta | None = None,
-        dead_letters: str | None = None,
+        dead_letters: str | Handle | None = None,
         stop_at_end: bool = False,
         key_serializer: Any = None,
         value_serializer: Any = None,
@@ -494,7 +572,8 @@ class Cluster(
             handler: A function that takes a `Record` and returns `None` (no output), a value (sent with the
                 input record's key), a `(key, value)` tuple, a `Record`, or a list or generator of these. A
                 record that names a topic, such as `Record("alerts", value=...)`, is sent to that topic.
-            to: The output topic. It can be omitted if every output is a `Record` that names its topic.
+            to: The output topic. It can be omitted if every output is a `Record` that names its topic. A
+                declared topic brings its formats.
             exactly_once: Commit the output and the offsets of each poll in one transaction, and read only
                 committed records. If false, delivery is at least once: offsets are committed after the output
                 has been written.
@@ -540,7 +619,7 @@ class Cluster(
         self,
         group: ConsumerGroup,
         handler: Callable[[Record], Any],
-        to: str | None,
+        to: str | Handle | None,
         exactly_once: bool,
         workers: int,
         policy: ErrorPolicy,

@@ -1,7 +1,7 @@
 """The compacted topic in which applications, queries, connectors and handlers describe what they read and write.
 
 The descriptions only serve `Cluster.flow`. A component runs even if it cannot write its description, for
-example because its user may not create the topic. `offset_history` and `sink_positions` keep their
+example because its user may not create the topic. `descriptions`, `offset_history` and `sink_positions` keep their
 records in the same topic.
 """
 
@@ -96,20 +96,27 @@ def components(cluster: Cluster) -> dict[str, Component]:
     return found
 
 
-def write_values(cluster: Cluster, values: Mapping[bytes, bytes | None]) -> None:
+def write_values(
+    cluster: Cluster, values: Mapping[bytes, bytes | None], timeout_ms: int = TIMEOUT_MS
+) -> None:
     """Write records to the topic, which is created if necessary."""
     if FLOW_TOPIC not in backend_of(cluster).topics:
         DerivedTopics(cluster).create(FLOW_TOPIC, 1, COMPACTED)
     with cluster.producer(
-        max_block_ms=TIMEOUT_MS, request_timeout_ms=TIMEOUT_MS, delivery_timeout_ms=2 * TIMEOUT_MS
+        max_block_ms=timeout_ms, request_timeout_ms=timeout_ms, delivery_timeout_ms=2 * timeout_ms
     ) as producer:
         for sent in [producer.send(FLOW_TOPIC, value, key=key) for key, value in values.items()]:
             sent.result()
 
 
 def latest_values(cluster: Cluster) -> dict[bytes | None, bytes | None]:
-    """Return the latest value of each key in the topic."""
+    """Return the latest value of each key in the topic, in the order in which the keys were added."""
     if FLOW_TOPIC not in backend_of(cluster).topics:
         return {}
     partition = cluster.topic(FLOW_TOPIC)[0]
-    return {record.key: record.value for record in partition.read(partition.log_start_offset, RECORDS_MAX)}
+    values: dict[bytes | None, bytes | None] = {}
+    for record in partition.read(partition.log_start_offset, RECORDS_MAX):
+        if values.get(record.key) is None:  # a key that was deleted does not keep its position
+            values.pop(record.key, None)
+        values[record.key] = record.value
+    return values

@@ -5,8 +5,14 @@ The web console is in a higher layer (`ui`), so it is imported by name on first 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
+
+from streamlog.client.handles import (
+    TopicList,
+    listed,
+    name_of,
+)
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -42,9 +48,7 @@ class InspectingMixin:
     _check_open: Callable[[], None]
     _called_before_closing: dict[object, Callable[[], None]]
 
-    def describe_partitions(
-        self, topics: str | Iterable[str] | None = None
-    ) -> dict[str, tuple[PartitionState, ...]]:
+    def describe_partitions(self, topics: TopicList | None = None) -> dict[str, tuple[PartitionState, ...]]:
         """Return the leaders, replicas, offsets and sizes of many partitions in one call.
 
         Unlike the properties of `Partition`, this method does not wait for a failover. The offsets of a
@@ -59,7 +63,7 @@ class InspectingMixin:
         from streamlog.client.cluster.partition_states import partition_states
 
         self._check_open()
-        return partition_states(self._backend, [topics] if isinstance(topics, str) else topics)
+        return partition_states(self._backend, None if topics is None else map(name_of, listed(topics)))
 
     def ui(self, port: int = 0, allow_changes: bool = False, allow_faults: bool = False) -> Console:
         """Start the web console for this cluster in background threads.

@@ -24,9 +24,7 @@ if TYPE_CHECKING:
     from os import PathLike
 
     from streamlog.client.cluster.listening import Listener
-    from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.state_store import StateStore
-    from streamlog.config import ConsumerConfig
     from streamlog.runtime import Task
 
 UNCOLLECTED_MAX: Final = 16
@@ -53,11 +51,6 @@ class PrivateCluster(Cluster):
 
     def state_store(self, name: str, directory: str | PathLike[str] | None = None) -> StateStore:
         return self._cluster.state_store(name, directory)  # an open store must not keep the handle alive
-
-    def _make_consumer(self, config: ConsumerConfig) -> Consumer:
-        consumer = super()._make_consumer(config)
-        vars(consumer)["_cluster_handle"] = self  # producers, topics and groups already refer to it
-        return consumer
 
     def _close(self, *, exit_exception: BaseException | None = None, commit: bool = True) -> None:
         self._cluster._close(exit_exception=exit_exception, commit=commit)

@@ -5,10 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client import signatures
+from streamlog.client.handles import (
+    TopicList,
+)
 from streamlog.client.signatures import typed_as
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Mapping
 
     from streamlog.client.admin import Admin
     from streamlog.client.queues.share_group import ShareGroup
@@ -26,7 +29,7 @@ class HasShareGroups:
     def share_group(
         self,
         group_id: str,
-        topics: str | Iterable[str] | None = None,
+        topics: TopicList | None = None,
         *,
         config: Mapping[str, Any] | None = None,
         **options: Any,

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from streamlog.broker.partitions.reading import corrupt_at, settled_view_of, view_of
 from streamlog.client.cluster.options import topic_overrides
 from streamlog.client.consuming.offsets import checked_count
+from streamlog.client.handles import Formats, Handle, K, V
 from streamlog.client.retrying import FAILING_OVER, retried, through_failover
 from streamlog.client.suggestions import check_topic_options
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC, PartitionImage, TopicImage
@@ -25,7 +26,7 @@ from streamlog.errors import (
     UnsupportedOperationError,
 )
 from streamlog.errors.wording import invalid_argument, plural
-from streamlog.record import Record, TopicPartition
+from streamlog.record import HeadersLike, Record, RecordMetadata, TopicPartition
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
     from streamlog.client.backend import Backend, LogBackend
     from streamlog.client.cluster.arrow import TopicView
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster.topic_records import TopicRecords
     from streamlog.client.consuming.consumer import Consumer
 
 READ_BYTES_MAX = 8 * 1024 * 1024
@@ -281,6 +283,16 @@ def committed_reader(topic: Topic) -> Consumer:
     return topic._make_consumer(**_VIEW_CONSUMER_OPTIONS)
 
 
+def records_of(topic: Topic) -> TopicRecords:
+    """Return the object that writes and reads a topic's records."""
+    if topic._records is None:
+        from streamlog.client.cluster.topic_records import TopicRecords
+
+        assert topic._cluster is not None
+        topic._records = TopicRecords(topic._cluster, topic.name, topic._formats)
+    return topic._records
+
+
 def record_counts(topic: Topic) -> dict[int, int]:
     """Count the records in each partition.
 
@@ -299,14 +311,14 @@ def record_counts(topic: Topic) -> dict[int, int]:
     }
 
 
-class TopicInfo:
+class TopicInfo(Handle[K, V]):
     """The metadata and configuration of a topic, shared by the blocking and asyncio APIs.
 
     Attributes:
         name (str): The topic name.
     """
 
-    __slots__ = ("name", "_backend", "_make_consumer", "_cluster")
+    __slots__ = ("_backend", "_make_consumer", "_cluster", "_records")
 
     def __init__(
         self,
@@ -314,12 +326,15 @@ class TopicInfo:
         name: str,
         make_consumer: Callable[..., Consumer],
         cluster: Cluster | None = None,
+        formats: Formats | None = None,
     ) -> None:
         """Create a handle. Use `Cluster.topic` instead of calling this directly."""
         self.name = name
         self._backend = backend
         self._make_consumer = make_consumer
         self._cluster = cluster
+        self._formats = formats
+        self._records: TopicRecords | None = None
 
     def __repr__(self) -> str:
         try:
@@ -378,11 +393,11 @@ class TopicInfo:
         return self._backend.topic(self.name)
 
 
-class Topic(TopicInfo):
+class Topic(TopicInfo[K, V]):
     """A topic, which behaves as a sequence of its partitions.
 
-    Get one from `Cluster.create_topic` or `Cluster.topic`. `topic[0]` is the first partition, and
-    `len(topic)` is the number of partitions.
+    Get one from `Cluster.declare_topic`, which gives it formats, or from `Cluster.create_topic` or `Cluster.topic`.
+    `topic[0]` is the first partition, and `len(topic)` is the number of partitions.
 
     Attributes:
         name (str): The topic name.
@@ -426,6 +441,47 @@ class Topic(TopicInfo):
     def partitions(self) -> tuple[Partition, ...]:
         """The partitions, in order of their numbers."""
         return tuple(Partition(self._backend, self.name, number) for number in range(len(self)))
+
+    def write(
+        self,
+        value: V,
+        key: K | None = None,
+        headers: HeadersLike | None = None,
+        partition: int | None = None,
+        timestamp: int | datetime | None = None,
+    ) -> RecordMetadata:
+        """Write one record, and wait until it is stored. This method is thread-safe, and works after a fork.
+
+        It is never part of a transaction. To write many records quickly, or atomically, pass the topic to a producer.
+
+        Args:
+            value: The value, of the declared type. In a table, None deletes the row of `key`.
+            key: The key, of the declared type. A table requires one.
+            headers: A dict or `(name, value)` pairs, as in `Producer.send`.
+            partition: The partition to write to. By default, the key determines it.
+            timestamp: An aware `datetime`, or milliseconds since the epoch. Defaults to the current time.
+
+        Returns:
+            The partition, offset and timestamp of the record.
+
+        Raises:
+            SerializationError: The key or value has the wrong type, or its class could not read it back.
+            RecordTooLargeError: The record is larger than the topic's `max.message.bytes`.
+            UnknownTopicOrPartitionError: The topic or partition does not exist.
+        """
+        return records_of(self).write(value, key, headers, partition, timestamp)
+
+    def read(self) -> Iterator[Record[K, V]]:
+        """Iterate over the committed records that the topic has now. Those of each partition are in order.
+
+        Yields:
+            The records, with keys and values of the declared types. For a table, these are its changes.
+
+        Raises:
+            DeserializationError: A record does not have the declared type.
+        """
+        for records in records_of(self).batches():
+            yield from records
 
     def add_partitions(self, total: int) -> None:
         """Increase the number of partitions.

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from streamlog import pitfalls
 from streamlog.broker.coordinators.read_history import Start, history_of
+from streamlog.client.handles import TopicList, listed, name_of
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import (
     ConfigError,
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.engine import ConsumerEngine
 
 Listener = Callable[[list[TopicPartition]], object]
-Topics: TypeAlias = str | Iterable[str] | Pattern[str]
+Topics: TypeAlias = TopicList | Pattern[str]
 
 
 def checked_topics(topics: Topics) -> tuple[str, ...] | Pattern[str]:
@@ -39,11 +40,10 @@ def checked_topics(topics: Topics) -> tuple[str, ...] | Pattern[str]:
         if isinstance(topics.pattern, str):
             return topics
         raise _invalid_topics(topics)
-    if isinstance(topics, str):
-        topics = (topics,)
+    topics = listed(topics)
     if isinstance(topics, (bytes, Mapping)) or not isinstance(topics, Iterable):
         raise _invalid_topics(topics)
-    names = tuple(topics)
+    names: tuple[str, ...] = tuple(name_of(topic) for topic in topics)
     for name in names:
         if isinstance(name, str) and name.startswith("^"):
             raise InvalidTopicError(

@@ -10,6 +10,7 @@ from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, Assign
 from streamlog.client.consuming.engine import ConsumerEngine
 from streamlog.client.consuming.offsets import Partitions, checked_count, checked_partitions
 from streamlog.client.consuming.polled_list import PolledList
+from streamlog.client.handles import has_formats, listed
 from streamlog.client.retrying import retried
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import milliseconds
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
     from streamlog.client.backend import Backend
+    from streamlog.client.cluster.schemas import HasSchemas
     from streamlog.client.consuming.assignment import Listener, Topics
     from streamlog.client.consuming.backend import ConsumerBackend
     from streamlog.client.lifeline import Lifeline
@@ -244,7 +246,8 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
 
         Args:
             topics: A topic name, several names, or a compiled regular expression. A pattern is matched at the
-                start of each name, and also applies to topics that are created later.
+                start of each name, and also applies to topics that are created later. A declared topic brings
+                its formats, which apply where no deserializer is set.
             on_assigned: Called after partitions are assigned to this consumer.
             on_revoked: Called before partitions are revoked, while their offsets can still be committed.
             on_lost: Called when the consumer was removed from the group and its partitions may already belong
@@ -258,7 +261,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         if others:
             raise unknown_argument(self.subscribe, others)
         self._engine.check_usable()
-        lifeline = self._lifeline
+        lifeline, topics = self._lifeline, listed(topics)
         if lifeline is None:
             self._engine.assignment.subscribe(topics, (on_assigned, on_revoked, on_lost))
             return
@@ -273,6 +276,18 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         except StreamlogError:
             lifeline.callbacks.update(before)
             raise
+        self._use_formats(topics)
+
+    def _use_formats(self, topics: Any) -> None:
+        """Decode with the formats of the declared topics among `topics`, instead of earlier ones."""
+        if not has_formats(topics):
+            self._engine.use_formats()
+            return
+        from streamlog.client.record_serdes import bound_deserializer, declared_deserializers
+
+        cluster: HasSchemas = vars(self)["_cluster_handle"]
+        options = declared_deserializers(topics, cluster)
+        self._engine.use_formats(*(bound_deserializer(spec, name, cluster) for name, spec in options.items()))
 
     def unsubscribe(self) -> None:
         """Leave the group or clear a manual assignment.
@@ -282,6 +297,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         """
         self._engine.check_usable()
         self._engine.assignment.unsubscribe()
+        self._engine.use_formats()
 
     @property
     def subscription(self) -> frozenset[str]:
@@ -602,13 +618,15 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         self._engine.close(exit_exception=exit_exception)
 
 
-def consumer_handle(consumer: Consumer, config: ConsumerConfig, lifeline: Lifeline) -> Consumer:
+def consumer_handle(
+    consumer: Consumer, config: ConsumerConfig, lifeline: Lifeline, cluster: HasSchemas
+) -> Consumer:
     """Return a handle for the application that shares the consumer's engine.
 
     `config` contains the deserializers that the application originally passed.
     """
     handle = object.__new__(type(consumer))
-    vars(handle).update(vars(consumer), config=config, _lifeline=lifeline)
+    vars(handle).update(vars(consumer), config=config, _lifeline=lifeline, _cluster_handle=cluster)
     return handle
 
 

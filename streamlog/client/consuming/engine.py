@@ -85,14 +85,7 @@ class ConsumerEngine:
         self.config = config
         self.runtime = cluster.runtime
         self.clock = cluster.runtime.clock
-        self.deserialize_key = _deserializer(config.key_deserializer, "key_deserializer")
-        self.deserialize_value = _deserializer(config.value_deserializer, "value_deserializer")
-        self._may_block: list[Callable[[Record], bool]] = [
-            deserializer.may_block
-            for deserializer in (self.deserialize_key, self.deserialize_value)
-            if deserializer and hasattr(deserializer, "may_block")
-        ]
-        """Tests for records whose deserializers may have to look up a schema."""
+        self._set_deserializers(config.key_deserializer, config.value_deserializer)
         self.assigned: dict[TopicPartition, AssignedPartition] = {}
         self.filled: dict[AssignedPartition, None] = {}
         """Partitions that may have decoded records. This avoids scanning thousands of assigned partitions."""
@@ -274,6 +267,22 @@ class ConsumerEngine:
                 return
             group_changes = () if self.membership is None else self.membership.changes
             yield assigned, group_changes, self.clock.monotonic_ns() + ITERATION_CHECK_NS
+
+    def _set_deserializers(self, key: object, value: object) -> None:
+        self.deserialize_key: Deserializer | None = _deserializer(key, "key_deserializer")
+        self.deserialize_value: Deserializer | None = _deserializer(value, "value_deserializer")
+        self._may_block: list[Callable[[Record], bool]] = [
+            deserializer.may_block
+            for deserializer in (self.deserialize_key, self.deserialize_value)
+            if deserializer and hasattr(deserializer, "may_block")
+        ]
+        """Tests for records whose deserializers may have to look up a schema."""
+
+    def use_formats(self, key: object = None, value: object = None) -> None:
+        """Apply the deserializers of declared topics, where the consumer's options have none."""
+        self._set_deserializers(self.config.key_deserializer or key, self.config.value_deserializer or value)
+        if self.deserialize_key is not None or self.deserialize_value is not None:
+            self.collect_fast = None  # it returns records as bytes
 
     def _deserialized(self, assigned: AssignedPartition, record: Record) -> Record:
         try:

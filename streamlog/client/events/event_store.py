@@ -17,11 +17,15 @@ from streamlog.client.events.pending import pending_events, warn_of_pending
 from streamlog.client.events.reading import read_key
 from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.partitioner import Crc32Partitioner
-from streamlog.client.record_serdes import bound_deserializer, record_deserializer, record_serializer
+from streamlog.client.record_serdes import (
+    RecordSerializer,
+    bound_deserializer,
+    check_readable,
+    record_deserializer,
+)
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS
 from streamlog.client.timeouts import milliseconds
 from streamlog.client.transactions.queue import warn_if_in_transaction
-from streamlog.config import ProducerConfig
 from streamlog.config.durations import AWARE_DATETIME, timestamp_ms
 from streamlog.core.cluster.topic_changes import is_event_store
 from streamlog.errors import (
@@ -36,7 +40,7 @@ from streamlog.errors import (
 )
 from streamlog.errors.wording import invalid_argument
 from streamlog.record import NO_TIMESTAMP, Headers, Record
-from streamlog.values.foreign_types import changed_class, is_pydantic
+from streamlog.values.foreign_types import is_pydantic
 
 if TYPE_CHECKING:
     from streamlog.client.backend import LogBackend
@@ -332,24 +336,9 @@ class EventStore(Generic[K, V]):
                 given, headers, timestamp = event, (), now_ms
             _, value, headers = self._serialize(key, given, headers)
             if self._may_be_unreadable:
-                self._check_readable(given, Record(self.name, key=data, value=value, headers=headers))
+                stored: Record = Record(self.name, key=data, value=value, headers=headers)
+                check_readable("append", given, stored, self._key_of, self._value_of)
             yield value, headers, timestamp
-
-    def _check_readable(self, event: object, record: Record) -> None:
-        """Reject an event that would fail or mislead every later read of its key, since it cannot be deleted."""
-        problem = f"cannot append {event!r:.80} to {self.name!r}, because"
-        try:
-            if self._key_of is not None:
-                self._key_of(record)
-            read_back = record.value if self._value_of is None else self._value_of(record)
-        except DeserializationError as error:
-            raise SerializationError(f"{problem} it could not be read: {error}", topic=self.name) from error
-        if classes := changed_class(event, read_back):
-            raise SerializationError(
-                f"{problem} {classes[0].__name__} would be read as {classes[1].__name__}; declare a union of "
-                f"all the classes, which needs {serde.UNION_MEMBERS}",
-                topic=self.name,
-            )
 
     def _deserialized(self, records: list[Record]) -> list[Record]:
         key_of, value_of = self._key_of, self._value_of
@@ -398,15 +387,10 @@ def _serializer(
                 option=option,
                 value=spec,
             )
-    key_bytes = serde.resolve_serializer(key, "key") or partial(serde.to_bytes, option="key")
-    value_bytes = serde.resolve_serializer(value, "value") or partial(serde.to_bytes, option="value")
-    config = ProducerConfig.from_options({"key_serializer": key, "value_serializer": value})
-    with_schemas = record_serializer(config, cluster)
-    if with_schemas is None:
-        return lambda key, value, headers: (key_bytes(key), value_bytes(value), headers)
+    serializer = RecordSerializer(key, value, cluster, ("key", "value"))
 
     def serialize(key: Any, value: Any, headers: Headers) -> tuple[bytes | None, bytes | None, Headers]:
-        key, value, headers = with_schemas(topic, key, value, headers)
+        key, value, headers = serializer.serialize(topic, key, value, headers)
         return serde.to_bytes(key, "key"), serde.to_bytes(value, "value"), tuple(headers or ())
 
     return serialize

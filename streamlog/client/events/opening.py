@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog import pitfalls
 from streamlog.client.cluster.declarations import check_declaration
+from streamlog.client.cluster.descriptions import describe
 from streamlog.client.cluster.internals import backend_of, is_remote
 from streamlog.client.cluster.options import topic_overrides
+from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.events.event_store import EventStore, partition_of
 from streamlog.client.events.reading import index_progress
 from streamlog.client.retrying import TRANSIENT_ERRORS
@@ -17,6 +19,7 @@ from streamlog.config import TopicConfig
 from streamlog.core.cluster.topic_changes import EVENT_STORE, is_event_store, validate_topic_name
 from streamlog.errors import ConfigError, StreamlogError, TopicAlreadyExistsError, UnsupportedOperationError
 from streamlog.errors.wording import plural
+from streamlog.values.descriptions import EVENTS, Description
 
 if TYPE_CHECKING:
     from streamlog.client.backend import LogBackend
@@ -62,6 +65,10 @@ def open_event_store(
         backend.check_may_write(f"turning topic {name!r} into an event store")
         backend.alter_topic(name, {**_declaration(backend.topic(name).config)})
     if not backend.directory.read_only:
+        # Bytes can hold any format, so a tool that opens the store with them contradicts no other program.
+        encodings = encoding_of(declared_serde(key, "key")), encoding_of(declared_serde(value, "value"))
+        keys, values = (None if encoding.format == "bytes" else encoding for encoding in encodings)
+        describe(cluster, name, Description(keys, values, EVENTS))
         _await_index(backend, name, is_started=is_converted)
     _warn_of_missing_events(backend, name, is_converted=is_converted)
     return store

@@ -12,9 +12,16 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.client import signatures
+from streamlog.client.consuming.assignment import Topics, checked_topics
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.groups.group_offsets import GroupOffsets
+from streamlog.client.handles import (
+    Handle,
+    TopicList,
+    listed,
+    name_of,
+)
 from streamlog.client.report import Report
 from streamlog.client.retrying import retried
 from streamlog.client.signatures import typed_as
@@ -120,7 +127,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         self,
         backend: Backend,
         group_id: str,
-        topics: tuple[str, ...] | Pattern[str] | None,
+        topics: Topics | None,
         config: ConsumerConfig,
         make_consumer: Callable[[ConsumerConfig], Consumer],
         on_reset: Callable[[str], None] = lambda group_id: None,
@@ -132,7 +139,9 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         self._open_outputs = open_outputs
         self._on_reset = on_reset
         self.config = config
-        self._topics = topics
+        self._topics = None if topics is None else checked_topics(topics)
+        self._subscription = tuple(topics) if isinstance(topics, Iterable) else topics
+        """The same topics, with the handles that bring their formats."""
         self._make_consumer = make_consumer
         self._offsets = GroupOffsets(backend, group_id, config)
 
@@ -175,7 +184,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         Raises:
             ConfigError: No topics were passed to `Cluster.consumer_group`, or an option is invalid.
         """
-        topics = self._topics
+        topics = self._subscription
         if topics is None:
             raise ConfigError(
                 f"no topics were specified for group {self.group_id!r}; pass them with "
@@ -283,7 +292,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         self,
         to: str | int | datetime | Mapping[TopicPartition, int] = "earliest",
         *,
-        topics: Iterable[str] | None = None,
+        topics: TopicList | None = None,
         dry_run: bool = False,
     ) -> dict[TopicPartition, int]:
         """Change the committed offsets. The group must have no live members.
@@ -317,7 +326,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
                     group_id=self.group_id,
                     members=len(members),
                 )
-            chosen = None if topics is None else {topics} if isinstance(topics, str) else set(topics)
+            chosen = None if topics is None else {name_of(topic) for topic in listed(topics)}
             target = self._offsets.target(to, self.topics, chosen)
             if target and not dry_run:
                 self._offsets.store(target, RESET if self.group_id.startswith(SINK_PREFIX) else "")
@@ -353,7 +362,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         retries: int = 0,
         backoff: float | str | timedelta = BACKOFF,
         max_backoff: float | str | timedelta | None = None,
-        dead_letters: str | None = None,
+        dead_letters: str | Handle | None = None,
         stop_at_end: bool = False,
         **options: Any,
     ) -> Report:
@@ -413,7 +422,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         retries: int = 0,
         backoff: float | str | timedelta = BACKOFF,
         max_backoff: float | str | timedelta | None = None,
-        dead_letters: str | None = None,
+        dead_letters: str | Handle | None = None,
         stop_at_end: bool = False,
         **options: Any,
     ) -> Report:

@@ -13,6 +13,10 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, Final, NoReturn
 
+from streamlog.client.handles import (
+    Handle,
+    name_of,
+)
 from streamlog.config.durations import duration_ms
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors.schemas import is_fault_of_record
@@ -67,7 +71,7 @@ class ErrorPolicy:
         on_error: str | Callable[[Record, Exception], Any],
         retries: int = 0,
         backoff: object = BACKOFF,
-        dead_letters: str | None = None,
+        dead_letters: str | Handle | None = None,
         max_backoff: object = None,
         *,
         backoff_ms_max: int = BACKOFF_MS_MAX,
@@ -79,6 +83,7 @@ class ErrorPolicy:
         check_on_error(on_error)
         if isinstance(retries, bool) or not isinstance(retries, int) or retries < 0:
             reject_argument("retries", retries, "an integer >= 0")
+        dead_letters = name_of(dead_letters)
         if dead_letters is not None:
             if not isinstance(dead_letters, str):
                 reject_argument("dead_letters", dead_letters, "the name of a topic")

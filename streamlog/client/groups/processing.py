@@ -31,11 +31,12 @@ from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.groups.handling import GroupRun
 from streamlog.client.groups.worker import GroupWorker, Handled, complete
+from streamlog.client.handles import Handle, name_of
 from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
 from streamlog.client.producing.producer import backend_of
-from streamlog.client.record_serdes import record_serializer
-from streamlog.client.serde import resolve_serializer, to_bytes
+from streamlog.client.record_serdes import RecordSerializer
+from streamlog.client.serde import to_bytes
 from streamlog.config import ProducerConfig
 from streamlog.errors import (
     CommitFailedError,
@@ -85,7 +86,7 @@ class ProcessRun(GroupRun):
         backend: Backend,
         group: ConsumerGroup,
         handler: Callable[[Record], Any],
-        to: str | None,
+        to: str | Handle | None,
         *,
         exactly_once: bool,
         workers: int,
@@ -102,17 +103,15 @@ class ProcessRun(GroupRun):
         serializers: dict[str, Any] = {name: options.pop(name) for name in SERIALIZERS if name in options}
         super().__init__(backend, group, handler, workers, policy, options)
         self._backend = backend
-        self.to = to
+        self._to, self.to = to, name_of(to)
         self.exactly_once = exactly_once
         self.history = history
         self._make_producer = make_producer
         self._producer_options = _merged(producer_options, serializers)
         config = ProducerConfig.from_options({}, self._producer_options)
-        self._serialize_key = resolve_serializer(config.key_serializer, "key_serializer")
-        self._serialize_value = resolve_serializer(config.value_serializer, "value_serializer")
-        self._serialize_record = record_serializer(config, cluster)
+        self._serializer = RecordSerializer(config.key_serializer, config.value_serializer, cluster)
         self.sizes = make_sizes(config, self._producer_options)
-        is_plain = to is not None and self._serialize_key is None and self._serialize_value is None
+        is_plain = to is not None and not self._serializer.for_topic(to)[1].converts
         self._plain_bytes_max = max(0, config.max_request_size - RECORD_OVERHEAD_BYTES) if is_plain else 0
         """A bytes key and value need no further checks if their total size is below this."""
 
@@ -189,20 +188,14 @@ class ProcessRun(GroupRun):
         elif type(result) is not bytes and is_record_like(result):
             named = result
             key, result = named.key, named.value
-        topic = self.to if named is None else _topic_of(named, read) or self.to
-        headers = getattr(named, "headers", None)
-        if self._serialize_record is not None:
-            if topic is None:
-                return None, (key, result)
-            key, result, headers = self._serialize_record(topic, key, result, headers)
-            if headers and named is None:
-                named = Record(topic)
-        else:
-            key = key if self._serialize_key is None else self._serialize_key(key)
-            result = result if self._serialize_value is None else self._serialize_value(result)
+        destination = self._to if named is None else _topic_of(named, read) or self._to
+        if destination is None:
+            return None, (key, result)
+        topic, serializer = self._serializer.for_topic(destination)
+        key, result, headers = serializer.serialize(topic, key, result, getattr(named, "headers", None))
+        if headers and named is None:
+            named = Record(topic)
         key, value = to_bytes(key, "key_serializer"), to_bytes(result, "value_serializer")
-        if topic is None:
-            return None, (key, value)
         size = RECORD_OVERHEAD_BYTES + len(key or b"") + len(value or b"")
         if named is None:
             self.sizes.check(size, topic)
@@ -355,7 +348,7 @@ def check_process(group: object, to: object, exactly_once: object) -> None:
     """Raise ConfigError if an argument of `Cluster.process` is invalid."""
     for option, value, kind, allowed in (
         ("group", group, ConsumerGroup, 'a group: cluster.consumer_group("name", ["topic"])'),
-        ("to", to, (str, type(None)), "the name of a topic, or None where each output names its own"),
+        ("to", to, (str, Handle, type(None)), "the name of a topic, or None where each output names its own"),
         ("exactly_once", exactly_once, bool, "True or False"),
     ):
         if not isinstance(value, kind):
@@ -387,14 +380,14 @@ def _was_read(record: Any) -> bool:
     return getattr(record, "offset", NO_OFFSET) not in (None, NO_OFFSET)
 
 
-def _topic_of(named: Any, read: Record) -> str | None:
+def _topic_of(named: Any, read: Record) -> str | Handle | None:
     """Return the topic that an output names, or None.
 
     A forwarded record's input topic is ignored, because writing to it would create an endless loop.
     """
     if _was_read(named) and named.topic == read.topic:
         return None
-    topic: str | None = named.topic or None
+    topic: str | Handle | None = named.topic or None
     return topic
 
 

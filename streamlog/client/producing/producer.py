@@ -15,17 +15,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, NoReturn
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, overload
 from zlib import crc32
 
 from streamlog._native import speedups
+from streamlog.client.handles import Handle, K, V, name_of
 from streamlog.client.producing.checks import check_headers, checked_columns, checked_outgoing, split_items
 from streamlog.client.producing.failures import attach
 from streamlog.client.producing.gate import Gate
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, Outgoing, headers_bytes
 from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture, SentMany, joined
 from streamlog.client.producing.topic_buffer import TopicBuffer
-from streamlog.client.serde import resolve_serializer, to_bytes
+from streamlog.client.serde import to_bytes
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
 from streamlog.config import ProducerConfig
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
+    from streamlog.client.cluster.topic import TopicInfo
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.lifeline import Lifeline
     from streamlog.client.producing.backend import ProducerBackend
@@ -71,8 +73,8 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         self,
         backend: ProducerBackend,
         on_close: Callable[[Producer], object],
-        lifeline: Lifeline | None = None,
-        serialize_record: RecordSerializer | None = None,
+        lifeline: Lifeline | None,
+        serializer: RecordSerializer,
     ) -> None:
         config = backend.config
         self._lifeline = lifeline
@@ -80,9 +82,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         # `send` looks for a topic's buffer here first. It is empty if every record must go to the backend.
         self._topics = backend.topics
         self._on_close = on_close
-        self._serialize_record = serialize_record
-        self._serialize_key = resolve_serializer(config.key_serializer, "key_serializer")
-        self._serialize_value = resolve_serializer(config.value_serializer, "value_serializer")
+        self._serializer = serializer
         self._default_timeout_ms = config.delivery_timeout_ms + DELIVERY_GRACE_MS
 
     def __repr__(self) -> str:
@@ -103,11 +103,32 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
 
     # -- sending ---------------------------------------------------------------------------------------------
 
+    @overload
+    def send(
+        self,
+        topic: TopicInfo[K, V],
+        value: V | None = None,
+        key: K | None = None,
+        headers: HeadersLike | None = None,
+        partition: int | None = None,
+        timestamp: int | datetime | None = None,
+    ) -> SendFuture: ...
+    @overload
     def send(
         self,
         topic: str,
         value: V_contra | None = None,
         key: K_contra | None = None,
+        headers: HeadersLike | None = None,
+        partition: int | None = None,
+        timestamp: int | datetime | None = None,
+        on_delivery: None = None,
+    ) -> SendFuture: ...
+    def send(
+        self,
+        topic: str | Handle,
+        value: Any = None,
+        key: Any = None,
         headers: HeadersLike | None = None,
         partition: int | None = None,
         timestamp: int | datetime | None = None,
@@ -123,7 +144,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         the future or, if you never read it, by `flush()` and `close()`.
 
         Args:
-            topic: The name of the topic.
+            topic: The name of the topic, or a declared topic, whose formats apply where no serializer is set.
             value: The value, as bytes or any object that `value_serializer` accepts. None is a tombstone.
             key: The key, as bytes or any object that `key_serializer` accepts. None means no key.
             headers: A dict or `(name, value)` pairs. Each value is bytes, None, or a string to send as UTF-8.
@@ -155,6 +176,9 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             raise unknown_argument(self.send, {"on_delivery": on_delivery})
         if not is_current[0]:
             forks.notice()
+        serializer = self._serializer
+        if type(topic) is not str:
+            topic, serializer = serializer.for_topic(topic)
         try:
             buffer = self._topics[topic]
             is_known = buffer.image is buffer.images.get(topic)
@@ -164,8 +188,8 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             buffer = self._backend.buffer_of(topic)
         key_data: Any = key
         data: Any = value
-        if buffer.serializes:
-            key_data, data, headers = self._serialized(topic, key, value, headers)
+        if serializer.converts:
+            key_data, data, headers = serializer.serialize(topic, key, value, headers)
         if type(data) is not bytes and data is not None:
             data = to_bytes(data, "value_serializer")
         if type(key_data) is not bytes and key_data is not None:
@@ -201,27 +225,24 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
                     return future
         return self._backend.append(buffer, partition, key_data, data, checked, timestamp, size)
 
-    def _serialized(self, topic: str, key: Any, value: Any, headers: Any) -> tuple[Any, Any, Any]:
-        if self._serialize_record is not None:
-            return self._serialize_record(topic, key, value, headers)
-        if self._serialize_key is not None:
-            key = self._serialize_key(key)
-        if self._serialize_value is not None:
-            value = self._serialize_value(value)
-        return key, value, headers
-
+    @overload
+    def send_many(
+        self, topic: TopicInfo[K, V], items: Iterable[tuple[K | None, V | None] | RecordLike[K, V]]
+    ) -> SentMany: ...
+    @overload
     def send_many(
         self,
         topic: str,
         items: Iterable[tuple[K_contra | None, V_contra | None] | RecordLike[K_contra, V_contra]],
-    ) -> SentMany:
+    ) -> SentMany: ...
+    def send_many(self, topic: str | Handle, items: Iterable[Any]) -> SentMany:
         """Send many records in one call, which is several times faster than calling `send()` for each.
 
         This method raises the same errors as `send()`. If it does, records before the offending one may
         already have been sent.
 
         Args:
-            topic: The name of the topic.
+            topic: The name of the topic, or a declared topic, whose formats apply where no serializer is set.
             items: `(key, value)` pairs or `Record` objects. A `Record` supplies its key, value, headers,
                 timestamp and partition.
 
@@ -244,27 +265,22 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         self._backend.check_open()
         listed: list[Any] = items if isinstance(items, list) else list(items)
         columns = split_items(listed)
-        of_records = self._serialize_record
-        if columns is None or (of_records is not None and of_records.adds_headers):
+        name, serializer = self._serializer.for_topic(topic)
+        if columns is None or serializer.adds_headers:
             return self._send_mixed(topic, listed)
         keys, values, are_bytes = columns
-        if of_records is not None:
-            self._backend.buffer_of(topic)  # a missing topic must not get a subject
-            keys, values = of_records.columns(topic, keys, values)
-        else:
-            if self._serialize_key is not None:
-                keys = [self._serialize_key(key) for key in keys]
-            if self._serialize_value is not None:
-                values = [self._serialize_value(value) for value in values]
-        if not are_bytes or self._serialize_key is not None or self._serialize_value is not None:
+        if serializer.converts:
+            self._backend.buffer_of(name)  # a missing topic must not get a subject
+            keys, values = serializer.columns(name, keys, values)
+        if not are_bytes or serializer.converts:
             keys, values = checked_columns(keys, values)
-        now_ms = self._backend.buffer_of(topic).wall_ns() // 1_000_000
-        sent = self._backend.append_columns(topic, Outgoing(keys, values, now_ms), None)
+        now_ms = self._backend.buffer_of(name).wall_ns() // 1_000_000
+        sent = self._backend.append_columns(name, Outgoing(keys, values, now_ms), None)
         return sent if written is None else joined([written, sent])
 
     def send_columns(
         self,
-        topic: str,
+        topic: str | Handle,
         values: Sequence[bytes | None],
         keys: Sequence[bytes | None] | None = None,
         *,
@@ -299,11 +315,11 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             ```
         """
         forks.notice()
-        backend = self._backend
+        backend, topic = self._backend, name_of(topic)
         records = checked_outgoing(backend.buffer_of(topic), values, keys, timestamps, headers)
         return backend.append_columns(topic, records, partition)
 
-    def _send_mixed(self, topic: str, items: list[Any]) -> SentMany:
+    def _send_mixed(self, topic: Any, items: list[Any]) -> SentMany:
         futures: list[SendFuture] = []
         for item in items:
             if isinstance(item, tuple):
@@ -434,7 +450,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         forks.notice()
         return self._backend.pending_records
 
-    def partitions_for(self, topic: str) -> list[int]:
+    def partitions_for(self, topic: str | Handle) -> list[int]:
         """Return the partition numbers of a topic.
 
         Args:
@@ -447,7 +463,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             UnknownTopicOrPartitionError: The topic does not exist.
         """
         forks.notice()
-        return list(range(self._backend.partition_count(topic)))
+        return list(range(self._backend.partition_count(name_of(topic))))
 
 
 def not_transactional_error() -> IllegalStateError:
@@ -462,14 +478,9 @@ def backend_of(producer: Producer) -> ProducerBackend:
     return producer._backend
 
 
-def record_serializer_of(producer: Producer) -> RecordSerializer | None:
-    """Return a producer's serializer, if it needs the topic of each record."""
-    return producer._serialize_record
-
-
-def serialized(producer: Producer, topic: str, key: Any, value: Any, headers: Any) -> tuple[Any, Any, Any]:
-    """Apply a producer's serializers, and return the key, the value and the headers."""
-    return producer._serialized(topic, key, value, headers)
+def record_serializer_of(producer: Producer) -> RecordSerializer:
+    """Return a producer's serializer."""
+    return producer._serializer
 
 
 def closes_later(producers: Iterable[Producer], close: Callable[[], None]) -> bool:

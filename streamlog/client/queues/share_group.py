@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
@@ -16,13 +16,20 @@ from streamlog.client.cluster.letters import make_topic
 from streamlog.client.consuming.assignment import checked_topics
 from streamlog.client.groups.consumer_group import HandlerGroup, check_letters_unread, stoppable
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy, reject_argument
+from streamlog.client.handles import (
+    Handle,
+    TopicList,
+    formats_of,
+    listed,
+    name_of,
+)
 from streamlog.client.queues.engine import ShareEngine
 from streamlog.client.queues.job import ScheduledJob
 from streamlog.client.queues.share_consumer import ShareConsumer, share_engine_of
 from streamlog.client.queues.time_limit import timeout_ms_of
 from streamlog.client.queues.trimming import start_trimming
 from streamlog.client.queues.worker import QueueRun
-from streamlog.client.record_serdes import bound_deserializer, record_deserializer
+from streamlog.client.record_serdes import bound_deserializer, declared_deserializers, record_deserializer
 from streamlog.client.scheduling.recurrence import Recurrence, datetime_of
 from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.scheduling.stored import id_of
@@ -70,7 +77,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         self,
         cluster: Cluster,
         group_id: str,
-        topics: str | Iterable[str] | None,
+        topics: TopicList | None,
         config: Mapping[str, Any] | None,
         options: Mapping[str, Any],
     ) -> None:
@@ -78,6 +85,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             raise InvalidGroupIdError(
                 f"invalid group_id={group_id!r:.80}: expected a non-empty string", group_id=group_id
             )
+        topics = listed(topics)
         names = None if topics is None else checked_topics(topics)
         if names is not None and not (isinstance(names, tuple) and names):
             reject_argument("topics", topics, "one or more topic names; share groups do not support patterns")
@@ -88,11 +96,13 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         self._changes: dict[str, str | None] = {}
         self._is_declared = False
         self._producer_options: dict[str, Any] = {}
-        self._consumer_config = ShareConsumerConfig()
+        self._consumer_config = ShareConsumerConfig.from_options(
+            declared_deserializers(listed(topics or ()), cluster)
+        )
         for key, value in [*(config or {}).items(), *options.items()]:
             name = str(key).replace(".", "_")
             if name in ShareConsumerConfig.HINTS:
-                self._changes |= ShareGroupConfig.stored_changes({key: value})
+                self._changes |= ShareGroupConfig.stored_changes({key: name_of(value)})
             elif name in PRODUCER_OPTIONS:
                 self._producer_options[name] = value
             else:
@@ -159,7 +169,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
 
     def schedule(
         self,
-        topic: str,
+        topic: str | Handle,
         value: V_contra | None,
         key: Any = None,
         *,
@@ -203,8 +213,11 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         self._subscription()
         if not self._is_declared:
             declare(self)
+        options = self._producer_options
+        if formats := formats_of(topic):
+            options = {"key_serializer": formats.key, "value_serializer": formats.value, **options}
         return schedule_of(self._cluster, self.group_id).add(
-            topic,
+            name_of(topic),
             value,
             key,
             headers=headers,
@@ -215,7 +228,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             cron=cron,
             timezone=timezone,
             every=every,
-            producer_options=self._producer_options,
+            producer_options=options,
         )
 
     def cancel(self, id: str) -> bool:
@@ -322,7 +335,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         backoff: Seconds = BACKOFF,
         max_backoff: Seconds | None = None,
         timeout: Seconds | None = None,
-        dead_letters: str | None = None,
+        dead_letters: str | Handle | None = None,
         stop_at_end: bool = False,
         **options: Any,
     ) -> Report:
@@ -407,7 +420,11 @@ def members_take_turns(group: ShareGroup) -> bool:
 
 
 def queue_policy(
-    on_error: Any, retries: int | None, backoff: object, dead_letters: str | None, max_backoff: object
+    on_error: Any,
+    retries: int | None,
+    backoff: object,
+    dead_letters: str | Handle | None,
+    max_backoff: object,
 ) -> ErrorPolicy:
     """Validate the error-handling arguments of a run. Without `retries`, only the delivery limit applies."""
     return ErrorPolicy(

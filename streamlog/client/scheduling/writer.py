@@ -13,7 +13,7 @@ from streamlog.client.cluster.internals import backend_of
 from streamlog.client.groups.error_policy import reject_argument, seconds_of
 from streamlog.client.producing.checks import check_headers, check_size
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES
-from streamlog.client.producing.producer import Producer, serialized
+from streamlog.client.producing.producer import Producer, record_serializer_of
 from streamlog.client.producing.producer import backend_of as producer_backend_of
 from streamlog.client.scheduling.index import find_topic
 from streamlog.client.scheduling.recurrence import Recurrence, microseconds_of
@@ -65,7 +65,7 @@ class Writer:
             raise InvalidTopicError(f"cannot schedule a job for the internal topic {topic!r}", topic=topic)
         producer = self._producer(dict(options))
         buffer = producer_backend_of(producer).buffer_of(topic)
-        key, value, headers = serialized(producer, topic, key, value, headers)
+        key, value, headers = record_serializer_of(producer).serialize(topic, key, value, headers)
         key, value = to_bytes(key, "key_serializer"), to_bytes(value, "value_serializer")
         partition = buffer.place(key, value) if partition is None else buffer.checked_partition(partition)
         buffer.partitioner.on_batch_closed(partition)  # spreads the jobs that have no key

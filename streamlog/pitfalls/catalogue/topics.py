@@ -44,4 +44,19 @@ PITFALLS: tuple[Pitfall, ...] = (
         "A test checks `streamlog_cluster`, but the application writes to the cluster of `streamlog_env`.",
         "Use `streamlog_session.cluster` in this test.",
     ),
+    Pitfall(
+        "description-unavailable",
+        "A topic's description cannot be read or stored, so its key format, its column types and its kind are inferred.",
+        "Allow this user to read the topic `_streamlog_flow`, and allow writers to create and write it.",
+    ),
+    Pitfall(
+        "new-field-without-default",
+        "The class of a declared topic requires a field that the records of an earlier class lack.",
+        "Give the field a default. If no such records remain to be read, declare the topic once with `replace=True`.",
+    ),
+    Pitfall(
+        "declared-topic-expires",
+        "`declare_topic` found an existing topic that deletes its records after the default of seven days.",
+        'Keep them with `topic.alter_config(retention_ms=-1)`, or declare the topic with `retention_ms="7d"`.',
+    ),
 )

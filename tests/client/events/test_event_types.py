@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Literal
 
+import msgspec
 import pytest
 
 import streamlog
@@ -65,9 +66,9 @@ def test_union_of_pydantic_models(cluster, codec, union):
         store.append(b"a", [Model(cents=1)])
 
 
-def test_union_of_dataclasses_names_what_works():
+def test_union_of_untagged_structs_names_what_works():
     with pytest.raises(ConfigError, match=r"pydantic models.*tag=True"):
-        serde.json(Amount | Envelope)
+        serde.json(msgspec.defstruct("A", []) | msgspec.defstruct("B", []))
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,73 @@
+"""The implementation of `Cluster.declare_topic`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from streamlog import pitfalls
+from streamlog.client.cluster.derived_topics import readable_config
+from streamlog.client.cluster.descriptions import declare
+from streamlog.client.cluster.internals import backend_of
+from streamlog.client.declared_formats import declared_serde, encoding_of
+from streamlog.client.handles import Formats
+from streamlog.core.cluster.topic_changes import validate_topic_name
+from streamlog.errors import TopicAlreadyExistsError
+from streamlog.errors.wording import invalid_argument
+from streamlog.values.descriptions import EVENTS, TABLE, Description
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+RETENTION: Final = "retention.ms"
+POLICY: Final = "cleanup.policy"
+WEEK_MS: Final = "604800000"
+
+
+def declare_topic(
+    cluster: Cluster,
+    name: str,
+    *,
+    key: object,
+    value: object,
+    table: bool,
+    replace: bool,
+    partitions: int | None,
+    replication_factor: int | None,
+    overrides: Mapping[str, str],
+) -> Formats:
+    """Create or check a topic, store its description and return its formats."""
+    for option, flag in (("table", table), ("replace", replace)):
+        if not isinstance(flag, bool):
+            raise invalid_argument(option, flag, "True or False")
+    formats = Formats(declared_serde(key, "key"), declared_serde(value, "value"), table)
+    description = Description(
+        encoding_of(formats.key), encoding_of(formats.value), TABLE if table else EVENTS, True
+    )
+    if validate_topic_name(name) not in backend_of(cluster).topics:
+        with suppress(TopicAlreadyExistsError):
+            cluster.create_topic(name, partitions, replication_factor, _with_defaults(overrides, table))
+    # The defaults are not compared, because the program has not asked for them.
+    cluster.create_topic(name, partitions, replication_factor, overrides, exist_ok=True)
+    declare(cluster, name, description, replace=replace)
+    if RETENTION not in overrides and has_default_expiry(cluster, name):
+        message = "it already existed, and deletes its records after the default of seven days"
+        pitfalls.warn("declared-topic-expires", f"topic {name!r}", message, count=0)
+    return formats
+
+
+def _with_defaults(overrides: Mapping[str, str], is_table: bool) -> dict[str, str]:
+    """Return the options of a new topic."""
+    defaults = {RETENTION: "-1"}
+    if is_table:  # compaction alone would ignore a retention that the program has given
+        is_limited = any(overrides.get(option, "-1") != "-1" for option in (RETENTION, "retention.bytes"))
+        defaults[POLICY] = "compact,delete" if is_limited else "compact"
+    return {**defaults, **overrides}
+
+
+def has_default_expiry(cluster: Cluster, topic: str) -> bool:
+    """Return whether a topic deletes its records after a week only because it was given no retention."""
+    config = readable_config(cluster, topic)
+    expires = config.get(RETENTION) == WEEK_MS and "delete" in config.get(POLICY, "")
+    return expires and RETENTION not in cluster.topic(topic).config_overrides

@@ -1,0 +1,168 @@
+"""Store and read the descriptions of topics. `values.descriptions` defines them, and the rules that merge them.
+
+The topic of `flow_registry` has one record for each topic ID and distinct description:
+
+    topic:NAME:ID:DIGEST    the description as JSON
+
+Writers only add records, and readers merge them, so concurrent writers lose nothing. A topic that is created again
+has a new ID, and so no description.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from hashlib import sha256
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from streamlog import pitfalls
+from streamlog.client.cluster.flow_registry import latest_values, write_values
+from streamlog.client.cluster.internals import backend_of
+from streamlog.core.cluster.cluster_image import FLOW_TOPIC
+from streamlog.errors import (
+    AuthorizationError,
+    DiskFullError,
+    PolicyViolationError,
+    ReadOnlyError,
+    StoreFullError,
+    TopicAlreadyExistsError,
+    UnknownTopicOrPartitionError,
+)
+from streamlog.values.descriptions import Description, contradiction, merged, missing_fields
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+TIMEOUT_MS: Final = 30_000
+
+
+class _Stored:
+    """The descriptions that one topic has now."""
+
+    def __init__(self, cluster: Cluster, topic: str) -> None:
+        self._cluster, self._topic = cluster, topic
+        self.by_key: dict[bytes, Description] = {}
+        """The descriptions, oldest first."""
+        self._outdated: list[bytes] = []
+        """The keys that belong to deleted topics of the same name."""
+        self._prefix = f"topic:{topic}:{backend_of(cluster).topic(topic).topic_id}:".encode()
+        of_name = f"topic:{topic}:".encode()
+        for key, value in self._records().items():
+            if key and value and key.startswith(self._prefix):
+                with suppress(msgspec.DecodeError):
+                    self.by_key[key] = msgspec.json.decode(value, type=Description)
+            elif key and value and key.startswith(of_name):
+                self._outdated.append(key)
+
+    def _records(self) -> dict[bytes | None, bytes | None]:
+        try:
+            backend_of(self._cluster).topic(FLOW_TOPIC)  # `latest_values` would hide a denied permission
+            return latest_values(self._cluster)
+        except UnknownTopicOrPartitionError:
+            return {}
+        except AuthorizationError as error:
+            self._warn("read", error)
+            return {}
+
+    def key_of(self, description: Description) -> bytes:
+        return self._prefix + sha256(msgspec.json.encode(description)).hexdigest()[:16].encode()
+
+    def declarations_before(self, declaration: Description) -> list[Description]:
+        """Return the declarations that were stored before this one, or all of them if it is not stored."""
+        declarations = [description for description in self.by_key.values() if description.is_declared]
+        return (
+            declarations[: declarations.index(declaration)] if declaration in declarations else declarations
+        )
+
+    def write(self, added: Iterable[Description], removed: Iterable[bytes] = ()) -> bool:
+        """Remove keys, except those of `added`, and store what is new. Return whether anything was written."""
+        wanted = {self.key_of(description): msgspec.json.encode(description) for description in added}
+        changes: dict[bytes, bytes | None] = {key: None for key in removed if key not in wanted}
+        changes |= {key: value for key, value in wanted.items() if key not in self.by_key}
+        if not changes:
+            return False
+        try:
+            write_values(self._cluster, dict.fromkeys(self._outdated) | changes, TIMEOUT_MS)
+        except ReadOnlyError:  # a reader may share the code that declares the topics
+            return False
+        except (AuthorizationError, PolicyViolationError) as error:
+            self._warn("stored", error)
+            return False
+        except (DiskFullError, StoreFullError) as error:  # the program may be about to read or delete records
+            self._warn("stored", error, "Free some space and start the program again")
+            return False
+        return True
+
+    def _warn(self, action: str, error: Exception, remedy: str | None = None) -> None:
+        message = f"its description cannot be {action}, so SQL and sinks infer what it holds: {error}"
+        pitfalls.warn("description-unavailable", f"topic {self._topic!r}", message, count=0, remedy=remedy)
+
+
+def description_of(cluster: Cluster, topic: str) -> Description | None:
+    """Return what a topic holds, or None if it does not exist or no writer has described it. This creates nothing."""
+    try:
+        descriptions = list(_Stored(cluster, topic).by_key.values())
+    except UnknownTopicOrPartitionError:
+        return None
+    return merged(descriptions) if descriptions else None
+
+
+def describe(cluster: Cluster, topic: str, description: Description, *, replaces_own: bool = False) -> None:
+    """Add a writer's description to an existing topic, before its records. A disagreement is not an error.
+
+    With `replaces_own`, it replaces the earlier descriptions of the same `source`.
+    """
+    stored = _Stored(cluster, topic)
+    own = [key for key, earlier in stored.by_key.items() if earlier.source == description.source != ""]
+    stored.write([description], own if replaces_own else ())
+
+
+def declare(cluster: Cluster, topic: str, declaration: Description, *, replace: bool) -> None:
+    """Store the description of `declare_topic`. Raise TopicAlreadyExistsError if it contradicts an earlier one."""
+    stored = _Stored(cluster, topic)
+    if replace:
+        stored.write([declaration], stored.by_key)
+        return
+    _check(stored, topic, declaration)
+    if stored.write([declaration]):
+        # Another process may have declared the topic meanwhile. The order of the log decides between them.
+        stored = _Stored(cluster, topic)
+        _check(stored, topic, declaration)
+    missing = {
+        repr(name)
+        for earlier in stored.declarations_before(declaration)
+        if earlier.value and declaration.value
+        for name in missing_fields(earlier.value, declaration.value)
+    }
+    if missing:
+        message = f"the class requires {', '.join(sorted(missing))}, so it cannot read the records of an earlier class"
+        pitfalls.warn("new-field-without-default", f"topic {topic!r}", message, count=0)
+
+
+def _check(stored: _Stored, topic: str, declaration: Description) -> None:
+    """Withdraw and reject a declaration if it contradicts an earlier one."""
+    for earlier in stored.declarations_before(declaration):
+        if difference := contradiction(earlier, declaration):
+            stored.write([], {stored.key_of(declaration)} & stored.by_key.keys())
+            raise TopicAlreadyExistsError(
+                f"topic {topic!r} was declared with {difference}; use another topic, or pass replace=True to "
+                "store the new description, which leaves the existing records as they are",
+                topic=topic,
+            )
+
+
+def copy_description(source: Cluster, topic: str, target: Cluster, target_topic: str) -> None:
+    """Give the copy of a topic the descriptions of the original, in place of declarations that contradict them."""
+    descriptions = list(_Stored(source, topic).by_key.values())
+    if not descriptions:
+        return
+    stored = _Stored(target, target_topic)
+    replaced = [
+        key
+        for key, old in stored.by_key.items()
+        for new in descriptions
+        if (old.is_declared and new.is_declared and contradiction(old, new)) or old.source == new.source != ""
+    ]
+    stored.write(descriptions, replaced)

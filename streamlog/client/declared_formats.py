@@ -1,0 +1,71 @@
+"""Resolve the `key` and `value` of `declare_topic` to serdes, and describe what a serde writes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import date, datetime
+from enum import Enum
+from typing import Any, Final, Literal, get_args, get_origin
+from uuid import UUID
+
+from streamlog.client import serde
+from streamlog.errors.wording import invalid_argument
+from streamlog.values.class_shapes import encoding_of_type
+from streamlog.values.descriptions import TEXT, Encoding
+from streamlog.values.foreign_types import union_members
+from streamlog.values.shapes import TypeShape
+
+_PARSERS: Final[dict[type, Callable[[str], Any]]] = {int: int, UUID: UUID, date: date.fromisoformat}
+_BUILT_IN: Final = (
+    (serde.BYTES, Encoding("bytes")),
+    (serde.STR, TEXT),
+    (serde.INT64, Encoding("int64", TypeShape("long"))),
+)
+
+
+def declared_serde(given: Any, option: str) -> serde.Serde[Any]:
+    """Return the serde for a type, a format name or a serde. `option` is "key" or "value". Raises ConfigError."""
+    if (named := serde.named(given, option)) is not None:
+        return named
+    members = union_members(given)
+    only = members[0] if len(members) == 1 else given
+    while hasattr(only, "__supertype__"):  # a NewType
+        only = only.__supertype__
+    if get_origin(only) is Literal and option == "key":
+        only = type(get_args(only)[0])
+    if only is str or only is bytes:
+        return serde.STR if only is str else serde.BYTES
+    if get_origin(only) is None and len(members) == 1 and only is not Any:
+        if not isinstance(only, type):
+            allowed = "a type, a format name such as 'json', or serde.Serde(serialize, deserialize)"
+            raise invalid_argument(option, repr(given), allowed)
+        if option == "key" and (only in _PARSERS or issubclass(only, Enum)):
+            return _text_serde(only)
+    return serde.json(given)
+
+
+def _text_serde(cls: type) -> serde.Serde[Any]:
+    """Return the serde that writes integers, UUIDs, dates or the values of an enum as plain text."""
+    members = {str(member.value): member for member in cls} if issubclass(cls, Enum) else {}
+    parse: Callable[[str], Any] = _PARSERS.get(
+        cls, lambda text: members[text] if text in members else cls(text)
+    )
+
+    def serialize(key: Any) -> bytes:
+        # Python counts a bool as an int and a datetime as a date, but their text would not be read back.
+        if not isinstance(key, cls) or isinstance(key, (bool, datetime)):
+            raise TypeError(f"expected {cls.__name__}, got {type(key).__name__}")
+        return str(key.value if isinstance(key, Enum) else key).encode()
+
+    return serde.TypedSerde(
+        serialize, lambda data: parse(data.decode()), f"text({cls.__name__})", of_type=cls
+    )
+
+
+def encoding_of(codec: serde.Serde[Any]) -> Encoding:
+    """Return the description of the keys or values that a serde writes."""
+    if isinstance(codec, serde.SchemaSerde):
+        return Encoding("schema")
+    if isinstance(codec, serde.TypedSerde):
+        return encoding_of_type(codec.format, codec.of_type or Any)
+    return next((encoding for known, encoding in _BUILT_IN if codec is known), Encoding("custom"))

@@ -1,0 +1,63 @@
+"""Topic handles, which are accepted in place of a topic's name and bring the formats of `declare_topic`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeAlias
+
+from typing_extensions import TypeVar
+
+from streamlog.record import K_co, V_co
+
+if TYPE_CHECKING:
+    from streamlog.client.serde import Serde
+
+T = TypeVar("T")
+K = TypeVar("K", default=Any)
+V = TypeVar("V", default=Any)
+
+
+class Formats(NamedTuple):
+    """The serdes and the kind with which a topic was declared."""
+
+    key: Serde[Any]
+    value: Serde[Any]
+    is_table: bool
+
+
+class Handle(Generic[K_co, V_co]):
+    """The base class of `streamlog.Topic` and `streamlog.aio.Topic`."""
+
+    __slots__ = ("name", "_formats")
+
+    name: str
+    _formats: Formats | None
+
+
+TopicList: TypeAlias = str | Handle | Iterable[str | Handle]
+"""One or several topics, each as a name or a handle."""
+
+
+def name_of(topic: Handle | T) -> str | T:
+    """Return the name of a handle, and anything else unchanged."""
+    return topic.name if isinstance(topic, Handle) else topic
+
+
+def formats_of(topic: object) -> Formats | None:
+    """Return the formats of a declared topic's handle, or None for a name or another handle."""
+    return topic._formats if isinstance(topic, Handle) else None
+
+
+def listed(topics: Any) -> Any:
+    """Return a list for one name, one handle or an iterator, and anything else unchanged.
+
+    A handle must not be taken for several topics, although it is iterable.
+    """
+    if isinstance(topics, (str, Handle)):
+        return [topics]
+    return list(topics) if hasattr(topics, "__next__") else topics
+
+
+def has_formats(topics: object) -> bool:
+    """Return whether a result of `listed` includes a declared topic."""
+    return isinstance(topics, Iterable) and any(map(formats_of, topics))
