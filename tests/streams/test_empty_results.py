@@ -15,11 +15,6 @@ from streamlog.testing import TopologyDriver
 HOUR = 3_600_000
 
 
-@pytest.fixture(autouse=True)
-def _fresh_warnings():
-    pitfalls.take()
-
-
 def warned():
     return [text.rpartition("[")[2][:-1] for text in pitfalls.take()]
 

@@ -167,4 +167,9 @@ PITFALLS: tuple[Pitfall, ...] = (
         "change.",
         "Set the options that the warning lists.",
     ),
+    Pitfall(
+        "windows-evicted",
+        "A range of windows is read from a store that has evicted some of them.",
+        "Increase `keep=` and rebuild the store with `app.reset(store)`, or pass `since=store.kept_since_ms`.",
+    ),
 )

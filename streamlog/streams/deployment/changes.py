@@ -47,6 +47,7 @@ class StoreChange(NamedTuple):
         removed: The aggregates whose state is dropped.
         grace_ms: The increase of the grace period, which can be negative.
         kept_ms: How long the old version kept its windows.
+        evicted_ms: A time after their start by which it had certainly evicted them.
     """
 
     was: str
@@ -58,6 +59,7 @@ class StoreChange(NamedTuple):
     removed: tuple[str, ...] = ()
     grace_ms: int = 0
     kept_ms: int = 0
+    evicted_ms: int = 0
 
 
 class _Aggregate(NamedTuple):
@@ -114,6 +116,7 @@ def compare_store(
         offers_accept=change.can_accept and can_work and (change.is_safe or not follows),
         grace_ms=sum(_graces(new_last[2] or "")) - sum(_graces(old_last[2] or "")),
         kept_ms=int(min(_keeps(before.arguments), default=0)),
+        evicted_ms=max(_keeps(before.arguments), default=0),
     )
 
 
@@ -226,12 +229,14 @@ def _keeps_as_long(before: StorePart, store: StorePart) -> bool:
     )
 
 
-def shortened_retention(before: StorePart, store: StorePart) -> str | None:
+def shortened_retention(before: StorePart, store: StorePart, size_ms: int) -> str | None:
     """Describe a retention that has become too short to keep the state, if there is one."""
     old_keeps, new_keeps = _keeps(before.arguments), _keeps(store.arguments)
     if len(old_keeps) != len(new_keeps) or _keeps_as_long(before, store):
         return None
     old, new = next(pair for pair in zip(old_keeps, new_keeps, strict=True) if pair[1] < pair[0])
+    if new >= size_ms:  # the recorded retention includes the window itself
+        old, new = old - size_ms, new - size_ms
     return (
         f"its retention was lowered from {format_duration(old)} to {format_duration(new)}, "
         "which deletes the older state"

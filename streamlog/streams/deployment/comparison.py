@@ -374,7 +374,7 @@ def _resumed_store(
         how = (
             difference(old, new)
             if old != new
-            else shortened_retention(before, store)
+            else shortened_retention(before, store, parts.window_sizes.get(name, 0))
             or f"it had {before.arguments} where this one has {store.arguments}"
         )
         problem = f"store {name!r} was computed by a different program: {how}"

@@ -4,6 +4,7 @@
     position:    the committed offsets at the first commit or the last clean stop (`Position`)
     swap:        present while rebuilt changelogs replace the old ones (`Swap`)
     grown:ID     present if the input topic with this ID is known to have gained partitions
+    evicted:NAME present if this store has evicted windows; the last start that a shorter retention evicted, or -1
 
 The values are JSON. Add fields only with a default. Earlier releases ignore these keys.
 """
@@ -24,6 +25,7 @@ MANIFEST: Final = "manifest:"
 POSITION: Final = "position:"
 SWAP: Final = "swap:"
 GROWN: Final = "grown:"
+EVICTED: Final = "evicted:"
 
 Offsets = dict[str, dict[int, int]]
 """Offsets by topic and partition."""
@@ -160,3 +162,9 @@ def write_recorded(cluster: Cluster, application: str, entries: dict[str, object
             for key, value in entries.items()
         },
     )
+
+
+def note_eviction(cluster: Cluster, application: str, store: str) -> None:
+    """Record that a store has evicted windows, which its changelog does not show."""
+    if EVICTED + store not in stored_entries(cluster, application):
+        write_recorded(cluster, application, {EVICTED + store: -1})

@@ -19,6 +19,7 @@ from streamlog.streams.rows.topology import (
     topics_of,
     upstream_of,
 )
+from streamlog.streams.steps.sessions import session
 from streamlog.streams.tasks.store_signatures import meanings_of
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ class Parts(NamedTuple):
         widths: For each aggregation, the number of its aggregates.
         retracting: The aggregations of tables.
         partial_moves: The repartition topic of each aggregation that has one.
+        window_sizes: For each store whose `keep` counts from the end of a window, the size of its windows.
         is_sql: See `Hooks`.
     """
 
@@ -64,6 +66,7 @@ class Parts(NamedTuple):
     widths: dict[str, int]
     retracting: frozenset[str]
     partial_moves: dict[str, str]
+    window_sizes: dict[str, int]
     is_sql: bool
 
     @property
@@ -123,6 +126,11 @@ def parts_of(program: Program, plans: list[Subtopology]) -> Parts:
             for name in program.aggregates
             for move, topic in sends.items()
             if move in topology.stores[name][1].parents
+        },
+        window_sizes={
+            name: spec.windows.size_ms
+            for name, (spec, _) in logged.items()
+            if spec.windows and not (program.hooks.is_sql or isinstance(spec.windows, session))
         },
         is_sql=program.hooks.is_sql,
     )

@@ -5,6 +5,7 @@
     another name        the changelog is copied, and the old one is deleted afterwards
     another grace       the store's stream time moves by the same amount. The windows that have closed therefore stay
                         closed, and those that a shorter grace period would have closed are emitted next
+    a longer retention  the windows that were evicted are deleted, because the changelog can lack their last changes
 
 All of this is one transaction with the new manifest. Processes that start together use the same transactional ID, so
 only one of them succeeds, and the others find that nothing is left to do.
@@ -23,7 +24,7 @@ from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.cluster.record_sizes import any_size, size_limit
 from streamlog.errors import ProducerFencedError
 from streamlog.record import OffsetAndMetadata, TopicPartition
-from streamlog.streams.deployment.manifest import MANIFEST, EarlierPartials, Manifest, read_recorded
+from streamlog.streams.deployment.manifest import EVICTED, MANIFEST, EarlierPartials, Manifest, read_recorded
 from streamlog.streams.deployment.survey import count_records, read_committed
 from streamlog.streams.rows.topology import changelog_topic, stores_topic
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows
@@ -33,7 +34,7 @@ from streamlog.streams.tasks.key_window_store import ENTRY_MARK
 from streamlog.streams.tasks.large_values import FRAGMENT_BYTES_MAX, LargeValues
 from streamlog.streams.tasks.progress import SavedTime, decode_progress
 from streamlog.streams.tasks.restoration import await_end
-from streamlog.streams.tasks.store import MEMBER_MARK, ChangelogRecords, windowed_key
+from streamlog.streams.tasks.store import MEMBER_MARK, ChangelogRecords, split_key, windowed_key
 from streamlog.streams.tasks.watermarks import clock_key
 
 if TYPE_CHECKING:
@@ -91,7 +92,11 @@ def _upgrade(
         partials = dict(manifest.partials)
         for name, change in changes.items():
             times = stream_times(program, cluster, parts, name, change, offsets)
-            for partition, records in _changelog_records(program, cluster, name, change, times):
+            evicted = _evicted_starts(program, cluster, name, change)
+            if evicted:
+                key = (EVICTED + name).encode()
+                producer.send(stores_topic(application), b"%d" % max(evicted.values()), key=key)
+            for partition, records in _changelog_records(program, cluster, name, change, times, evicted):
                 keys, values, timestamps, _ = records
                 target = changelog_topic(application, name)
                 producer.send_columns(target, values, keys, timestamps=timestamps, partition=partition)
@@ -134,15 +139,9 @@ def stream_times(
     if not shift_ms and change.was == name:
         return {}
     committed = backend_of(cluster).coordinator.committed(program.name, None)
-    times: dict[int, int] = {}
-    for (_, partition), commit in committed.items():
-        if saved := decode_progress(commit.metadata, False).clocks.get(clock_key(change.was)):
-            times[partition] = max(saved.now_ms, times.get(partition, -1))
+    times = _committed_times(cluster, program.name, change.was)
     if shift_ms:
-        newest: dict[int, int] = {}
-        for part in read_committed(cluster, changelog_topic(program.name, change.was), {}, ("timestamp",)):
-            newest[part.partition] = max(newest.get(part.partition, -1), *part.timestamps or [-1])
-        times = newest | times
+        times = newest_changes(cluster, program.name, change.was) | times
     times = {partition: max(-1, time + shift_ms) for partition, time in times.items() if time >= 0}
     for topic in parts.sources[name].intersection(cluster.topics):
         for partition, time in times.items():
@@ -155,8 +154,41 @@ def stream_times(
     return times if shift_ms else {}
 
 
+def _committed_times(cluster: Cluster, application: str, store: str) -> dict[int, int]:
+    """Return the stream time of each partition of a store that commits it with the offsets."""
+    times: dict[int, int] = {}
+    for (_, partition), commit in backend_of(cluster).coordinator.committed(application, None).items():
+        if saved := decode_progress(commit.metadata, False).clocks.get(clock_key(store)):
+            times[partition] = max(saved.now_ms, times.get(partition, -1))
+    return times
+
+
+def newest_changes(cluster: Cluster, application: str, store: str) -> dict[int, int]:
+    """Return the highest timestamp in each partition of a store's changelog."""
+    newest: dict[int, int] = {}
+    for part in read_committed(cluster, changelog_topic(application, store), {}, ("timestamp",)):
+        newest[part.partition] = max(newest.get(part.partition, -1), *part.timestamps or [-1])
+    return newest
+
+
+def _evicted_starts(program: Program, cluster: Cluster, name: str, change: StoreChange) -> dict[int, int]:
+    """Return the last window start that each partition has evicted, if the store now keeps windows for longer."""
+    windows = program.topology.stores[name][0].windows
+    if not isinstance(windows, TimeWindows) or not 0 < change.evicted_ms < windows.keep_ms:
+        return {}
+    times = newest_changes(cluster, program.name, change.was) | _committed_times(
+        cluster, program.name, change.was
+    )
+    return {number: time - change.evicted_ms for number, time in times.items() if time >= change.evicted_ms}
+
+
 def _changelog_records(
-    program: Program, cluster: Cluster, name: str, change: StoreChange, times: Mapping[int, int]
+    program: Program,
+    cluster: Cluster,
+    name: str,
+    change: StoreChange,
+    times: Mapping[int, int],
+    evicted: Mapping[int, int],
 ) -> Iterator[tuple[int, ChangelogRecords]]:
     """Yield the records to append to each partition of a store's changelog."""
     spec, _ = program.topology.stores[name]
@@ -170,12 +202,19 @@ def _changelog_records(
             time,
         ) in times.items():  # a task that commits no stream time takes it from the changelog
             yield partition, ChangelogRecords([windowed_key(b"", 0)], [None], [time])
-    if change.rearrangement is None and change.was == name:
+    is_rewritten = change.rearrangement is not None or change.was != name
+    if not is_rewritten and not evicted:
         return
     limit = size_limit(cluster, target) or 2 * FRAGMENT_BYTES_MAX
     for partition, (entries, large_values) in read_changelog(cluster, source.name).items():
         if change.rearrangement is not None:
             entries = _rearranged(program, name, entries, change.rearrangement)
+        tombstones: Entries = {
+            key: (None, time)
+            for key, (_, time) in entries.items()
+            if partition in evicted and split_key(key)[1] <= evicted[partition]
+        }
+        entries = entries | tombstones if is_rewritten else tombstones
         if entries:
             values, timestamps = map(list, zip(*entries.values(), strict=True))
             splitter = large_values if change.was == name else LargeValues()

@@ -106,6 +106,11 @@ class TimeRule:
         return time_ms
 
 
+def format_time(time_ms: int) -> str:
+    """Format an event time for a message."""
+    return f"{EPOCH + timedelta(milliseconds=min(time_ms, LAST_MS)):%Y-%m-%d %H:%M:%S} UTC"
+
+
 def check_unit(subject: str, times: Sequence[int | None]) -> None:
     """Warn if the first and the last of some event times look like seconds since the epoch."""
     if times and (first := times[0] or 0) in _SECONDS and (times[-1] or first) in _SECONDS:

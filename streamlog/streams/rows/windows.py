@@ -52,7 +52,10 @@ class WindowValue(NamedTuple):
 class TimeWindows(Windows):
     """Tumbling and hopping windows."""
 
-    def __init__(self, size_ms: int, advance_ms: int, grace_ms: int, keep_ms: int) -> None:
+    def __init__(
+        self, size_ms: int, advance_ms: int, grace_ms: int, keep_ms: int, *, from_end: bool = False
+    ) -> None:
+        """Define the windows. `keep_ms` counts from the start of a window, unless `from_end` is true."""
         if not 0 < advance_ms <= size_ms:
             raise ConfigError(
                 f"advance={format_duration(advance_ms)}: must not exceed size={format_duration(size_ms)}, "
@@ -62,7 +65,9 @@ class TimeWindows(Windows):
                 allowed=f"1ms to {format_duration(size_ms)}",
             )
         self.size_ms, self.advance_ms, self.grace_ms = size_ms, advance_ms, grace_ms
-        self.keep_ms = max(keep_ms, size_ms + grace_ms)
+        self.mutable_ms = max(keep_ms, size_ms + grace_ms)
+        """The time after its start for which a window without a final result accepts repartitioned records."""
+        self.keep_ms = max(self.mutable_ms, size_ms + keep_ms if from_end else 0)
 
     def __repr__(self) -> str:
         kind = "tumbling" if self.advance_ms == self.size_ms else "hopping"
@@ -215,7 +220,7 @@ def tumbling(
     Args:
         size: The length of each window, as a `timedelta` or a string such as `"1m"`.
         grace: How long after its end a window still accepts out-of-order records. Defaults to 0.
-        keep: How long after its start a window can be read from the store.
+        keep: How long after its end a window can be read from the store.
         size_ms: The size in milliseconds, as an alternative to `size`.
         grace_ms: The grace period in milliseconds, as an alternative to `grace`.
 
@@ -226,7 +231,7 @@ def tumbling(
         ConfigError: A duration is invalid.
     """
     wide = duration_ms(size, "size", size_ms, least_ms=1)
-    return TimeWindows(wide, wide, grace_of(grace, grace_ms), duration_ms(keep, "keep"))
+    return TimeWindows(wide, wide, grace_of(grace, grace_ms), duration_ms(keep, "keep"), from_end=True)
 
 
 def hopping(
@@ -245,7 +250,7 @@ def hopping(
         size: The length of each window, as a `timedelta` or a string such as `"1m"`.
         advance: The time between the starts of consecutive windows. It must not exceed `size`.
         grace: How long after its end a window still accepts out-of-order records. Defaults to 0.
-        keep: How long after its start a window can be read from the store.
+        keep: How long after its end a window can be read from the store.
         size_ms: The size in milliseconds, as an alternative to `size`.
         advance_ms: The interval in milliseconds, as an alternative to `advance`.
         grace_ms: The grace period in milliseconds, as an alternative to `grace`.
@@ -261,4 +266,5 @@ def hopping(
         duration_ms(advance, "advance", advance_ms, least_ms=1),
         grace_of(grace, grace_ms),
         duration_ms(keep, "keep"),
+        from_end=True,
     )

@@ -29,6 +29,7 @@ from streamlog.errors import (
 )
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.runtime import WARNING, Logger
+from streamlog.streams.deployment.manifest import note_eviction
 from streamlog.streams.rows.async_calls import AsyncRunner
 from streamlog.streams.rows.error_policy import Faults
 from streamlog.streams.rows.time_analysis import Timing
@@ -145,6 +146,8 @@ class Engine:
         self._deployment = None if copartitioning else checked_deployment(program, cluster)
         self._copartitioning = copartitioning or Copartitioning(program, cluster)
         self._sorted_topics: set[str] = set()
+        self.evicting: set[str] = set()
+        """The stores that have evicted windows during this run."""
         self._is_explained = True
         """Whether the results have been checked since the last batch."""
         self._use(plan_topology(program, cluster))
@@ -459,6 +462,9 @@ class Engine:
         for fold in self._folds():
             self._checkpoints.keep_up(fold)
             self._trimming.keep_up(fold)
+            if fold.spec.windows and fold.store.has_evicted and fold.spec.name not in self.evicting:
+                note_eviction(self.cluster, self.program.name, fold.spec.name)
+                self.evicting.add(fold.spec.name)
         if self._trimming.is_due(self.clock.monotonic_ms()):
             self._trim()
 

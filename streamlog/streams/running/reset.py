@@ -33,6 +33,7 @@ from streamlog.streams.deployment.comparison import known_manifest, retire, stor
 from streamlog.streams.deployment.findings import Kind, refusal
 from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.deployment.manifest import (
+    EVICTED,
     GROWN,
     POSITION,
     Manifest,
@@ -206,6 +207,10 @@ def rebuild(
         progress = [(*tp, commit.offset, commit.metadata) for tp, commit in offsets.items()]
         swap = Swap(sources, _with_rebuilt(manifest, deployment, names), skipped, progress)
         swap_changelogs(cluster, program.name, swap)
+        evictions: dict[str, object] = {
+            EVICTED + name: -1 if name in engine.evicting else None for name in names
+        }
+        write_recorded(cluster, program.name, evictions)
         delete_unused_files(program, cluster)
     _delete(again, cluster, part.stores)
 

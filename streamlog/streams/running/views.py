@@ -10,17 +10,20 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog import pitfalls
 from streamlog.client.suggestions import Listed
-from streamlog.errors import ConfigError, StreamlogError
+from streamlog.errors import ClosedError, ConfigError, StreamlogError
+from streamlog.streams.deployment.manifest import EVICTED
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.copies import copied, copied_column
-from streamlog.streams.rows.event_time import to_ms
+from streamlog.streams.rows.event_time import format_time, to_ms
 from streamlog.streams.rows.formats import uses_registry
 from streamlog.streams.rows.topology import PROCESS, handed_on
-from streamlog.streams.rows.windows import WindowValue
+from streamlog.streams.rows.windows import TimeWindows, WindowValue
 from streamlog.streams.running.store_reader import StoreReader
 from streamlog.streams.steps.joins.join_keys import KeyEncoder
 from streamlog.streams.steps.sessions import KeyWindows, span_key
+from streamlog.streams.tasks.key_window_store import KeyWindowStore
 from streamlog.streams.tasks.store import Store, windowed_key
+from streamlog.streams.tasks.store_signatures import stored_entries
 from streamlog.values.keys import written_key
 
 if TYPE_CHECKING:
@@ -223,6 +226,8 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
     def windows(self, key: object, since: object = None, until: object = None) -> list[WindowValue]:
         """Return the windows of a key, sorted by their start time.
 
+        A warning is logged if windows in the given range have been evicted.
+
         Args:
             key: The key, either as a value or as its stored bytes.
             since: The earliest start time, inclusive, as milliseconds since the epoch, an ISO 8601 string or
@@ -255,14 +260,60 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
                 if (low is None or span[0] >= low) and (high is None or span[0] < high)
             ]
         )
+        if low is not None or high is not None:
+            self._check_range(encodings, windows, low, found)
         return sorted(map(copied, found), key=lambda window: window.start_ms)
+
+    def _check_range(
+        self, keys: tuple[bytes, ...], windows: Windows, low: int | None, found: list[WindowValue]
+    ) -> None:
+        """Warn if a range begins among the evicted windows or, without a beginning, has no others."""
+        recorded_ms = self._recorded_eviction_ms
+
+        def last_evicted_ms(stores: list[Any]) -> int:
+            own = [store for store in stores if any(self._states(store, key, windows) for key in keys)]
+            times = [
+                store.now_ms - windows.keep_ms
+                for store in own or stores
+                if recorded_ms is not None
+                or store.has_evicted
+                or (isinstance(store, KeyWindowStore) and any(map(store.has_expired, keys)))
+            ]
+            return int(max([*times, -1 if recorded_ms is None else recorded_ms]))
+
+        last_ms = min([self._read(last_evicted_ms), *(window.start_ms - 1 for window in found)])
+        if last_ms < 0:
+            return
+        start_ms = windows.starts(last_ms)[-1] if isinstance(windows, TimeWindows) else last_ms
+        if (not found) if low is None else low <= start_ms:
+            message = (
+                f"the requested range lacks the evicted windows, which start up to {format_time(start_ms)}"
+            )
+            pitfalls.warn(
+                "windows-evicted", f"{self._program.subject}, store {self._spec.name!r}", message, count=0
+            )
+
+    @cached_property
+    def _recorded_eviction_ms(self) -> int | None:
+        """The store's `evicted:` entry. Evictions after it was read are seen in the stores themselves."""
+        program = self._program.run.substitute or self._program
+        try:
+            text = stored_entries(program.cluster, program.name).get(EVICTED + self._spec.name)
+        except ClosedError:  # the stores of a finished run remain readable
+            return None
+        return None if text is None else int(text)
 
     @property
     def kept_since_ms(self) -> int:
         """The start time from which all windows are retained. Earlier windows may have expired."""
         windows = self._spec.windows
         now_ms = self._read(lambda stores: max((store.now_ms for store in stores), default=-1))
-        return 0 if windows is None else now_ms - windows.keep_ms + 1
+        if windows is None:
+            return 0
+        recorded_ms = self._recorded_eviction_ms
+        return 1 + (
+            now_ms - windows.keep_ms if recorded_ms is None else max(now_ms - windows.keep_ms, recorded_ms)
+        )
 
     def written(
         self,

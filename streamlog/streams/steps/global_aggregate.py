@@ -70,12 +70,12 @@ class GlobalAggregate:
         """The time after its start for which a window accepts records."""
         if isinstance(spec.windows, TimeWindows):
             # The first half has already rejected the records that were late in their own partition. The others
-            # can be counted for as long as the window exists, unless it has a final result.
+            # can be counted for longer, unless the window has a final result.
             is_repartitioned = isinstance(parent := node.parents[0], RepartitionNode) and not parent.is_inline
             is_final = any(other.kind == "final" and node in other.parents for other in task.plan.nodes)
             self._open_ms = spec.windows.closes_ms(spec.windows.size_ms)
             if is_repartitioned and not is_final:
-                self._open_ms = spec.windows.keep_ms
+                self._open_ms = spec.windows.mutable_ms
 
     def __call__(self, given: Sequence[Any]) -> RowBatch:
         if not self._is_sampled and self._spec.key_numbers is not None:

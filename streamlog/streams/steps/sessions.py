@@ -136,7 +136,7 @@ class sliding(KeyWindows):
     Args:
         size: The length of a window, such as `"1m"`.
         grace: How long a window accepts out-of-order records after its end. Defaults to 0.
-        keep: How long a window can be read from its store after its start, in stream time.
+        keep: How long a window can be read from its store after its end, in stream time.
         size_ms: The size in milliseconds, as an alternative to `size`.
         grace_ms: The grace period in milliseconds, as an alternative to `grace`.
 
@@ -157,7 +157,7 @@ class sliding(KeyWindows):
     ) -> None:
         self.size_ms = duration_ms(size, "size", size_ms, least_ms=1)
         self.grace_ms = grace_of(grace, grace_ms)
-        self.keep_ms = max(duration_ms(keep, "keep"), 2 * self.size_ms + self.grace_ms + 1)
+        self.keep_ms = self.size_ms + max(duration_ms(keep, "keep"), self.size_ms + self.grace_ms + 1)
 
     def closes_ms(self, end_ms: int) -> int:
         return end_ms + self.grace_ms + 1

@@ -157,6 +157,10 @@ class KeyWindowStore(StreamTime):
         """Return the keys that may have entries."""
         return list(self._index)
 
+    def has_expired(self, key: bytes) -> bool:
+        """Return whether a key has an entry that can no longer be read, and is about to be evicted."""
+        return any(slot[0] < self.now_ms - self._keep_ms for slot in self._index.get(key, [])[:1])
+
     def committed_between(self, key: bytes, first_ms: int, last_ms: int) -> RetainedEntries:
         """Return the committed, unexpired entries whose last timestamp is from `first_ms` to `last_ms`."""
         with self._lock:
@@ -261,6 +265,7 @@ class KeyWindowStore(StreamTime):
             if not slots:
                 self._index.pop(key, None)
         if expired:
+            self.has_evicted = True
             self._states.restore(expired, [None] * len(expired), [0] * len(expired))
 
 

@@ -378,6 +378,7 @@ class Store(StreamTime):
                 entries = self.windows.pop(start_ms)
                 self._window_entries -= len(entries)
                 entries.release()
+                self.has_evicted = True
             del self._starts[:expired]
             if self._members is not None:
                 self._members.next_now_ms = self.now_ms

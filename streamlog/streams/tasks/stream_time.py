@@ -24,11 +24,13 @@ class StreamTime:
         limit_ms: The watermark that applies while the batch's records are processed.
         end_limit_ms: The watermark that applies after the batch's last record.
         reached_ms: A time that the input is known to have reached, even if no record with it arrives here.
+        has_evicted: For a windowed store, whether it has removed a window since it was opened.
     """
 
     def __init__(self) -> None:
         self.now_ms = self.next_now_ms = self.newest_ms = self.reached_ms = -1
         self.limit_ms = self.end_limit_ms = UNLIMITED
+        self.has_evicted = False
 
     def observe(self, timestamp: int) -> int:
         """Account for a record's timestamp, and return the stream time at which the record is processed."""

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.common.flows import GRACE_MS
-from streamlog.streams.rows.windows import Windows, hopping, tumbling
+from streamlog.streams.rows.windows import TimeWindows, Windows
 from streamlog.streams.steps.sessions import session
+
+RETENTION_MS: Final = 86_400_000
+"""The default retention. As in ksqlDB, it counts from the start of a window. Older windows are read from the topic."""
 
 
 def windows_of(text: str, window: syntax.Window, is_read: bool = True) -> Windows:
@@ -26,13 +31,12 @@ def windows_of(text: str, window: syntax.Window, is_read: bool = True) -> Window
         grace_ms = min(GRACE_MS, spare_ms) if grace_ms is None else grace_ms
     if grace_ms is None:
         grace_ms = GRACE_MS
-    keep = {} if is_read else {"keep": "0ms"}
+    keep_ms = RETENTION_MS if is_read else 0
     if window.kind == "SESSION":
-        return session(gap_ms=window.size_ms, grace_ms=grace_ms, **keep)
+        return session(gap_ms=window.size_ms, grace_ms=grace_ms, keep=f"{keep_ms}ms")
     if retention_ms is not None:
-        keep = {"keep": f"{retention_ms}ms"}
-    if window.kind == "HOPPING":
-        if window.advance_ms is None or not 0 < window.advance_ms <= window.size_ms:
-            raise error_at(text, window.at, window.width, "ADVANCE BY must be positive and at most SIZE")
-        return hopping(size_ms=window.size_ms, advance_ms=window.advance_ms, grace_ms=grace_ms, **keep)
-    return tumbling(size_ms=window.size_ms, grace_ms=grace_ms, **keep)
+        keep_ms = retention_ms
+    advance_ms = window.advance_ms if window.kind == "HOPPING" else window.size_ms
+    if advance_ms is None or not 0 < advance_ms <= window.size_ms:
+        raise error_at(text, window.at, window.width, "ADVANCE BY must be positive and at most SIZE")
+    return TimeWindows(window.size_ms, advance_ms, grace_ms, keep_ms)

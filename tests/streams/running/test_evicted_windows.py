@@ -1,0 +1,44 @@
+"""Windows are kept after their end, and reading a range of evicted ones is reported."""
+
+import pytest
+
+from streamlog import Streams, hopping, session, sliding, tumbling
+from tests.streams.scenes import DAY, HOUR, KEYS, START, send, warned
+
+WINDOWS = [tumbling("1d"), hopping("1d", "12h"), sliding("1d"), session("1h")]
+
+
+def counts(cluster, windows, *hours):
+    send(cluster, "scans", [(key, 1, START + hour * HOUR) for hour in hours for key in KEYS])
+    app = Streams(cluster, "parcels")
+    app.stream("scans", key="str").group_by_key().window(windows).count("n")
+    app.run(stop_at_end=True)
+    return app.store("n")
+
+
+@pytest.mark.parametrize(
+    ("hour", "expected", "warnings"), [(24, [2, 1], []), (47, [2, 1], []), (48, [1], ["windows-evicted"])]
+)
+def test_yesterday_can_be_read_all_day(cluster, hour, expected, warnings):
+    store = counts(cluster, tumbling("1d"), 9, 23, hour)
+    assert [window.value for window in store.windows("a", since=START)] == expected
+    assert list(warned()) == warnings
+
+
+@pytest.mark.parametrize("windows", WINDOWS, ids=repr)
+def test_range_is_reported_only_once_windows_are_evicted(cluster, windows):
+    counts(cluster, windows, 1, 2).windows("a", since=START - 30 * DAY)
+    assert not warned()
+    for store in (counts(cluster, windows, 200), counts(cluster, windows)):
+        assert store.windows("a", since=store.kept_since_ms) == store.windows("a") and not warned()
+        for limits in ({"since": START}, {"until": START + DAY}):
+            store.windows("a", **limits)
+            assert list(warned()) == ["windows-evicted"]
+
+
+def test_longer_retention_does_not_revive_an_incomplete_window(cluster):
+    counts(cluster, tumbling("1d", keep="0ms"), 9)
+    counts(cluster, tumbling("1d", keep="0ms"), 23, 24)
+    store = counts(cluster, tumbling("1d"), 25)
+    assert store.windows("a", since=START) == [(START + DAY, START + 2 * DAY, 2)]
+    assert list(warned()) == ["windows-evicted"]
