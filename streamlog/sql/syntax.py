@@ -11,6 +11,7 @@ import msgspec
 
 from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import SqlValue
+from streamlog.values.calendars import Calendar
 
 if TYPE_CHECKING:
     from streamlog.sql.functions.types import SqlType
@@ -268,6 +269,8 @@ class Window(Node, frozen=True):
     """The time of each row for TUMBLE, HOP and SESSION. The WINDOW clause has none, and uses `rowtime`."""
     partition_by: tuple[Expression, ...] = ()
     """For `TABLE(SESSION(...))`, the columns that have separate sessions."""
+    calendar: Calendar | None = None
+    """The periods of a calendar window, whose `size_ms` is only an upper bound."""
 
 
 class Selected(Node, frozen=True):

@@ -3,6 +3,7 @@
 | Module | Rule |
 |---|---|
 | `times` | how a date or time is parsed |
+| `zones`, `calendars` | the time zone of a name, and its days, weeks and months |
 | `shapes` | the logical types, the common type of two, and reading a value as another version |
 | `inference` | the kind of column that holds the values of a field without a schema |
 | `versions` | the aliases, enum values and defaults that versions take from their history |

@@ -18,7 +18,7 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.typedefs import Block, Column, Parameters, SqlValue
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.event_time import check_unit
-from streamlog.streams.rows.windows import TimeWindows
+from streamlog.streams.rows.windows import CalendarWindows, TimeWindows
 
 BOUNDS: Final = ("window_start", "window_end", "window_time")
 """The start, the exclusive end, and the last millisecond of a window, as timestamps."""
@@ -42,9 +42,11 @@ def window_starts(times: Column, window: syntax.Window) -> tuple[list[int] | Non
         The row of each pair of a row and a window, or None if each row has one window, and the window's start.
     """
     size_ms = window.size_ms
-    if window.kind == "TUMBLING" and not has_none(times):
+    if window.kind == "TUMBLING" and window.calendar is None and not has_none(times):
         return None, [time - time % size_ms for time in times]
     starts = TimeWindows(size_ms, window.advance_ms or size_ms, 0, 0).starts
+    if window.calendar is not None:
+        starts = CalendarWindows(window.calendar, 0, 0).starts
     pairs = [(row, start) for row, time in enumerate(times) if time is not None for start in starts(time)]
     return [row for row, _ in pairs], [start for _, start in pairs]
 
@@ -59,7 +61,12 @@ def bound_offset_ms(name: str, window: syntax.Window) -> int:
 def bound_column(name: str, times: Sequence[int], window: syntax.Window) -> list[SqlValue]:
     """Compute one of `BOUNDS` or `WINDOW_COLUMNS` from the times that `bound_offset_ms` refers to."""
     offset_ms, convert = bound_offset_ms(name, window), _timestamp if name in BOUNDS else int
-    values = {time: convert(time + offset_ms) for time in set(times)}
+    if (
+        window.calendar is not None and offset_ms
+    ):  # Only the WINDOW clause has calendars, so this is `windowend`.
+        values = {time: window.calendar.span(time)[1] for time in set(times)}
+    else:
+        values = {time: convert(time + offset_ms) for time in set(times)}
     return list(map(values.__getitem__, times))
 
 

@@ -13,7 +13,7 @@ from streamlog.sql.functions.registry import PATTERN_FIRST, built_in_name
 from streamlog.sql.functions.regular_expressions import compile_pattern
 from streamlog.sql.functions.time_functions import TAKE_PATTERNS, TAKE_UNITS
 from streamlog.sql.functions.timestamps import unit_of
-from streamlog.sql.functions.zones import zone_of
+from streamlog.values.zones import zone_of
 
 Checks = Mapping[str, Mapping[int, Callable[[str], object]]]
 """For each function, the check for the argument at each index. A check raises `ValueError`."""

@@ -46,9 +46,9 @@ from streamlog.sql.functions.types import (
     UNKNOWN,
     SqlType,
 )
-from streamlog.sql.functions.zones import to_local, to_utc
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.times import in_utc, without_date_zone
+from streamlog.values.zones import to_local, to_utc
 
 TAKE_UNITS: Final = {
     **dict.fromkeys(("TIMESTAMPADD", "TIMESTAMPSUB", "DATEADD", "DATESUB", "TIMEADD", "TIMESUB"), UNITS),

@@ -164,6 +164,13 @@ class ExpressionParser:
         self._place += 1
         return int(word.text)
 
+    def _string(self) -> str:
+        word = self._word
+        if word.kind != "text":
+            self._fail(["a string in single quotes"])
+        self._place += 1
+        return word.text
+
     def _duration_ms(self) -> int:
         count = self._count()
         units = [*UNITS_MS, *(f"{unit}S" for unit in UNITS_MS)]

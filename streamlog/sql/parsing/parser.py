@@ -276,13 +276,6 @@ class _Parser(QueryParser):
             self._need(")")
         return Column(name, type, role, header, at=word.at, width=word.width)
 
-    def _string(self) -> str:
-        word = self._word
-        if word.kind != "text":
-            self._fail(["a string in single quotes"])
-        self._place += 1
-        return word.text
-
     def _options(self) -> Options:
         self._need("(")
 

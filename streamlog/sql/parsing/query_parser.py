@@ -12,6 +12,7 @@ from streamlog.sql.lexer import Token, error_at
 from streamlog.sql.parsing import phrases, time_windows, unsupported
 from streamlog.sql.parsing.expression_parser import CLAUSES, JOINS, ExpressionParser
 from streamlog.sql.parsing.qualifiers import with_full_qualifiers
+from streamlog.sql.parsing.time_windows import calendar_of
 from streamlog.sql.parsing.tree_transforms import changed, parts_of
 from streamlog.sql.syntax import (
     Expression,
@@ -370,16 +371,29 @@ class QueryParser(ExpressionParser):
             "ADVANCE": "advance_ms",
             "RETENTION": "retention_ms",
             "GRACE": "grace_ms",
+            "TIME": "zone",
         }
+        size = ""
         while True:
             what = self._need(*(name for name, field in wanted.items() if field not in found))
-            if what in ("ADVANCE", "GRACE"):
-                self._need("BY" if what == "ADVANCE" else "PERIOD")
-            found[wanted[what]] = self._duration_ms()
+            if second := {"ADVANCE": "BY", "GRACE": "PERIOD", "TIME": "ZONE"}.get(what):
+                self._need(second)
+            if what == "SIZE":
+                size = " ".join(part.text.upper() for part in self._words[self._place : self._place + 2])
+            if what == "SIZE" and "MONTH" in size:
+                found["size_ms"] = self._count()  # The calendar replaces it.
+                self._need("MONTH", "MONTHS")
+            else:
+                found[wanted[what]] = self._string() if what == "TIME" else self._duration_ms()
             if not self._take(","):
                 break
         if "size_ms" not in found or (kind == "HOPPING" and "advance_ms" not in found):
             self._fail([", SIZE" if "size_ms" not in found else ", ADVANCE BY"])
         if not self._take(")"):
             self._fail([",", ")"])
+        try:
+            if calendar := calendar_of(kind, size, found.pop("zone", None)):
+                found |= {"calendar": calendar, "size_ms": calendar.longest_ms}
+        except ValueError as error:
+            raise error_at(self._text, word.at, word.width, str(error)) from None
         return Window(kind, at=word.at, width=word.width, **found)

@@ -29,6 +29,8 @@ from streamlog.sql.syntax import (
     TableReference,
     Window,
 )
+from streamlog.values.calendars import UNITS, Calendar
+from streamlog.values.zones import zone_of
 
 if TYPE_CHECKING:
     from streamlog.sql.parsing.query_parser import QueryParser
@@ -42,6 +44,22 @@ _INTERVALS: Final = {
 _INTERVAL_NAMES: Final = {"TUMBLE": ("SIZE",), "HOP": ("SLIDE", "SIZE"), "SESSION": ("GAP",)}
 _BOUNDS: Final = ("START", "END", "ROWTIME")
 _MS: Final = timedelta(milliseconds=1)
+
+
+def calendar_of(kind: str, size: str, zone: str | None) -> Calendar | None:
+    """Return the calendar of a window with a size such as "1 MONTH", or None if its length is fixed.
+
+    Raises:
+        ValueError: There is no such calendar window.
+    """
+    count, _, unit = size.strip().upper().removesuffix("S").partition(" ")
+    if zone is None and unit != "MONTH":
+        return None
+    if kind.upper() != "TUMBLING" or count != "1" or unit not in UNITS:
+        raise ValueError("a calendar window must be TUMBLING, with a size of 1 DAY, 1 WEEK or 1 MONTH")
+    calendar = Calendar(unit, "UTC" if zone is None else zone)
+    zone_of(calendar.zone)
+    return calendar
 
 
 def window_table(parser: QueryParser) -> TableReference:

@@ -25,7 +25,7 @@ from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.typedefs import Block, Column, SqlValue
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.typedefs import AggregateState, Key, Partial
-from streamlog.streams.rows.windows import TimeWindows, hopping, share_out, tumbling
+from streamlog.streams.rows.windows import CalendarWindows, TimeWindows, hopping, share_out, tumbling
 from streamlog.streams.steps.aggregates import Aggregate, Aggregates, _Max, _Min, sum_
 from streamlog.streams.steps.sessions import session
 
@@ -303,6 +303,8 @@ def _windows_of(window: syntax.Window) -> TimeWindows | session:
         return session(gap_ms=window.size_ms, grace_ms=_NEVER_LATE_MS)
     if window.kind == "HOPPING":
         return hopping(size_ms=window.size_ms, advance_ms=window.advance_ms, grace_ms=_NEVER_LATE_MS)
+    if window.calendar is not None:
+        return CalendarWindows(window.calendar, _NEVER_LATE_MS, 0)
     return tumbling(size_ms=window.size_ms, grace_ms=_NEVER_LATE_MS)
 
 
@@ -324,7 +326,8 @@ def _in_windows(
         part = [column[first : first + step] for column in (keys, *columns)]
         shares, _, _ = share_out(list(times[first : first + step]), part, -1, windows)
         for start_ms, _, (some, *rest) in shares:
-            yield [(start_ms, start_ms + windows.size_ms, *key) for key in some], rest
+            end_ms = windows.end_ms(start_ms)
+            yield [(start_ms, end_ms, *key) for key in some], rest
 
 
 def _session_keys(windows: session, keys: Collection[Any]) -> dict[Any, Any]:

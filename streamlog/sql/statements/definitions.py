@@ -239,7 +239,10 @@ def _declare_keys(
     if isinstance(persistent, SimpleQuery):
         if (window := persistent.query.window) is not None:
             options["window_type"] = window.kind
-            if window.kind != "SESSION":
+            if window.calendar is not None:
+                options["window_size"] = f"1 {window.calendar.unit}"
+                options["window_time_zone"] = window.calendar.zone
+            elif window.kind != "SESSION":
                 options["window_size"] = f"{window.size_ms} MILLISECONDS"
         return persistent.keys(context.cluster, is_strict)
     if "null_keys" in options:

@@ -4,7 +4,8 @@
     hopping("1m", advance="10s")    |----|                    each record is in size/advance windows
                                       |----|
 
-Windows start at multiples of their advance since the epoch and cover [start, end). A window accepts a record
+Windows cover [start, end), and start at multiples of their advance since the epoch. Calendar windows start at
+local midnight instead, and their `size_ms` is only an upper bound. A window accepts a record
 while `end + grace > stream time`, as in Kafka's KStreamWindowAggregate, so a record can be late for one
 window and on time for the next.
 
@@ -13,15 +14,22 @@ Invariant: the assignment does not depend on how the rows are divided into batch
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from copy import copy
+from datetime import tzinfo
 from operator import sub
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from streamlog._native import speedups
-from streamlog.config.durations import Duration, duration_ms, format_duration
+from streamlog.config.durations import Duration, duration_ms, format_duration, parse_duration
 from streamlog.errors import ConfigError
+from streamlog.errors.wording import invalid_argument
 from streamlog.streams.rows.batch import running_max
+from streamlog.values.calendars import DAY_MS, Calendar
+from streamlog.values.zones import zone_of
+
+_SIZES: Final = {"DAY": "1d", "WEEK": "1w", "MONTH": "1mo"}
 
 
 class Windows:
@@ -31,6 +39,11 @@ class Windows:
     grace_ms: int
     keep_ms: int
     """The time after its start for which a window can be read from the store."""
+    calendar: Calendar | None = None
+
+    def end_ms(self, start_ms: int) -> int:
+        """Return the end of the window with this start."""
+        return start_ms + self.size_ms if self.calendar is None else self.calendar.span(start_ms)[1]
 
     def closes_ms(self, end_ms: int) -> int:
         """Return the stream time at which a window with this end stops accepting records."""
@@ -73,6 +86,8 @@ class TimeWindows(Windows):
         kind = "tumbling" if self.advance_ms == self.size_ms else "hopping"
         advance = "" if self.advance_ms == self.size_ms else f", advance={format_duration(self.advance_ms)}"
         grace = f", grace={format_duration(self.grace_ms)}" if self.grace_ms else ""
+        if self.calendar is not None:
+            return f"{kind}({_SIZES[self.calendar.unit]}, timezone={self.calendar.zone}{grace})"
         return f"{kind}({format_duration(self.size_ms)}{advance}{grace})"
 
     def starts(self, timestamp: int) -> range:
@@ -80,6 +95,43 @@ class TimeWindows(Windows):
         last = timestamp - timestamp % self.advance_ms
         first = last - (self.size_ms - 1 - timestamp % self.advance_ms) // self.advance_ms * self.advance_ms
         return range(max(first, first % self.advance_ms), last + 1, self.advance_ms)
+
+    def last_closed(self, now_ms: int) -> int:
+        """Return a time such that exactly the windows that start up to it are closed at a stream time."""
+        return now_ms - self.closes_ms(self.size_ms)
+
+    def close_of(self, start_ms: int) -> int:
+        """Return the stream time at which the window with this start closes."""
+        return self.closes_ms(self.end_ms(start_ms))
+
+    def with_grace(self, grace_ms: int) -> TimeWindows:
+        """Return windows with the same bounds and another grace period."""
+        other = copy(self)
+        other.grace_ms = grace_ms
+        return other
+
+
+class CalendarWindows(TimeWindows):
+    """Tumbling windows of one day, week or month in a time zone."""
+
+    calendar: Calendar
+
+    def __init__(self, calendar: Calendar, grace_ms: int, keep_ms: int, *, from_end: bool = False) -> None:
+        super().__init__(calendar.longest_ms, calendar.longest_ms, grace_ms, keep_ms, from_end=from_end)
+        self.calendar = calendar
+        self._recent = range(0), range(0)
+        """The last two periods that were looked up: usually the current one, and one in its grace period."""
+
+    def starts(self, timestamp: int) -> range:
+        for period in self._recent:
+            if timestamp in period:
+                return period[:1]
+        period = range(*self.calendar.span(timestamp))
+        self._recent = period, self._recent[0]
+        return period[:1]
+
+    def last_closed(self, now_ms: int) -> int:
+        return self.starts(now_ms - self.grace_ms)[0] - 1 if now_ms >= self.grace_ms else -1
 
 
 class FinalWindows(TimeWindows):
@@ -91,9 +143,13 @@ class FinalWindows(TimeWindows):
 
     def __init__(self, of: TimeWindows) -> None:
         super().__init__(of.size_ms, of.advance_ms, of.grace_ms, of.keep_ms)
+        self.calendar = of.calendar
 
     def closes_ms(self, end_ms: int) -> int:
         return end_ms - self.size_ms
+
+    def close_of(self, start_ms: int) -> int:
+        return start_ms
 
 
 ALL: Final = slice(None)
@@ -113,7 +169,7 @@ def share_out(
     Returns:
         The shares sorted by window start, the stream time after the rows, and the indexes of the late rows.
     """
-    if _share_out is not None:
+    if _share_out is not None and windows.calendar is None:
         found: tuple[list[Share], int, list[int]] | None = _share_out(
             timestamps, columns, now_ms, windows.size_ms, windows.advance_ms, windows.grace_ms
         )
@@ -150,8 +206,10 @@ def split(timestamps: list[int], now_ms: int, windows: TimeWindows, highest: int
     newest = max(now_ms, highest)
     size, advance = windows.size_ms, windows.advance_ms
     first = windows.starts(lowest)[0]
-    if highest < first + size and advance == size and windows.closes_ms(first + size) > newest:
+    if advance == size and highest < windows.end_ms(first) and windows.last_closed(newest) < first:
         return WindowSplit([(first, ALL)], newest, [])
+    if windows.calendar is not None:
+        return _split_by_calendar(timestamps, now_ms, windows)
     if timestamps[0] >= now_ms and sorted(timestamps) == timestamps:  # in order: nothing is late
         shares: list[tuple[int, slice | list[int]]] = []
         start = first
@@ -164,6 +222,24 @@ def split(timestamps: list[int], now_ms: int, windows: TimeWindows, highest: int
                 start = windows.starts(timestamps[low])[0]
         return WindowSplit(shares, newest, [])
     return _split_by_row(timestamps, (lowest, highest), now_ms, windows)
+
+
+def _split_by_calendar(timestamps: list[int], now_ms: int, windows: TimeWindows) -> WindowSplit:
+    """Assign rows to calendar windows. The calendar is consulted once for each window."""
+    ordered, starts, ends, position = sorted(timestamps), [], [], 0
+    while position < len(ordered):
+        starts.append(windows.starts(ordered[position])[0])
+        ends.append(windows.end_ms(starts[-1]))
+        position = bisect_left(ordered, ends[-1])
+    indexes: list[list[int]] = [[] for _ in starts]
+    late: list[int] = []
+    times = running_max(timestamps, now_ms)
+    for index, (timestamp, time) in enumerate(zip(timestamps, times, strict=True)):
+        number = bisect_right(ends, timestamp)
+        (late if ends[number] + windows.grace_ms <= time else indexes[number]).append(index)
+    return WindowSplit(
+        [(start, some) for start, some in zip(starts, indexes, strict=True) if some], times[-1], late
+    )
 
 
 def _split_by_row(
@@ -214,24 +290,47 @@ def tumbling(
     *,
     size_ms: Duration | None = None,
     grace_ms: Duration | None = None,
+    timezone: str | tzinfo | None = None,
 ) -> TimeWindows:
-    """Define consecutive, non-overlapping windows of a fixed size. All durations are in stream time.
+    """Define consecutive, non-overlapping windows. All durations are in stream time.
 
     Args:
-        size: The length of each window, as a `timedelta` or a string such as `"1m"`.
+        size: The length of each window, as a `timedelta` or a string such as `"1m"`. `"1w"` is a calendar week
+            from Monday, and `"1mo"` a calendar month.
         grace: How long after its end a window still accepts out-of-order records. Defaults to 0.
         keep: How long after its end a window can be read from the store.
         size_ms: The size in milliseconds, as an alternative to `size`.
         grace_ms: The grace period in milliseconds, as an alternative to `grace`.
+        timezone: For the sizes `"1d"`, `"1w"` and `"1mo"`, the zone at whose midnight the windows start, as a
+            name such as `"Europe/Berlin"` or a `ZoneInfo`. Defaults to UTC.
 
     Returns:
         A window definition for `Grouped.window`.
 
     Raises:
-        ConfigError: A duration is invalid.
+        ConfigError: A duration or the time zone is invalid.
     """
+    if timezone is not None or (isinstance(size, str) and size.endswith(("w", "mo"))):
+        calendar = _calendar_of(size, size_ms, timezone)
+        return CalendarWindows(calendar, grace_of(grace, grace_ms), duration_ms(keep, "keep"), from_end=True)
     wide = duration_ms(size, "size", size_ms, least_ms=1)
     return TimeWindows(wide, wide, grace_of(grace, grace_ms), duration_ms(keep, "keep"), from_end=True)
+
+
+def _calendar_of(size: object, size_ms: Duration | None, timezone: object) -> Calendar:
+    """Return the calendar that the arguments of `tumbling` select, or raise ConfigError."""
+    length_ms = parse_duration(size) if size_ms is None else duration_ms(size, "size", size_ms)
+    unit = "DAY" if length_ms == DAY_MS else next((unit for unit in _SIZES if _SIZES[unit] == size), None)
+    if unit is None:
+        raise invalid_argument("size", size or size_ms, "'1d', '1w' or '1mo' for a calendar window")
+    zone = "UTC" if timezone is None else str(timezone)
+    try:
+        zone_of(zone)
+    except ValueError:
+        raise invalid_argument(
+            "timezone", timezone, "a time zone such as 'Europe/Berlin' or '+02:00'"
+        ) from None
+    return Calendar(unit, zone)
 
 
 def hopping(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABCMeta
 from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
+from datetime import datetime
 from functools import cached_property
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
@@ -25,6 +26,8 @@ from streamlog.streams.tasks.key_window_store import KeyWindowStore
 from streamlog.streams.tasks.store import Store, windowed_key
 from streamlog.streams.tasks.store_signatures import stored_entries
 from streamlog.values.keys import written_key
+from streamlog.values.times import timestamp_of
+from streamlog.values.zones import to_utc
 
 if TYPE_CHECKING:
     from streamlog.streams.program import Program
@@ -218,7 +221,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
                 continue
             for start_ms, entries in sorted(store.windows.items()):
                 for key, state in list(entries.committed.items()):
-                    yield key, self._window((start_ms, start_ms + windows.size_ms), state)
+                    yield key, self._window((start_ms, windows.end_ms(start_ms)), state)
 
     def _window(self, span: tuple[int, int], state: Any) -> WindowValue:
         return WindowValue(*span, self._results([state])[0])
@@ -231,7 +234,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         Args:
             key: The key, either as a value or as its stored bytes.
             since: The earliest start time, inclusive, as milliseconds since the epoch, an ISO 8601 string or
-                a `datetime`. None or `...` means no limit.
+                a `datetime`. None or `...` means no limit. A time without a zone is in that of the windows.
             until: The latest start time, exclusive, in the same forms.
 
         Returns:
@@ -249,8 +252,8 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
                 allowed="store[key]",
             )
         encodings = self._encodings(key)
-        low = None if since in (None, ...) else to_ms(since)
-        high = None if until in (None, ...) else to_ms(until)
+        low = None if since in (None, ...) else _limit_ms(since, windows)
+        high = None if until in (None, ...) else _limit_ms(until, windows)
         found = self._read(
             lambda stores: [
                 self._window(span, state)
@@ -366,10 +369,18 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
             aggregates = self._program.aggregates[self._spec.name]
             return windows.found(store.entries.committed.get(key) or [], aggregates).items()
         return [
-            ((start_ms, start_ms + windows.size_ms), entries.committed[key])
+            ((start_ms, windows.end_ms(start_ms)), entries.committed[key])
             for start_ms, entries in list(store.windows.items())
             if key in entries.committed
         ]
+
+
+def _limit_ms(given: object, windows: Windows) -> int:
+    """Convert a limit of a range of windows to milliseconds since the epoch."""
+    time = timestamp_of(given) if isinstance(given, str) else given
+    if windows.calendar is not None and isinstance(time, datetime) and time.tzinfo is None:
+        time = to_utc(time, windows.calendar.zone)
+    return to_ms(time)
 
 
 class StoreItems(ItemsView[Any, Any]):

@@ -21,7 +21,7 @@ from streamlog.streams.rows.formats import Tagged, written
 from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import EACH, OLDS, Node, RepartitionNode, StoreSpec
 from streamlog.streams.rows.typedefs import AggregateState
-from streamlog.streams.rows.windows import TimeWindows, Windows
+from streamlog.streams.rows.windows import CalendarWindows, TimeWindows, Windows
 from streamlog.streams.steps.aggregates import Aggregates
 from streamlog.streams.steps.aggregates.members import Members
 from streamlog.streams.steps.partials import Read, RowPartial, WindowPartials, part_of
@@ -73,7 +73,7 @@ class GlobalAggregate:
             # can be counted for longer, unless the window has a final result.
             is_repartitioned = isinstance(parent := node.parents[0], RepartitionNode) and not parent.is_inline
             is_final = any(other.kind == "final" and node in other.parents for other in task.plan.nodes)
-            self._open_ms = spec.windows.closes_ms(spec.windows.size_ms)
+            self._open_ms = open_time_ms(spec.windows)
             if is_repartitioned and not is_final:
                 self._open_ms = spec.windows.mutable_ms
 
@@ -191,6 +191,11 @@ class GlobalAggregate:
         )
 
 
+def open_time_ms(windows: TimeWindows) -> int:
+    """Return how long after their start windows close, or 0 if that varies with the calendar."""
+    return windows.closes_ms(windows.size_ms) if windows.calendar is None else 0
+
+
 def in_time(
     task: Task, spec: AggregationSpec, singles: Sequence[RowPartial], time: StreamTime, open_ms: int
 ) -> list[RowPartial]:
@@ -199,11 +204,14 @@ def in_time(
     Rows that have no window left are reported as late.
     """
     kept, late = [], []
+    uneven = spec.windows if isinstance(spec.windows, CalendarWindows) else None
     for single in singles:
         starts: Sequence[Any] = single.starts
         now_ms = time.observe(single.timestamp)
-        # `FinalWindows` close at their start, which is also the timestamp of their rows.
-        oldest_ms = now_ms - open_ms if open_ms else time.now_ms
+        if open_ms:
+            oldest_ms = now_ms - open_ms
+        else:  # `FinalWindows` close at their start, which is also the timestamp of their rows.
+            oldest_ms = time.now_ms if uneven is None else uneven.last_closed(now_ms)
         if not starts or starts[0] <= oldest_ms:
             single.starts = [start for start in starts if start > oldest_ms]
         if single.starts:

@@ -25,7 +25,13 @@ from streamlog.streams.rows.typedefs import Key
 from streamlog.streams.rows.windows import FinalWindows, Share, TimeWindows, share_out
 from streamlog.streams.steps.aggregates.composite import Aggregates, Columns
 from streamlog.streams.steps.evaluation import all_computed
-from streamlog.streams.steps.global_aggregate import AggregationSpec, in_time, read_at, report_late
+from streamlog.streams.steps.global_aggregate import (
+    AggregationSpec,
+    in_time,
+    open_time_ms,
+    read_at,
+    report_late,
+)
 from streamlog.streams.steps.partials import NO_WINDOW, RowPartial, WindowPartials, merged
 from streamlog.streams.tasks.store import Store, split_key
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
@@ -242,7 +248,7 @@ class LocalAggregate:
             map(RowPartial, stored, rows.timestamps, rows.order, starts, added, repeat(None), reads)
         )
         if self._is_remote and isinstance(windows, TimeWindows):
-            singles = in_time(self._task, spec, singles, self._time, windows.size_ms + windows.grace_ms)
+            singles = in_time(self._task, spec, singles, self._time, open_time_ms(windows))
         self._singles += singles
 
 
@@ -261,9 +267,9 @@ def _assign_windows(
         first = [column[:count] for column in columns]
         shares, _, late = share_out(timestamps[:count], first, time.next_now_ms, windows)
     rest = timestamps[count:]
-    never_late = TimeWindows(windows.size_ms, windows.advance_ms, rows.newest_ms + 1, 0)
+    never_late = windows.with_grace(rows.newest_ms + 1)
     more, _, _ = share_out(rest, [column[count:] for column in columns], -1, never_late)
-    oldest_ms = limit_ms - windows.size_ms - windows.grace_ms
+    oldest_ms = windows.last_closed(limit_ms)
     shares += [share for share in more if share[0] > oldest_ms]
     if more[0][0] <= oldest_ms:
         late += [

@@ -15,6 +15,7 @@ from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
 from streamlog.streams.rows.typedefs import Value
+from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.steps.key_window_operators import ClosingByKey
 from streamlog.streams.steps.sessions import KeyWindows
 from streamlog.streams.tasks.store import Store, windowed_keys
@@ -53,6 +54,7 @@ def final(
         if isinstance(windows, KeyWindows):
             closed = ClosingByKey(store, windows, aggregates)
         else:
+            assert isinstance(windows, TimeWindows)
             closed = ClosingWindows(store, windows, aggregates, at_end)
         time = task.track_time(spec.name, store, parent)
         if idle_ms is not None:
@@ -86,26 +88,27 @@ def final(
 class ClosingWindows:
     """Finds the tumbling or hopping windows that close in a batch."""
 
-    def __init__(self, store: Store, windows: Windows, aggregates: Aggregates, at_end: bool) -> None:
+    def __init__(self, store: Store, windows: TimeWindows, aggregates: Aggregates, at_end: bool) -> None:
         self._store, self._windows, self._aggregates, self._at_end = store, windows, aggregates, at_end
 
     def last_close_ms(self) -> int:
         """Return the stream time at which the last window closes, or -1 if there is none."""
         start_ms = self._store.last_start()
-        return -1 if start_ms is None else self._windows.closes_ms(start_ms + self._windows.size_ms)
+        return -1 if start_ms is None else self._windows.close_of(start_ms)
 
     def __call__(self, rows: RowBatch | None) -> Closed:
         store, windows = self._store, self._windows
-        open_ms = windows.closes_ms(windows.size_ms)  # how long after its start a window closes
         keys: list[Any] = []
         states: list[Any] = []
         timestamps: list[int] = []
-        for start_ms in store.starts(store.now_ms - open_ms + 1, store.next_now_ms - open_ms):
+        for start_ms in store.starts(
+            windows.last_closed(store.now_ms) + 1, windows.last_closed(store.next_now_ms)
+        ):
             entries = store.at(start_ms)
             own_keys, own_states = entries.columns()
             keys += windowed_keys(own_keys, start_ms)
             states += own_states
-            timestamps += [start_ms + windows.size_ms - 1 if self._at_end else entries.newest_ms] * len(
+            timestamps += [windows.end_ms(start_ms) - 1 if self._at_end else entries.newest_ms] * len(
                 own_keys
             )
         return keys, self._aggregates.results(states), timestamps

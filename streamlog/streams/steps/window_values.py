@@ -50,4 +50,6 @@ def _split(windowed_key: bytes, value: Value, windows: Windows) -> tuple[bytes, 
     key, _, span = windowed_key.rpartition(WINDOW_MARK)
     start, _, end = span.partition(b"-")
     start_ms = int(start)
+    if windows.calendar is not None:
+        return key, WindowValue(start_ms, windows.end_ms(start_ms), value)
     return key, WindowValue(start_ms, int(end) if end else start_ms + windows.size_ms, value)

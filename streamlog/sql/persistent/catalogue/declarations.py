@@ -31,7 +31,13 @@ from streamlog.sql.formats.value_formats import (
 from streamlog.sql.functions.types import SqlType, type_of
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout, stored
-from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES, delimiter_of, options_of, window_ms_of
+from streamlog.sql.persistent.catalogue.options import (
+    SCHEMA_TYPES,
+    delimiter_of,
+    options_of,
+    window_calendar_of,
+    window_ms_of,
+)
 from streamlog.sql.persistent.catalogue.row_encoding import Encode, delimited_encoder, json_encoder
 from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import OptionValues
@@ -232,6 +238,7 @@ def declared(text: str, create: syntax.Create, semantics: Semantics = SEMANTICS)
             key_format,
             window_ms,
             delimiter_of(options, "key_delimiter"),
+            calendar=window_calendar_of(text, create, options),
         ),
         tuple(column.name for column in create.columns or ()),
         format,

@@ -45,6 +45,7 @@ from streamlog.sql.functions.types import ANY, BIGINT, NESTED, SqlType, text_of
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.catalogue.row_encoding import delimited_line
 from streamlog.sql.typedefs import Block, Column, SqlValue
+from streamlog.values.calendars import Calendar
 from streamlog.values.numbers import with_finite_numbers
 
 if TYPE_CHECKING:
@@ -80,6 +81,8 @@ class KeyLayout(msgspec.Struct, frozen=True):
     """The `SchemaRows` of a format that uses the schema registry; see `Declared.bound`."""
     captured_table: str | None = None
     """For a query that converts object keys, the result of `object_keys.selected_table`."""
+    calendar: Calendar | None = None
+    """For calendar windows, their periods, which decide where a window ends."""
 
     @property
     def names(self) -> list[str]:
@@ -112,7 +115,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
         if self.types.keys().isdisjoint(names):
             return found
         if self.window_ms is not None:
-            keys, found = without_windows(keys, self.window_ms)
+            keys, found = without_windows(keys, self.window_ms, self.calendar)
         if not set(self.names).isdisjoint(names):
             found |= zip(self.names, self._decode(keys, report), strict=True)
         return {name: found[name] for name in names if name in found}
@@ -220,7 +223,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
 
     def as_plain(self) -> KeyLayout:
         """Return the same layout in the PLAIN format."""
-        return KeyLayout(self.columns, window_ms=self.window_ms)
+        return KeyLayout(self.columns, window_ms=self.window_ms, calendar=self.calendar)
 
     def identities(self, keys: list[bytes | None]) -> list[bytes | None]:
         """Return bytes that are equal for equal keys, such as 042 and 42, or objects with other spacing."""
@@ -295,18 +298,22 @@ def stored(value: SqlValue, type: SqlType, format: str) -> bytes | None:
     return value.encode() if isinstance(value, str) else msgspec.json.encode(value, order="deterministic")
 
 
-def without_windows(keys: Sequence[bytes | None], size_ms: int) -> tuple[list[bytes | None], Block]:
+def without_windows(
+    keys: Sequence[bytes | None], size_ms: int, calendar: Calendar | None
+) -> tuple[list[bytes | None], Block]:
     """Split windowed keys into the plain keys and the window start and end columns."""
     parts = [(None, b"", b"") if key is None else key.rpartition(b"@") for key in keys]
     marks = {mark for _, _, mark in parts}
-    spans = {mark: _span(mark, size_ms) for mark in marks}
+    spans = {mark: _span(mark, size_ms, calendar) for mark in marks}
     found = [spans[mark] for _, _, mark in parts]
     starts, ends = zip(*found, strict=True) if found else ((), ())
     return [key for key, _, _ in parts], dict(zip(WINDOW_COLUMNS, (starts, ends), strict=True))
 
 
-def _span(mark: bytes, size_ms: int) -> tuple[int | None, int | None]:
+def _span(mark: bytes, size_ms: int, calendar: Calendar | None) -> tuple[int | None, int | None]:
     start, _, last = mark.partition(b"-")
     if not start.isdigit() or (last and not last.isdigit()):
         return None, None
+    if calendar is not None:
+        return int(start), calendar.span(int(start))[1]
     return int(start), int(last) if last else int(start) + size_ms

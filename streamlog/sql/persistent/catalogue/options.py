@@ -8,12 +8,14 @@ from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.expression_parser import UNITS_MS
+from streamlog.sql.parsing.time_windows import calendar_of
 from streamlog.sql.typedefs import OptionValues, SqlValue
+from streamlog.values.calendars import Calendar
 
 SCHEMA_TYPES: Final = {"AVRO": "AVRO", "PROTOBUF": "PROTOBUF", "JSON_SR": "JSON"}
 """The formats that use the schema registry, and the type of their schemas."""
 FORMATS: Final = ("JSON", "DELIMITED", "KAFKA", "NONE", *SCHEMA_TYPES)
-OF_KEYS: Final = ("key", "key_order", "window_type", "window_size")
+OF_KEYS: Final = ("key", "key_order", "window_type", "window_size", "window_time_zone")
 """The options that describe the contents of the record key."""
 _CHOICES: Final = {
     **dict.fromkeys(("value_format", "key_format", "format"), FORMATS),
@@ -83,12 +85,23 @@ def delimiter_of(options: OptionValues, name: str) -> str:
     return _DELIMITERS.get(delimiter.upper(), delimiter)
 
 
+def window_calendar_of(text: str, node: syntax.Node, options: OptionValues) -> Calendar | None:
+    """Return the calendar of the window in the key, if it has one. Raise SqlError if it is invalid."""
+    kind, size, zone = map(options.get, ("window_type", "window_size", "window_time_zone"))
+    try:
+        return calendar_of(str(kind), str(size), None if zone is None else str(zone))
+    except ValueError as error:
+        raise error_at(text, node.at, node.width, str(error)) from None
+
+
 def window_ms_of(text: str, node: syntax.Node, options: OptionValues) -> int | None:
     """Return the size of the window in the key: 0 for session windows, None if keys are not windowed.
 
     Raises:
         SqlError: The type or size is invalid.
     """
+    if calendar := window_calendar_of(text, node, options):
+        return calendar.longest_ms
     kind, size = options.get("window_type"), str(options.get("window_size", ""))
     if kind is None:
         return None

@@ -87,6 +87,7 @@ class GroupStates:
         self._keys = KeyLayout(
             tuple((f"group {number}", widened(type)) for number, type in enumerate(key_types)),
             window_ms=window_ms,
+            calendar=None if window is None else window.calendar,
         )
         self._stored = {f"group {number}": f"group{number or ''}" for number in stored}
         parts = {f"a{number}": self._aggregate(*call) for number, call in enumerate(calls)}

@@ -7,8 +7,9 @@ from typing import Final
 from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.common.flows import GRACE_MS
-from streamlog.streams.rows.windows import TimeWindows, Windows
+from streamlog.streams.rows.windows import CalendarWindows, TimeWindows, Windows
 from streamlog.streams.steps.sessions import session
+from streamlog.values.calendars import DAY_MS, UNITS
 
 RETENTION_MS: Final = 86_400_000
 """The default retention. As in ksqlDB, it counts from the start of a window. Older windows are read from the topic."""
@@ -24,7 +25,9 @@ def windows_of(text: str, window: syntax.Window, is_read: bool = True) -> Window
     """
     grace_ms, retention_ms = window.grace_ms, window.retention_ms
     if retention_ms is not None:
-        spare_ms = retention_ms - window.size_ms
+        spare_ms = retention_ms - (
+            UNITS[window.calendar.unit] * DAY_MS if window.calendar else window.size_ms
+        )
         if spare_ms < (grace_ms or 0):
             message = "RETENTION must be at least SIZE plus GRACE PERIOD"
             raise error_at(text, window.at, window.width, message)
@@ -36,6 +39,8 @@ def windows_of(text: str, window: syntax.Window, is_read: bool = True) -> Window
         return session(gap_ms=window.size_ms, grace_ms=grace_ms, keep=f"{keep_ms}ms")
     if retention_ms is not None:
         keep_ms = retention_ms
+    if window.calendar is not None:
+        return CalendarWindows(window.calendar, grace_ms, keep_ms)
     advance_ms = window.advance_ms if window.kind == "HOPPING" else window.size_ms
     if advance_ms is None or not 0 < advance_ms <= window.size_ms:
         raise error_at(text, window.at, window.width, "ADVANCE BY must be positive and at most SIZE")

@@ -71,7 +71,9 @@ def grouped_by_window(
     for name, bound in bounds.items():
         is_last = window.kind == "SESSION" and bound not in (BOUNDS[0], WINDOW_COLUMNS[0])
         value: syntax.Expression = syntax.Name(WINDOW_COLUMNS[is_last])
-        if offset_ms := bound_offset_ms(bound, window):
+        if window.calendar is not None:
+            value = syntax.Name(bound)
+        elif offset_ms := bound_offset_ms(bound, window):
             value = syntax.Binary("+", value, syntax.Literal(offset_ms))
         values[name] = syntax.Call("FROM_UNIXTIME", (value,)) if bound in BOUNDS else value
     spec = GroupSpec(keys=(), calls=(), columns={}, window=window)
@@ -80,7 +82,8 @@ def grouped_by_window(
     for name, bound in bounds.items() if window.kind != "SESSION" else ():
         offset_ms = bound_offset_ms(bound, window)
         low_ms = offset_ms - window.size_ms + 1
-        times[name] = low_ms, offset_ms if result.is_table else low_ms
+        # A final result has the last millisecond of its window, whose length can vary with the calendar.
+        times[name] = low_ms, offset_ms if result.is_table or (window.calendar and not offset_ms) else low_ms
     grace_ms = (window.grace_ms or 0) if result.is_table else 0
     return replace(result, times=times, bounds=frozenset(times), grace_ms=grace_ms)
 

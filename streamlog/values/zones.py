@@ -1,4 +1,4 @@
-"""Resolve the time zone names that SQL accepts: regions, offsets and common abbreviations."""
+"""Resolve the time zone names that SQL and windows accept: regions, offsets and common abbreviations."""
 
 from __future__ import annotations
 
