@@ -14,6 +14,7 @@ from streamlog.client.groups.error_policy import check_on_error
 from streamlog.client.suggestions import unknown_argument
 from streamlog.config.durations import Duration, duration_ms, in_unit_of
 from streamlog.errors import ConfigError, IllegalStateError
+from streamlog.errors.wording import invalid_argument
 from streamlog.runtime import is_main_thread
 from streamlog.streams.hooks import Hooks
 from streamlog.streams.program import Options, Program
@@ -75,6 +76,7 @@ class Streams(SuggestsNames):
         session_timeout_ms: Duration = 10_000,
         idle_timeout: object = None,
         input_delay: object = None,
+        skip_idle_partitions: bool | None = None,
     ) -> None:
         """Create an application that has no steps yet.
 
@@ -105,6 +107,9 @@ class Streams(SuggestsNames):
                 `run(stop_at_end=True)` and `TopologyDriver` do not wait before they emit final results.
             input_delay: How long to hold each new record back wherever several partitions are merged by time,
                 so that earlier records can still arrive. By default only existing records are ordered.
+            skip_idle_partitions: Whether the records of other partitions release the final results and unmatched
+                records of an idle input partition. Older records that it receives afterwards are late. By
+                default it waits for records of its own, with a warning, which False turns off.
 
         Raises:
             ConfigError: An argument is invalid.
@@ -123,6 +128,8 @@ class Streams(SuggestsNames):
                 allowed="letters, digits, '.', '_', '-'",
             )
         _check_store(store)
+        if not isinstance(skip_idle_partitions, bool | None):
+            raise invalid_argument("skip_idle_partitions", skip_idle_partitions, "True, False or None")
         self.name = name
         options = Options(
             exactly_once=exactly_once,
@@ -136,6 +143,7 @@ class Streams(SuggestsNames):
             session_timeout_ms=in_unit_of("ms", session_timeout_ms),
             idle_timeout_ms=None if idle_timeout is None else duration_ms(idle_timeout, "idle_timeout"),
             input_delay_ms=0 if input_delay is None else duration_ms(input_delay, "input_delay"),
+            skip_idle_partitions=skip_idle_partitions,
         )
         self.program = Program(name, _opened(cluster), options, self._hooks)
         """The application's definition, for internal use."""

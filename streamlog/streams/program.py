@@ -64,6 +64,7 @@ class Options(Struct, frozen=True, kw_only=True):
     session_timeout_ms: int
     idle_timeout_ms: int | None
     input_delay_ms: int
+    skip_idle_partitions: bool | None
 
 
 class Program:

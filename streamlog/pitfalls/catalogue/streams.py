@@ -172,4 +172,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "A range of windows is read from a store that has evicted some of them.",
         "Increase `keep=` and rebuild the store with `app.reset(store)`, or pass `since=store.kept_since_ms`.",
     ),
+    Pitfall(
+        "idle-partition-holds-results",
+        "An input partition without new records holds back final results or unmatched records, although other"
+        " partitions have passed their time.",
+        "To release them, pass `skip_idle_partitions=True` to `Streams`; older records that the partition "
+        "receives afterwards are late. To keep waiting, pass False.",
+    ),
 )

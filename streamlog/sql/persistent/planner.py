@@ -294,9 +294,11 @@ class Planner:
         if hooks is not None:
             calls = (part for part in parts_of(query_of(entry)) if isinstance(part, syntax.Call))
             hooks.functions = user_defined(call.name for call in calls)
-        return self.query(entry).application(
+        app = self.query(entry).application(
             self._cluster, entry.name, self._target(entry), inserts=entry.into is not None, hooks=hooks
         )
+        app.program.options = replace(app.program.options, skip_idle_partitions=entry.skip_idle_partitions)
+        return app
 
     def reset(self, entry: CatalogueEntry) -> None:
         """Delete a query's state, even if its sources or the functions it calls no longer exist."""

@@ -20,7 +20,7 @@ from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of
 from streamlog.sql.persistent.catalogue.declaration_checks import check_options, event_time_error
 from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
-from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of
+from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of, split_skip_idle
 from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded
 from streamlog.sql.persistent.edits.replacement import Replacement, deleted_input, split_decision
@@ -101,6 +101,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     _check_kind(text, made, persistent)
     policy, others = split_policy(text, made, others)
     decision, others = split_decision(text, made, others)
+    skips_idle, others = split_skip_idle(text, made, others)
     options = options_of(text, made, others)
     there = spelled(made.name, context.cluster.topics) if before is None else before.declared.topic
     topic = str(options.pop("kafka_topic", there or name))
@@ -132,6 +133,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         semantics_version=persistent.semantics.version,
         respelled=persistent.respelled,
         rules=persistent.rules,
+        skip_idle_partitions=before.skip_idle_partitions if before and skips_idle is None else skips_idle,
     )
     context.set_policy(text, made, entry, policy)
     replacement = None if before is None else Replacement(context, text, made, (before, entry), decision)

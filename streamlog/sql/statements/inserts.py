@@ -22,6 +22,7 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+from streamlog.sql.persistent.catalogue.options import split_skip_idle
 from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded
 from streamlog.sql.persistent.planner import parsed_query, query_of, spelled
@@ -158,6 +159,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     refuse_loop(context, text, made, target.topic, persistent)
     persistent.application(context.cluster, "check", target, inserts=True)
     policy, options = split_policy(text, made, options)
+    skips_idle, options = split_skip_idle(text, made, options)
     name = insert_query_name(context, text, made, options)
     query_text = expanded(made.text, persistent.expansions)
     if (same := _same_query(context, target.name, query_text, values)) is not None and query_id is None:
@@ -174,6 +176,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
         semantics_version=persistent.semantics.version,
         respelled=persistent.respelled,
         rules=persistent.rules,
+        skip_idle_partitions=skips_idle,
     )
     context.set_policy(text, made, entry, policy)
     warn_of_deleted_input(context, entry)

@@ -15,6 +15,7 @@ from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
+from streamlog.sql.persistent.catalogue.options import SKIP_IDLE, split_skip_idle
 from streamlog.sql.persistent.common.rules import OPTION as RULES_OPTION
 from streamlog.sql.persistent.common.rules import PLANNERS, split_rules
 from streamlog.sql.persistent.edits.rebuilding import (
@@ -68,11 +69,15 @@ def control(context: Context, text: str, part: ScriptStatement, parameters: Para
 def _resume(context: Context, text: str, statement: syntax.Control, entry: CatalogueEntry) -> None:
     """Restart a query in the processes that ran it before, and start it in this one."""
     policy, others = split_policy(text, statement, statement.options)
+    skips_idle, others = split_skip_idle(text, statement, others)
     if others:
-        raise _unknown_option(text, statement, others[0][0], OPTIONS)
+        raise _unknown_option(text, statement, others[0][0], (*OPTIONS, SKIP_IDLE))
     resumed = replace(entry, is_paused=False)
-    if statement.options:
+    if skips_idle is not None:
+        resumed.skip_idle_partitions = skips_idle
+    if any(option in OPTIONS for option, _ in statement.options):
         context.set_policy(text, statement, resumed, policy)
+    if statement.options:
         context.pause(entry)
     if statement.options or context.state_of(entry) != "running":
         context.catalogue.put(entry.name, resumed)
@@ -126,7 +131,7 @@ def insert_query_name(
     entries = context.catalogue.entries()
     for option, _ in options:
         if option != "query_id":
-            raise _unknown_option(text, statement, option, ("query_id", RULES_OPTION, *OPTIONS))
+            raise _unknown_option(text, statement, option, ("query_id", RULES_OPTION, *OPTIONS, SKIP_IDLE))
     if not options:
         names = (f"insert-{statement.name}-{number}" for number in count(1))
         return next(name for name in names if name.upper() not in entries)

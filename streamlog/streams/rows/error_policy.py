@@ -37,13 +37,14 @@ class Faults:
     """An application's error policy, its error counters, and the dead letters of the current batch."""
 
     _late_remedy: str | None = None
+    idle_remedy: str | None = None
 
     def __init__(
         self, cluster: Cluster, application: str, on_error: OnError, dead_letters: str | None
     ) -> None:
         self._cluster, self.application = cluster, application
-        self._subject = f"application {application!r}"
-        self.log = LimitedLog("streamlog.streams", self._subject, runtime_of(cluster).clock)
+        self.subject = f"application {application!r}"
+        self.log = LimitedLog("streamlog.streams", self.subject, runtime_of(cluster).clock)
         self._policy = ErrorPolicy(on_error, dead_letters=dead_letters)
         self.dead_letters = dead_letters
         self._letter_topic = (
@@ -75,7 +76,7 @@ class Faults:
                 f"dropped {plural(count, 'record')} that arrived too late for {windows}: stream time is "
                 f"already {stream_ms} ms"
             )
-            pitfalls.warn("late-records", self._subject, message, count=count, remedy=self._late_remedy)
+            pitfalls.warn("late-records", self.subject, message, count=count, remedy=self._late_remedy)
 
     def finish_run(self) -> None:
         """Log the totals of the messages that were left out."""

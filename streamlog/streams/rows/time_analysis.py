@@ -78,6 +78,7 @@ class Timing:
         followed: The inputs whose writers in other applications can hold stream time back.
         outputs: The lineage of each output clock that other applications follow.
         holding: The steps whose stream time decides when results that are held back appear.
+        skipping: The inputs whose idle partitions follow the time of their other partitions.
     """
 
     def __init__(
@@ -86,6 +87,7 @@ class Timing:
         plans: Sequence[Subtopology],
         links: Links = NO_LINKS,
         sorted_topics: Iterable[str] = (),
+        skips_idle: bool = False,
     ) -> None:
         """Analyze a plan. `sorted_topics` are repartition topics that an earlier plan has partly read by time."""
         self.plans, self.links = plans, links
@@ -94,7 +96,15 @@ class Timing:
         self.rules: dict[str, TimeRule] = {}
         self.lineages: dict[Node, Lineage] = {}
         self.senders: dict[str, tuple[Lineage, Subtopology]] = {}
+        self.skips_idle = skips_idle and any(node.holds_results for node in nodes)
+        self.skipping: set[str] = set()
         self._trace(nodes)
+        if self.skips_idle:  # the first pass finds these inputs, and the second gives their steps a watermark
+            topics = {topic for node in nodes if node.holds_results for topic in self.lineages[node].topics}
+            self.skipping = {
+                topic for topic in topics - self.moves.keys() if self.readers[topic].partitions > 1
+            }
+            self._trace(nodes)
         self.ordered = {
             topic for topic, move in self.moves.items() if not move.is_commutative or EACH in move.wanted
         }
@@ -176,7 +186,7 @@ class Timing:
                 lineage = Lineage(
                     frozenset({topic}),
                     frozenset({topic} if is_interleaved else ()),
-                    is_mixed=node.drives_time or is_interleaved,
+                    is_mixed=node.drives_time or is_interleaved or topic in self.skipping,
                     is_foreign=node.time_rule != self.rules.get(topic),
                     drivers=frozenset({topic} if node.drives_time else ()),
                     is_driven=node.drives_time,

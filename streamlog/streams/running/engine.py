@@ -38,6 +38,7 @@ from streamlog.streams.running.batch_size import BatchSize
 from streamlog.streams.running.copartitioning import Copartitioning
 from streamlog.streams.running.empty_results import explain_empty_results
 from streamlog.streams.running.garbage_collection import LARGE_RECORDS, rare_collections
+from streamlog.streams.running.held_results import check_held_results
 from streamlog.streams.running.metrics import EngineMetrics
 from streamlog.streams.running.planning import checked_deployment, plan_topology
 from streamlog.streams.running.reader import InputReader
@@ -69,6 +70,7 @@ if TYPE_CHECKING:
 POLL_SECONDS: Final = 0.25
 READ_RECORDS_MIN: Final = 10_000
 """Small batches read ahead, so that each one has records of several partitions."""
+HELD_CHECK_MS: Final = 1_000
 STALL_MS: Final = 10
 """The pause when buffered records cannot be processed until another process catches up."""
 LINGER_MS: Final = 1_000
@@ -148,6 +150,7 @@ class Engine:
         self._sorted_topics: set[str] = set()
         self.evicting: set[str] = set()
         """The stores that have evicted windows during this run."""
+        self._held_checked_ms = self.wall_ms()
         self._is_explained = True
         """Whether the results have been checked since the last batch."""
         self._use(plan_topology(program, cluster))
@@ -191,7 +194,8 @@ class Engine:
     def _new_timing(self) -> Timing:
         topology, links = self.program.topology, self.program.hooks.links()
         topology.write_each_change(links.is_looked_up)
-        return Timing(topology.nodes, self.plans, links, self._sorted_topics)
+        skips_idle = bool(self.program.options.skip_idle_partitions)
+        return Timing(topology.nodes, self.plans, links, self._sorted_topics, skips_idle)
 
     def _open(self) -> None:
         program, cluster = self.program, self.cluster
@@ -304,6 +308,11 @@ class Engine:
         """Whether results can be waiting for an idle partition."""
         return self._timing.needs_polling and bool(self._timing.holding)
 
+    def check_held_results(self, idle_ms: int = 0) -> None:
+        """Warn if a partition that has been idle for so long holds results back, unless the program has chosen."""
+        if self.program.options.skip_idle_partitions is None and self._until is None and self.owns_readable:
+            check_held_results(self.tasks.values(), self._timing, self._reader, self.wall_ms() - idle_ms)
+
     @property
     def has_new_links(self) -> bool:
         """Whether the applications that this one is chained to have changed, which makes it reopen."""
@@ -398,6 +407,9 @@ class Engine:
             self._recovery = Recovery.NONE
             return 1
         self._globals.follow()  # even when idle, because `app.store` reads these tables
+        if wall_ms - self._held_checked_ms >= HELD_CHECK_MS:
+            self._held_checked_ms = wall_ms
+            self.check_held_results(max(self._idle.default_ms, HELD_CHECK_MS))
         if not taken and not self._is_due(wall_ms) and not any(fold.seed for fold in self._folds()):
             has_advanced = self._has_advanced()
             if has_advanced and self._scheduler.is_shared:
@@ -412,6 +424,7 @@ class Engine:
             if not (self._is_explained or has_advanced or self._reader.buffered):
                 self._is_explained = True
                 explain_empty_results(self.program.subject, self.tasks.values())
+                self.check_held_results(self._idle.holding_ms)
             return int(has_advanced)
         self._is_explained = False
         if sum([len(some.order) for some in taken.values()]) < LARGE_RECORDS:

@@ -19,7 +19,7 @@ from streamlog.streams.running.topics import all_partitions
 from streamlog.streams.running.writers import Writers, high_watermarks
 from streamlog.streams.tasks.input_delay import InputDelay
 from streamlog.streams.tasks.intake import Frontier, PartitionBuffer, TakenRecords, take_all, take_in_order
-from streamlog.streams.tasks.progress import Route, SavedTime, TimeProgress
+from streamlog.streams.tasks.progress import Route, SavedTime, TimeProgress, highest_times
 from streamlog.streams.tasks.reorder_buffer import ReorderBuffer
 from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.watermarks import PartitionState, Upstream, Watermark, WatermarkInput
@@ -53,6 +53,8 @@ class Scheduler:
         self._writers = Writers(cluster, program.name, timing.links)
         self._senders = {topic: lineage for topic, (lineage, _) in timing.senders.items()}
         self._routes = self._published_routes()
+        self._skipping = timing.skipping - timing.watermarked
+        self._needs_states = bool(timing.watched or timing.skipping)
         self._batch_records = program.options.commit_records
         self._delay = InputDelay(program.options.input_delay_ms) if program.options.input_delay_ms else None
         self._tracked: set[TopicPartition] = set()
@@ -114,6 +116,11 @@ class Scheduler:
             topic: self._advance(topic, upstream.channels(topic), wall_ms, timeouts)
             for topic in timing.watermarked - timing.followed
         }
+        for topic in self._skipping:
+            watermarks[topic] = self._advance(topic, upstream.partitions(topic), wall_ms, timeouts)
+        highest_ms = (
+            highest_times(state.progress for state in self._states.values()) if timing.skips_idle else {}
+        )
         taken: dict[TopicPartition, TakenRecords] = {}
         for plan in timing.plans:
             if plan in timing.merged:
@@ -136,6 +143,8 @@ class Scheduler:
                     task.time.input_ms[tp.topic] = buffers[tp].time_ms
                     inputs[tp.topic] = upstream.input(tp.topic, self._state(tp, {}))
                 task.time.prepare(inputs, wall_ms, timeouts)
+                if highest_ms:
+                    task.time.follow(highest_ms)
         if timing.followed:
             self._writers.log_stalls(
                 timing.followed, max(buffer.time_ms for buffer in buffers.values()), wall_ms
@@ -168,7 +177,15 @@ class Scheduler:
             passed = max(0, self._reader.consumer.position(tp) - self._reader.offset(tp) - len(buffer))
         routes = self._routes.get(tp.topic)
         return TimeProgress(
-            buffer.time_ms, bound_ms, buffer.active_ms, buffer.watermark_ms, done, clocks, passed, routes
+            buffer.time_ms,
+            bound_ms,
+            buffer.active_ms,
+            buffer.watermark_ms,
+            done,
+            clocks,
+            passed,
+            routes,
+            skips_idle=tp.topic in self._skipping,
         )
 
     def _end(self, tp: TopicPartition) -> int:
@@ -191,7 +208,7 @@ class Scheduler:
                 *(tp for tp in buffers if tp.topic in topics),
             }
             self._generation = generation
-        remote = reader.committed(self._tracked - buffers.keys() if timing.watched else ())
+        remote = reader.committed(self._tracked - buffers.keys() if self._needs_states else ())
         self.is_shared = bool(remote or timing.outputs)
         if timing.followed or timing.links.tables:
             self._writers.refresh()
@@ -206,7 +223,7 @@ class Scheduler:
             tp: PartitionState(progress, max(0, self._end(tp) - offset - progress.passed))
             for tp, (offset, progress) in remote.items()
         }
-        if timing.watched:
+        if self._needs_states:
             for task in tasks.values():
                 if task.plan in timing.tracked:
                     clocks = task.time.saved()

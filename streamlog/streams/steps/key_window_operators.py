@@ -316,6 +316,13 @@ class ClosingByKey:
         self._load_restored()
         return self._windows.closes_ms(self._last_end_ms) if self._open else -1
 
+    def next_close_ms(self) -> int | None:
+        """Return the stream time at which the first open window closes, if there is one."""
+        self._load_restored()
+        while self._closing and self._closing[0][1] not in self._open:
+            heappop(self._closing)
+        return self._windows.closes_ms(self._closing[0][0]) if self._closing else None
+
     def _update(self, key: bytes, result: Value) -> None:
         if result is None:  # the session has become part of another, which ends no earlier
             self._open.pop(key, None)

@@ -19,6 +19,7 @@ from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.steps.key_window_operators import ClosingByKey
 from streamlog.streams.steps.sessions import KeyWindows
 from streamlog.streams.tasks.store import Store, windowed_keys
+from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.task_time import IdleCloseRule
 
 if TYPE_CHECKING:
@@ -59,6 +60,8 @@ def final(
         time = task.track_time(spec.name, store, parent)
         if idle_ms is not None:
             time.closers.append(IdleCloseRule(idle_ms, closed.last_close_ms))
+        else:
+            task.next_results[node] = closed.next_close_ms
 
         def operate(rows: RowBatch | None) -> RowBatch | None:
             store.catch_up()
@@ -95,6 +98,11 @@ class ClosingWindows:
         """Return the stream time at which the last window closes, or -1 if there is none."""
         start_ms = self._store.last_start()
         return -1 if start_ms is None else self._windows.close_of(start_ms)
+
+    def next_close_ms(self) -> int | None:
+        """Return the stream time at which the first open window closes, if there is one."""
+        starts = self._store.starts(self._windows.last_closed(self._store.now_ms) + 1, UNLIMITED)
+        return self._windows.close_of(starts[0]) if starts else None
 
     def __call__(self, rows: RowBatch | None) -> Closed:
         store, windows = self._store, self._windows

@@ -235,6 +235,12 @@ class JoinBuffer(StreamTime):
         if found is not None and record.number < self._first_number:
             self._settled.append((found.side, found.key, record.timestamp, record.number))
 
+    def next_overdue_ms(self) -> int | None:
+        """Return the stream time at which the next unmatched record becomes overdue, if there is one."""
+        while self._deadlines and self._deadlines[0][2] not in self._unmatched:
+            heappop(self._deadlines)
+        return self._deadlines[0][0] + 1 if self._deadlines else None
+
     def overdue(self) -> Iterator[tuple[BufferedRecord, UnmatchedRecord]]:
         """Settle and yield the unmatched records that can no longer find a match."""
         while self._deadlines and self._deadlines[0][0] < self.next_now_ms:

@@ -16,6 +16,7 @@ from __future__ import annotations
 import re
 import zlib
 from binascii import a2b_base64, b2a_base64
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -68,6 +69,7 @@ class TimeProgress(msgspec.Struct, frozen=True, omit_defaults=True):
         routes: The repartition topics and output clocks that the partition's records reach, if other
             applications follow this one.
         timers: The time of the next tick of each of the task's timers.
+        skips_idle: Whether `watermark_ms` is the minimum over the topic's partitions, which this one follows.
     """
 
     time_ms: int = -1
@@ -79,6 +81,7 @@ class TimeProgress(msgspec.Struct, frozen=True, omit_defaults=True):
     passed: int = 0
     routes: dict[str, Route] | None = None
     timers: dict[str, int] = {}
+    skips_idle: bool = False
 
     def encode(self) -> str:
         """Return the metadata string."""
@@ -107,3 +110,12 @@ def decode_progress(metadata: str, uses_record_time: bool) -> TimeProgress:
         return _decode(zlib.decompress(a2b_base64(text[1:])) if text.startswith("z") else text)
     except (ValueError, zlib.error, msgspec.DecodeError):
         return TimeProgress()
+
+
+def highest_times(partitions: Iterable[TimeProgress]) -> dict[str, int]:
+    """Return the highest stream time of each step among some partitions, by its key in `clocks`."""
+    highest: dict[str, int] = {}
+    for progress in partitions:
+        for key, saved in progress.clocks.items():
+            highest[key] = max(saved.now_ms, highest.get(key, -1))
+    return highest

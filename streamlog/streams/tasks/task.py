@@ -105,6 +105,7 @@ class Task:
         committed_ms: The same before the current batch.
         first_ms: The lowest event time of the first batch, or -1 if the stores had a stream time before it.
         lookups: A sample of the lookups of each join with a table.
+        next_results: For each step that holds results back, a function that returns when the next one is due.
         last_order: The position of the current batch's last record.
     """
 
@@ -134,6 +135,7 @@ class Task:
         self.first_ms: int | None = None
         self.last_order = 0
         self.lookups: dict[Node, LookupSample] = {}
+        self.next_results: dict[Node, Callable[[], int | None]] = {}
         numbers = {node: number for number, node in enumerate(plan.nodes)}
         self._numbers = numbers
         self._at = 0

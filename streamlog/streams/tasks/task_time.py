@@ -132,6 +132,15 @@ class TaskTime:
                 times = [inputs[topic].time_ms for topic in lineage.drivers if topic in inputs]
                 tracked.time.reached_ms = max(times, default=-1)
 
+    def follow(self, highest_ms: Mapping[str, int]) -> None:
+        """Let the steps that hold results advance as far as their watermarks allow, without records of their own.
+
+        `highest_ms` has the highest stream time of each step in any task.
+        """
+        for key, tracked in self._tracked.items():
+            if tracked.lineage.has_watermark and (tracked.is_holding or tracked.lineage.holds_results):
+                tracked.time.reached_ms = max(tracked.time.reached_ms, highest_ms.get(key, -1))
+
     def _awaits_windows(self, tracked: TrackedTime, is_committed: bool) -> bool:
         """Return whether an earlier step of this task has windows that it will emit once it is idle."""
         return any(

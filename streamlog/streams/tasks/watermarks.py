@@ -127,6 +127,7 @@ class Upstream:
         self._senders, self._watermarked, self._states = senders, watermarked, states
         self._others, self._is_other = others, is_other
         self._bounds: dict[str, int] = {}
+        self._partitions: dict[str, list[WatermarkInput]] = {}
         self._channels: dict[str, list[WatermarkInput]] = {}
 
     def bound(self, topic: str) -> int:
@@ -146,6 +147,16 @@ class Upstream:
         if topic not in self._channels:
             self._channels[topic] = [self._channel(topic, inputs) for inputs in self._writers(topic)]
         return self._channels[topic]
+
+    def partitions(self, topic: str) -> list[WatermarkInput]:
+        """Return the partitions of an input as the inputs of one watermark. Those with a backlog are not skipped."""
+        if topic not in self._partitions:
+            self._partitions[topic] = []
+            for state in (state for tp, state in self._states.items() if tp.topic == topic):
+                sources = self.sources(topic, state)
+                ceiling_ms = -1 if state.lag else min(source.ceiling_ms for source in sources)
+                self._partitions[topic].append(sources[0]._replace(ceiling_ms=ceiling_ms))
+        return self._partitions[topic]
 
     def sources(self, topic: str, state: PartitionState) -> list[WatermarkInput]:
         """Return the inputs of a partition's watermark.
@@ -170,6 +181,13 @@ class Upstream:
         progress, sources = state.progress, self.sources(topic, state)
         ceiling_ms = min(source.ceiling_ms for source in sources)
         is_lagging = state.lag > 0 or any(source.is_lagging for source in sources)
+        if progress.skips_idle:
+            time_ms = max(progress.time_ms, progress.watermark_ms)
+            if can_hold and any(other.time_ms > time_ms for other in self.partitions(topic)):
+                ceiling_ms = min(
+                    ceiling_ms, time_ms
+                )  # later steps must wait for the results that it will release
+            return WatermarkInput(time_ms, progress.active_ms, ceiling_ms, is_lagging)
         if topic not in self._watermarked:
             return WatermarkInput(progress.time_ms, progress.active_ms, ceiling_ms, is_lagging)
         if state.lag > 0 or (can_hold and any(source.time_ms > progress.watermark_ms for source in sources)):

@@ -72,6 +72,8 @@ class CatalogueEntry(msgspec.Struct):
     """The query's rules, and with them its planner; see `common.rules`. If None, the form of the query decides."""
     versions: dict[str, int] = {}
     """For "key" and "value", the latest version of the subject when the columns were declared."""
+    skip_idle_partitions: bool | None = None
+    """The query's value for that option of `Streams`."""
 
     @property
     def semantics(self) -> Semantics:

@@ -40,6 +40,8 @@ OPTIONS: Final = (
 )
 _OF_REGISTRY: Final = ("_schema_id", "_schema_full_name", "_protobuf_nullable_representation")
 """The suffixes of ksqlDB's properties for Schema Registry."""
+SKIP_IDLE: Final = "skip_idle_partitions"
+"""An option of queries, which is not part of a declaration."""
 _DELIMITERS: Final = {"SPACE": " ", "TAB": "\t"}
 
 
@@ -55,10 +57,26 @@ def options_of(text: str, node: syntax.Node, given: syntax.Options) -> dict[str,
         raise error_at(text, node.at, node.width, str(error)) from None
 
 
+def split_skip_idle(
+    text: str, node: syntax.Node, given: syntax.Options
+) -> tuple[bool | None, syntax.Options]:
+    """Separate `skip_idle_partitions` from the other options. Raise SqlError if it is invalid."""
+    value = dict(given).get(SKIP_IDLE)
+    if value is not None and not isinstance(value, bool):
+        raise error_at(
+            text, node.at, node.width, f"invalid {SKIP_IDLE}={value!r:.80}: expected true or false"
+        )
+    return value, tuple(option for option in given if option[0] != SKIP_IDLE)
+
+
 def _checked(name: str, value: SqlValue) -> SqlValue:
     """Return the canonical form of an option's value, or raise ValueError."""
     if name.endswith(_OF_REGISTRY):
         raise ValueError(f"{name} is not supported; omit it to use the latest schema in Schema Registry")
+    if name == SKIP_IDLE:
+        raise ValueError(
+            f"{name} is an option of queries, as in CREATE TABLE name WITH ({name}=true) AS SELECT ..."
+        )
     if name not in OPTIONS:
         near = closest(name, OPTIONS)
         hint = f"did you mean {near}?" if near else f"allowed: {', '.join(OPTIONS)}"

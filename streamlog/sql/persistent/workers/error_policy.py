@@ -162,8 +162,13 @@ class QueryFaults(Faults):
         """
         name, topic = ("", None) if entry is None else (entry.name, dead_letters_of(entry))
         super().__init__(cluster, name, "skip", topic)
-        self._subject = f"query {name}" if name else "a push query"
-        self.log = LimitedLog("streamlog.sql", self._subject, runtime_of(cluster).clock)
+        self.subject = f"query {name}" if name else "a push query"
+        self.log = LimitedLog("streamlog.sql", self.subject, runtime_of(cluster).clock)
+        statement = f"run RESUME {name}" if name else "create a persistent query"
+        self.idle_remedy = (
+            f"To release them, {statement} WITH (skip_idle_partitions=true); older records that the partition "
+            "receives afterwards are late. To keep waiting, set it to false"
+        )
         self._entry, self._inputs, self._on_commit = entry, inputs, on_commit
         if entry is None or (entry.on_error is None and entry.dead_letters is None):
             self._policy = ErrorPolicy("skip", may_skip=lambda error: not _is_from_function(error))

@@ -317,6 +317,7 @@ class QueryWorker(QueryHooks):
             engine.expect_no_more_input(self.is_inline)
         if self._is_stopping or (engine.assignment and not engine.is_caught_up(ends)):
             return
+        engine.check_held_results()
         self.owns_all = engine.owns_all_partitions
         if requested > self._released:
             done = dict.fromkeys(map(str, engine.assignment), requested)

@@ -115,6 +115,8 @@ class StreamJoin:
         self._joiner, self._condition = joiner, condition
         self._new_search, self._store_name, self._restored_offset = new_search, node.store.name, -1
         self._searched: SearchedKeys | None = None
+        if node.holds_results:
+            task.next_results[node] = self._buffer.next_overdue_ms
 
     def __call__(self, left: RowBatch | None, right: RowBatch | None) -> RowBatch | None:
         buffer = self._buffer
