@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING, Final
 
 from streamlog.aio.cluster import blocking_of
 from streamlog.client.cluster.internals import backend_of, is_remote
-from streamlog.metrics import Metrics
+from streamlog.metrics import Metrics, full_name
 from streamlog.runtime.http_server import require
 
 if TYPE_CHECKING:
@@ -26,6 +27,7 @@ class Collector:
     Every process of a shared directory reports the same figures for the brokers, consumer lag and queues, and
     adds those of its own clients. If the brokers' metrics cannot be read, the scrape fails. On `kafka://` there
     are only the clients' metrics. The names are those of `Metrics.prometheus`, with `_total` after a counter's.
+    In prometheus-client's multiprocess mode, the clients' metrics also have a `pid` label.
 
     Args:
         cluster: A cluster of the blocking or the asyncio API.
@@ -49,7 +51,17 @@ class Collector:
 
     def collect(self) -> list[Metric]:
         """Return the current metrics."""
-        return list(self._parser.text_string_to_metric_families(self._snapshot().prometheus()))
+        snapshot = self._snapshot()
+        if "PROMETHEUS_MULTIPROC_DIR" in os.environ:
+            # Any process may serve a scrape. As one series, their counters would appear to jump and reset.
+            own = {"pid": str(os.getpid())}
+            snapshot = Metrics(
+                {
+                    full_name(name, own if name.startswith(CLIENT_DOMAINS) else {}): values
+                    for name, values in snapshot.items()
+                }
+            )
+        return list(self._parser.text_string_to_metric_families(snapshot.prometheus()))
 
     def _snapshot(self) -> Metrics:
         cluster = self._cluster

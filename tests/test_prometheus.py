@@ -1,6 +1,7 @@
 """The collector for prometheus-client, and the alerts of the manual."""
 
 import asyncio
+import os
 import re
 from pathlib import Path
 
@@ -71,3 +72,17 @@ def test_scrape_fails_instead_of_omitting_the_lag(tmp_path):
         registry = registry_of(reader)
         with pytest.raises(errors.UnsupportedOperationError, match="shared=True"):
             generate_latest(registry)
+
+
+def test_multiprocess_recipe_of_the_manual(tmp_path, monkeypatch):
+    monkeypatch.setenv("PROMETHEUS_MULTIPROC_DIR", str(tmp_path))
+    recipe = {}
+    exec(re.search(r"(?s)### Multiprocess.*?```python(.*?)```", PAGE.read_text(encoding="utf-8"))[1], recipe)
+    with cluster_of_kind("guest", tmp_path) as cluster:
+        cluster.create_topic("emails", 2)
+        jobs = cluster.share_group("g", ["emails"])
+        jobs.schedule("emails", b"a", delay=0)
+        jobs.run(id, stop_at_end=True)
+        scraped = recipe["metrics_page"](cluster).decode()
+    assert 'Queue_oldest_wait_seconds{group="g"} 0.0' in scraped
+    assert f'Jobs_TimeMs_Count_total{{group="g",outcome="finished",pid="{os.getpid()}"}} 1.0' in scraped

@@ -20,6 +20,7 @@ KINDS = {
 }
 OPEN_TAGS = {
     "group",
+    "outcome",
     "topic",
     "partition",
     "request",
@@ -65,7 +66,7 @@ def in_code(metrics: Mapping[str, Mapping[str, float]]) -> dict[str, set[str]]:
 def test_the_page_names_every_metric_and_no_other() -> None:
     with streamlog.open(":memory:", brokers=2, sync="off") as cluster:
         cluster.create_topic("orders", partitions=2, replication_factor=2)
-        cluster.share_group("mailers", ["orders"])
+        cluster.share_group("mailers", ["orders"]).run(print, stop_at_end=True)
         with (
             cluster.producer() as producer,
             cluster.consumer_group("g", ["orders"]).consumer(stop_at_end=True) as consumer,

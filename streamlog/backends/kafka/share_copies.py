@@ -53,9 +53,9 @@ def _headers(group_id: str, job: Job, attempts: int, is_suspect: bool = False) -
     return *job.headers, (ATTEMPTS, value), *copy_headers(job.topic, group_id, job.timestamp)
 
 
-def retry_later(cluster: Cluster, group_id: str, job: Job, delay_ms: int) -> None:
-    """Schedule the next attempt of a job."""
-    retries_of(cluster, group_id).add(
+def retry_later(cluster: Cluster, group_id: str, job: Job, delay_ms: int) -> str:
+    """Schedule the next attempt of a job, and return the ID of its copy."""
+    return retries_of(cluster, group_id).add(
         job.topic,
         job.value,
         job.key,

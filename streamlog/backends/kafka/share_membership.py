@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from streamlog.client.queues.backend import Delivery
 from streamlog.client.queues.engine import place_of
-from streamlog.core.share.share_events import ACCEPT, REJECT, RELEASE, RENEW, RETURN
+from streamlog.core.share.share_events import ACCEPT, AT_LIMIT, REJECT, RELEASE, RENEW, RETURN
 from streamlog.errors import InvalidRecordStateError, StreamlogError, UnsupportedOperationError
 from streamlog.record import TopicPartition
 
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
     from streamlog.backends.kafka.share_pool import Held, SharePool
     from streamlog.client.queues.backend import Outcome
+    from streamlog.client.queues.job import Job
     from streamlog.config.share_config import ShareGroupConfig
 
 PAUSE_MS_MAX: Final = 20
@@ -100,7 +101,7 @@ class KafkaShareMembership:
         elif outcome == REJECT:
             self._add_dead(held, "rejected by a consumer", delivery)
         elif job.delivery_count >= limit or held.deliveries > pool.deliveries_max:
-            self._add_dead(held, f"released at the delivery limit of {limit}", delivery)
+            self._add_dead(held, f"released {AT_LIMIT} {limit}", delivery)
         elif delay_ms or pool.needs_copy(held):
             pool.delay(held, delay_ms, may_shorten=self._is_worker)
         else:
@@ -123,13 +124,17 @@ class KafkaShareMembership:
             if pool.is_expired(held) or place_of(held.job) in self._held:
                 pool.release(held, was_started=False)
             elif held.job.delivery_count > limit or pool.deliveries_max < min(limit, held.deliveries):
-                self._add_dead(held, f"not acknowledged at the delivery limit of {limit}", delivery)
+                self._add_dead(held, f"not acknowledged {AT_LIMIT} {limit}", delivery)
             else:
                 self._held[place_of(held.job)] = held
                 delivery.jobs.append(held.job)
                 if self._is_worker and held.is_suspect:
                     break
         pool.commit_or_warn()
+
+    def accept_released(self, job: Job) -> bool:
+        with self._pool.lock:
+            return self._pool.accept_delayed(job)
 
     def wait(self, timeout_ms: int) -> None:
         """Pause briefly, since a blocking poll could not be woken."""

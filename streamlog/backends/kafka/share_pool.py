@@ -110,6 +110,8 @@ class SharePool:
         self._fetching_ms: int | None = None
         """The time of the last poll, if it was empty. The client then acquires jobs in the background."""
         self._delayed: list[tuple[int, Held]] = []
+        self._copy_ids: dict[tuple[str, int, int], str] = {}
+        """The scheduled copies of the latest jobs with a longer delay."""
         self._copy_limits: dict[str, int] = {}
         self._released: dict[tuple[str, int, int, int], tuple[int, bool]] = {}
         """The `delivery_count` and `is_suspect` of the deliveries that follow this pool's own releases."""
@@ -269,7 +271,7 @@ class SharePool:
             return
         try:
             self._copy_bytes_max(held.job.topic)
-            retry_later(self._cluster, self.group_id, held.job, delay_ms)
+            copy_id = retry_later(self._cluster, self.group_id, held.job, delay_ms)
         except BaseException as error:
             if not (may_shorten and isinstance(error, StreamlogError)):
                 self.release(held, was_started=True)
@@ -279,6 +281,19 @@ class SharePool:
             self.log.warn("locked retries", message, describe_job(held.job), error)
         else:
             self.finish(held, ACCEPT)
+            if len(self._copy_ids) >= RELEASED_MAX:
+                del self._copy_ids[next(iter(self._copy_ids))]
+            self._copy_ids[place_of(held.job)] = copy_id
+
+    def accept_delayed(self, job: Job) -> bool:
+        """Prevent the retry of a job. Return False if its delay has ended."""
+        for delayed in () if self._is_closing else self._delayed:
+            if place_of(delayed[1].job) == place_of(job):
+                self._delayed.remove(delayed)
+                self.finish(delayed[1], ACCEPT)
+                return not self.commit()
+        copy_id = self._copy_ids.pop(place_of(job), None)
+        return copy_id is not None and retries_of(self._cluster, self.group_id).cancel(copy_id)
 
     def commit(self) -> dict[TopicPartition, StreamlogError]:
         """Send the outcomes, and return the errors."""

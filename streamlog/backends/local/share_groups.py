@@ -129,34 +129,44 @@ class LocalShareGroups:
         level = ShareGroupConfig().with_stored(view.settings.options).isolation_level
         partitions = self._progress(view, topics)
         backlogs = [self._backlog(tp, progress, level) for tp, progress in partitions.items()]
-        oldest_ms = min([timestamp for _, timestamp in backlogs if timestamp >= 0], default=None)
         return QueueStatus(
-            waiting=sum(count for count, _ in backlogs),
+            waiting=sum(count for count, _, _ in backlogs),
             running=sum(progress.running for progress in partitions.values()),
             delayed=sum(progress.delayed for progress in partitions.values()),
             dead=sum(progress.dead for progress in partitions.values()),
-            oldest_age=None
-            if oldest_ms is None
-            else max(0, self._backend.runtime.clock.wall_ms() - oldest_ms) / 1000,
+            oldest_age=self._oldest([created_ms for _, created_ms, _ in backlogs]),
             members=len(view.members),
+            oldest_wait=self._oldest([due_ms for _, _, due_ms in backlogs]),
         )
+
+    def _oldest(self, times_ms: list[int]) -> float | None:
+        """Return the seconds since the earliest of the times that are not -1."""
+        now_ms = self._backend.runtime.clock.wall_ms()
+        return max([max(0, now_ms - time_ms) / 1000 for time_ms in times_ms if time_ms >= 0], default=None)
 
     def _backlog(
         self, tp: TopicPartition, progress: events.SharePartitionView, level: str
-    ) -> tuple[int, int]:
-        """Return the number of waiting jobs, and the timestamp of the first unfinished one or -1."""
+    ) -> tuple[int, int, int]:
+        """Count the waiting jobs. Also return the first unfinished job's timestamp and the earliest due time, or -1."""
         partition = self._backend.partition(*tp)
         view = settled_view_of(partition)
         start, offset = (
             max(view.log_start_offset, own) for own in (progress.start_offset, progress.next_offset)
         )
         count, timestamp = min(progress.released, offset - start), -1
+        due_ms = [progress.due_since_ms] if count and progress.due_since_ms else []
         with suppress(OffsetOutOfRangeError):  # records were deleted just now
+            if count and progress.returned_offset is not None:
+                returned = read_block(
+                    self._backend, partition, max(start, progress.returned_offset), level, 1
+                )[0]
+                due_ms += [record.timestamp for record in returned[:1]]
             unfinished = read_block(self._backend, partition, start, level, 1)[0] if start < offset else []
             records, offset = read_block(self._backend, partition, offset, level, COUNTED_BYTES)
             count += len(records)
+            due_ms += [record.timestamp for record in records[:1]]
             timestamp = (unfinished or records)[0].timestamp if unfinished or records else -1
-        return count + max(0, view.high_watermark - offset), timestamp
+        return count + max(0, view.high_watermark - offset), timestamp, min(due_ms, default=-1)
 
     def purge(self, group_id: str) -> int:
         level, ranges = self.config(group_id).isolation_level, []

@@ -18,7 +18,15 @@ from streamlog.client.queues.engine import place_of
 from streamlog.client.queues.job import Job
 from streamlog.cluster.share_groups import call
 from streamlog.config.share_config import ShareGroupConfig
-from streamlog.core.share.share_events import GAP, REJECT, RELEASE, RETURN, Acknowledgement, ShareFetch
+from streamlog.core.share.share_events import (
+    GAP,
+    REJECT,
+    RELEASE,
+    RETURN,
+    AcceptReleased,
+    Acknowledgement,
+    ShareFetch,
+)
 from streamlog.core.share.share_state import ShareMember
 from streamlog.errors import CorruptRecordError, OffsetOutOfRangeError, StreamlogError
 from streamlog.record import TopicPartition
@@ -233,6 +241,12 @@ class LocalShareMembership:
             offset = end
         if offset < acquired.end:
             self._acknowledge(tp, offset, acquired.end, RETURN)
+
+    def accept_released(self, job: Job) -> bool:
+        event = AcceptReleased(
+            TopicPartition(job.topic, job.partition), self._topic_ids[job.topic], job.offset
+        )
+        return bool(call(self._cluster, self._group_id, event, self._config.default_api_timeout_ms))
 
     def wait(self, timeout_ms: int) -> None:
         if self._next_due_ms is not None:

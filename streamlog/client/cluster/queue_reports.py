@@ -47,6 +47,7 @@ class QueueReport(msgspec.Struct, frozen=True):
     error: str | None = None
     failed: int | None = None
     """The number of dead letters that have been neither retried nor purged, if the queue keeps any."""
+    oldest_wait: float | None = None
 
 
 def queue_names(cluster: Cluster, timeout_ms: int) -> list[str]:
@@ -86,6 +87,7 @@ def queue_readings(cluster: Cluster) -> Iterator[Reading]:
                 values = {name: getattr(report, name) for name in COUNTS}
                 values["failed"] = report.failed or 0
                 values["oldest-age-seconds"] = report.oldest_age or 0.0
+                values["oldest-wait-seconds"] = report.oldest_wait or 0.0
                 yield full_name(MBEAN, {"group": report.queue}), values
             else:
                 Logger().log(WARNING, "the metrics lack share group %r: %s", report.queue, report.error)

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.groups.error_policy import unless_deliberate
 from streamlog.client.groups.resent_copies import record_for
 from streamlog.client.groups.worker import (
     SLICE_MS,
@@ -97,7 +98,7 @@ class BatchWorker(GroupWorker):
             describe_record(records[0]),
             delay_ms / 1000,
             describe_error(error),
-            exc_info=error,
+            exc_info=unless_deliberate(error),
         )
         due_ms = self._now_ms() + delay_ms
         self._end_poll_if_needed()

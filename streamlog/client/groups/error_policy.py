@@ -117,6 +117,11 @@ class ErrorPolicy:
         return (self.on_error == "raise" and self.dead_letters is None) or not self._may_skip(error)
 
 
+def unless_deliberate(error: Exception) -> Exception | None:
+    """Return the error whose traceback is logged before a retry. A handler that raises `Retry` needs none."""
+    return None if isinstance(error, Retry) else error
+
+
 def check_on_error(on_error: object) -> None:
     """Raise ConfigError unless `on_error` is a valid policy."""
     if not (callable(on_error) or on_error in ("raise", "skip")):

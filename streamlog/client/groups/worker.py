@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 from msgspec.structs import replace
 
 from streamlog.client.consuming.consumer import Consumer, engine_of
+from streamlog.client.groups.error_policy import unless_deliberate
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import committed_among, record_for
 from streamlog.client.recording import HandlerRecorder
@@ -449,7 +450,7 @@ class GroupWorker:
             describe_record(record),
             delay_ms / 1000,
             describe_error(error),
-            exc_info=error,
+            exc_info=unless_deliberate(error),
         )
         retry = _Retry(record.offset, self._now_ms() + delay_ms, attempts)
         self._end_poll_if_due(record, retry)

@@ -68,6 +68,9 @@ class ShareMembership(Protocol):
         With `renews`, also renew the locks of all other jobs that the member holds.
         """
 
+    def accept_released(self, job: Job) -> bool:
+        """Finish a job that this member has released. Return False if it does not wait for its retry."""
+
     def wait(self, timeout_ms: int) -> None:
         """Wait until jobs may have become available since the last exchange, or until `wake`."""
 

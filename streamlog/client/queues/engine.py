@@ -20,7 +20,7 @@ from streamlog.client.cluster.letters import DeadLetters
 from streamlog.client.groups.resent_copies import record_for
 from streamlog.client.queues.job import ATTEMPTS
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
-from streamlog.core.share.share_events import ACCEPT, RETURN, Loss
+from streamlog.core.share.share_events import ACCEPT, REJECT, RETURN, Loss, needs_on_error
 from streamlog.errors import ClosedError, DeserializationError, InvalidRecordStateError, JobFailedError
 from streamlog.errors.redacting import describe_error
 from streamlog.errors.wording import plural
@@ -63,8 +63,10 @@ class ShareEngine:
         self.fetched: deque[Job] = deque()
         self.fetched_us = self.missed = 0
         self.closed = False
-        self.warns_of_drops = True
-        """False if an `on_error` function receives the jobs that die."""
+        self.has_on_error = False
+        """Whether an `on_error` function receives the jobs that die."""
+        self.causes: dict[tuple[str, int, int], str] = {}
+        """The jobs that were already dead, and were fetched only for `on_error`, with their causes."""
         self._cluster = cluster
         self._lock = client_lock(runtime_of(cluster))
         self._outcomes: deque[Outcome] = deque()
@@ -175,11 +177,20 @@ class ShareEngine:
                 partition=rejected[0].partition,
             )
 
+    def accept_released(self, job: Job) -> bool:
+        """Finish a job that waits for its retry, and return whether it did. This also works after `close`."""
+        backend_of(self._cluster).check_usable()
+        with self._lock:
+            if not self.closed:
+                self.exchange()  # its release may not be stored yet
+            return self.membership.accept_released(job)
+
     def _exchange(self, outcomes: list[Outcome], records_max: int, renews: bool) -> list[TopicPartition]:
         if not (outcomes or records_max or renews):
             return []
         places = [place_of(job) for job, _, _ in outcomes] if self._errors else ()
         errors = {place: self._errors.pop(place, None) for place in places}
+        outcomes, given_up = self._split_dead(outcomes) if self.causes else (outcomes, [])
         delivery = self.membership.exchange(outcomes, records_max, renews=renews)
         if records_max:
             self.fetched_us, self._fetched_count = self.clock.monotonic_us(), len(delivery.jobs)
@@ -192,16 +203,33 @@ class ShareEngine:
             jobs = plural(delivery.compacted, "job")
             message = f"compaction removed {jobs} that had failed, before a retry or dead letter"
             self._warn(Loss("failed-jobs-compacted", message, delivery.compacted))
-        if delivery.dead:
+        for job, cause in delivery.dead:
+            if self.has_on_error and place_of(job) not in errors and needs_on_error(cause):
+                self.causes[place_of(job)] = cause
+                self.fetched.appendleft(job)
+            else:
+                given_up.append((job, cause))
+        if given_up:
             self._write_letters(
-                [(job, errors.get(place_of(job)) or JobFailedError(cause)) for job, cause in delivery.dead]
+                [(job, errors.get(place_of(job)) or JobFailedError(cause)) for job, cause in given_up]
             )
         if delivery.error is not None:
             raise delivery.error
         return delivery.rejected
 
+    def _split_dead(self, outcomes: list[Outcome]) -> tuple[list[Outcome], list[tuple[Job, str]]]:
+        """Return the outcomes to store, and the dead jobs that `on_error` has had, which only need their letters."""
+        stored, given_up = [], []
+        for job, outcome, delay_ms in outcomes:
+            cause = self.causes.pop(place_of(job), None)
+            if cause is not None and outcome == REJECT:
+                given_up.append((job, cause))
+            else:
+                stored.append((job, outcome, delay_ms))
+        return stored, given_up
+
     def _warn(self, loss: Loss) -> None:
-        if self.warns_of_drops or loss.name != "jobs-dropped":
+        if not self.has_on_error or loss.name != "jobs-dropped":
             pitfalls.warn(loss.name, f"share group {self.group_id!r}", loss.message, count=loss.count)
 
     def write_waiting_letters(self) -> None:

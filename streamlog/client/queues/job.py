@@ -61,6 +61,8 @@ class QueueStatus(msgspec.Struct, frozen=True):
         oldest_age: The age in seconds of the oldest unfinished job, or `None` if there is none. That of a
             scheduled job starts when it is due.
         members: The number of consumers.
+        oldest_wait: The longest time in seconds for which a waiting job has been due, or `None` if none waits.
+            A retry is due at the end of its backoff.
     """
 
     waiting: int
@@ -69,3 +71,4 @@ class QueueStatus(msgspec.Struct, frozen=True):
     dead: int | None
     oldest_age: float | None
     members: int
+    oldest_wait: float | None = None

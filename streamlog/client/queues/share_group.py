@@ -150,6 +150,8 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         if scheduled.due_count and scheduled.next_due_ms is not None:
             overdue = (runtime_of(self._cluster).clock.wall_ms() - scheduled.next_due_ms) / 1000
             status = replace(status, oldest_age=max(overdue, status.oldest_age or 0.0))
+            if status.running is not None:  # Kafka does not report which of the other jobs wait
+                status = replace(status, oldest_wait=max(overdue, status.oldest_wait or 0.0))
         return replace(status, waiting=status.waiting + scheduled.due_count, delayed=status.delayed + later)
 
     def delete(self) -> None:
@@ -352,14 +354,16 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             on_error: The policy for a job whose last attempt fails, or that cannot be deserialized. `"skip"`
                 makes it a dead job. So does `"raise"` if the group has dead letters; otherwise it ends the run,
                 and the job stays in the queue. A function is called as `on_error(job, exception)` before the
-                job dies, and may raise to end the run instead.
+                job dies, and may raise to end the run instead. For a job that has ended its process up to the
+                delivery limit, the exception is a `JobFailedError`.
             retries: The number of attempts after the first. It defaults to all that `delivery_count_limit`
                 allows. A higher number raises that limit, unless you have passed it to `Cluster.share_group`.
             backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `"2s"`.
                 It doubles with each retry, up to `max_backoff`.
             max_backoff: The longest delay. Defaults to one minute.
             timeout: The time after which a job counts as failed with `TimeoutError`, and is logged with the
-                handler's stack. A thread cannot be stopped, so that call continues in the background.
+                handler's stack. A thread cannot be stopped, so that call continues in the background. If it
+                succeeds before the retry starts, the job is accepted.
             dead_letters: Set the group's `dead_letters` option.
             stop_at_end: Return once the jobs that were enqueued or due at the start are accepted or dead,
                 which includes waiting for their retries.

@@ -2,23 +2,31 @@
 
 from __future__ import annotations
 
-import sys
 from contextvars import copy_context
 from functools import partial
 from types import FrameType, TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.groups.error_policy import reject_argument, seconds_of
-from streamlog.client.groups.worker import SLICE_MS
-from streamlog.client.queues.engine import describe_job
+from streamlog.client.groups.worker import SLICE_MS, check_finished
+from streamlog.client.queues.engine import describe_job, place_of
 from streamlog.config.durations import format_duration
+from streamlog.core.share.share_events import ACCEPT
+from streamlog.errors import StreamlogError
+from streamlog.errors.redacting import describe_error
+from streamlog.runtime import client_lock, current_frames
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streamlog.client.groups.worker import Run
+    from streamlog.client.queues.engine import ShareEngine
     from streamlog.client.queues.job import Job
+    from streamlog.client.queues.job_metrics import JobMetrics
     from streamlog.runtime import Runtime
+
+SUCCESSES_MAX: Final = 10_000
+"""The number of late successes that are remembered, since their jobs may never return to this run."""
 
 
 def timeout_ms_of(timeout: object) -> int | None:
@@ -42,23 +50,95 @@ def report_timeout(run: Run, job: Job, timeout_ms: int, frames: list[FrameType])
     return error
 
 
+class LateCalls:
+    """The calls of one run that end after their timeout. Any thread may use it.
+
+    A success finishes its job if that waits for a retry. Otherwise it is remembered, and finishes the job when
+    an attempt in this run fails or is about to start.
+    """
+
+    def __init__(self, run: Run, runtime: Runtime, metrics: JobMetrics) -> None:
+        self._run, self._metrics, self._lock = run, metrics, client_lock(runtime)
+        self._successes: dict[object, tuple[int, int]] = {}
+        """The start and the end of each job's successful call, in nanoseconds."""
+
+    def on_end(self, engine: ShareEngine, job: Job, started_ns: int, error: BaseException | None) -> None:
+        """Take the result of a call, in its thread."""
+        ended_ns, message = (
+            self._run.clock.monotonic_ns(),
+            "%s had timed out, and its call %s after %.3f s: %s",
+        )
+        place, seconds = describe_job(job), (ended_ns - started_ns) / 1e9
+        if error is not None:
+            self._run.log.warn(
+                "late failures", message, place, "failed", seconds, describe_error(error), exc_info=error
+            )
+            return
+        with self._lock:
+            if len(self._successes) >= SUCCESSES_MAX:
+                del self._successes[next(iter(self._successes))]
+            self._successes[_identity(job)] = started_ns, ended_ns
+            if self.accept(engine, job):
+                kind, result = "late successes", "the job is accepted"
+            else:
+                kind, result = "successes that came too late", "the job may already be repeated or given up"
+            self._run.log.warn(kind, message, place, "succeeded", seconds, result)
+
+    def accept(self, engine: ShareEngine, job: Job) -> bool:
+        """Finish a released job if one of its calls has succeeded. Return whether it was finished."""
+        with self._lock:
+            try:
+                if _identity(job) not in self._successes or not engine.accept_released(job):
+                    return False
+            except StreamlogError as error:
+                self._run.log.warn("late acknowledgements", "jobs may be handled again: %s", error)
+                return False
+            started_ns, ended_ns = times_ns = self._successes.pop(_identity(job))
+            self._metrics.on_end(job, ACCEPT, ended_ns - started_ns)
+            self._run.recorder.add_poll([job], started_ns // 1_000, ended_ns // 1_000, 0, 0, times_ns)
+            return True
+
+    def take_success(self, job: Job) -> bool:
+        """Return whether an earlier call has succeeded. The caller holds the job, and must then accept it."""
+        if not self._successes:
+            return False
+        with self._lock:
+            return self._successes.pop(_identity(job), None) is not None
+
+    def wait(self) -> None:
+        """Wait until an acceptance that has ended the run is also in its log and its report."""
+        with self._lock:
+            pass
+
+
+def _identity(job: Job) -> object:
+    return place_of(job), job.timestamp  # a recreated topic has the same offsets
+
+
 class LimitedHandler:
     """Calls a worker's handler in a second thread, which is replaced only if a call exceeds the timeout."""
 
-    def __init__(self, run: Run, runtime: Runtime, timeout_ms: int) -> None:
-        self._run, self._runtime, self._timeout_ms = run, runtime, timeout_ms
+    def __init__(
+        self,
+        run: Run,
+        runtime: Runtime,
+        timeout_ms: int,
+        on_late_end: Callable[[Job, int, BaseException | None], None],
+    ) -> None:
+        self._run, self._runtime, self._timeout_ms, self._on_late_end = run, runtime, timeout_ms, on_late_end
         self._thread: _HandlerThread | None = None
 
     def __call__(self, job: Job) -> Any:
         clock = self._runtime.clock
         thread = self._thread = self._thread or _HandlerThread(self._runtime, self._run.handler)
-        deadline_ms = clock.monotonic_ms() + self._timeout_ms
+        started_ns, deadline_ms = clock.monotonic_ns(), clock.monotonic_ms() + self._timeout_ms
         thread.start(job)
         while thread.outcome is None:
             if (left_ms := deadline_ms - clock.monotonic_ms()) <= 0:
-                frames = thread.frames()
+                timeout = report_timeout(self._run, job, self._timeout_ms, thread.frames())
+                thread.on_late_end = partial(self._on_late_end, job, started_ns)
                 self.close()
-                raise report_timeout(self._run, job, self._timeout_ms, frames)
+                raise timeout
             thread.finished.wait(min(left_ms, SLICE_MS))
         result, error = thread.outcome
         if error is not None:
@@ -78,6 +158,8 @@ class _HandlerThread:
     def __init__(self, runtime: Runtime, handler: Callable[[Job], Any]) -> None:
         self.outcome: tuple[Any, BaseException | None] | None = None
         """The result and the exception of the latest call, once it has ended."""
+        self.on_late_end: Callable[[BaseException | None], None] | None = None
+        """Set before `stop` if the latest call is abandoned. It gets the call's exception."""
         self.finished = runtime.waiter()
         self._runtime, self._handler, self._started = runtime, handler, runtime.waiter()
         self._jobs: list[Job] = []
@@ -96,7 +178,7 @@ class _HandlerThread:
 
     def frames(self) -> list[FrameType]:
         """Return the frames of the running handler, outermost first."""
-        frames, frame = [], sys._current_frames().get(self._ident)
+        frames, frame = [], current_frames().get(self._ident)
         while frame is not None and frame.f_code is not self._serve.__code__:
             frames.append(frame)
             frame = frame.f_back
@@ -104,7 +186,7 @@ class _HandlerThread:
 
     def _serve(self) -> None:
         self._ident = self._runtime.caller()
-        while not self._is_stopping:
+        while self._jobs or not self._is_stopping:
             if not self._jobs:
                 self._started.wait(None)
                 continue
@@ -113,3 +195,10 @@ class _HandlerThread:
             except BaseException as error:  # the worker raises it
                 self.outcome = None, error
             self.finished.set()
+        if self.on_late_end is not None and self.outcome is not None:
+            result, failure = self.outcome
+            try:
+                check_finished("handler", self._handler, result)
+            except StreamlogError as error:
+                failure = error
+            self.on_late_end(failure)

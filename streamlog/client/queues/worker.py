@@ -15,11 +15,13 @@ from contextlib import AbstractContextManager, ExitStack, closing, contextmanage
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from streamlog.client.groups.error_policy import unless_deliberate
 from streamlog.client.groups.handling import GroupRun
 from streamlog.client.groups.worker import SLICE_MS, Run, check_finished, complete, current_worker
-from streamlog.client.queues.engine import HOLD_US, ShareEngine, describe_job
+from streamlog.client.queues.engine import HOLD_US, ShareEngine, describe_job, place_of
+from streamlog.client.queues.job_metrics import JobMetrics
 from streamlog.client.queues.share_consumer import WAIT_MS, share_engine_of
-from streamlog.client.queues.time_limit import LimitedHandler
+from streamlog.client.queues.time_limit import LateCalls, LimitedHandler
 from streamlog.core.share.share_events import ACCEPT, REJECT, RELEASE, RETURN
 from streamlog.errors import (
     DeserializationError,
@@ -52,14 +54,15 @@ class QueueWorker:
         engine: ShareEngine,
         keeper: LockKeeper,
         idle_turn: AbstractContextManager[object],
+        late_calls: LateCalls | None = None,
     ) -> None:
         """Create a worker, which holds `idle_turn` while it waits for jobs. `handler` applies the run's timeout."""
-        self._handler = handler
+        self._handler, self._late_calls, self._metrics = handler, late_calls, JobMetrics(run)
         self.group_id, self.is_busy = run.group_id, False
         self._run, self._engine, self._keeper, self._idle_turn = run, engine, keeper, idle_turn
         self._stored: Job | None = None
         self._renewed_us = 0
-        engine.log, engine.warns_of_drops = run.log, not callable(run.policy.on_error)
+        engine.log, engine.has_on_error = run.log, callable(run.policy.on_error)
 
     # -- the calls that asyncio overrides --------------------------------------------------------------------
 
@@ -120,9 +123,13 @@ class QueueWorker:
         self.is_busy = True
         self._keeper.wake()
         while not run.is_stopping and (job := engine.take()) is not None:
+            self._metrics.on_start(job)
             outcome, delay_ms, error, failure = await self._attempt(job)
             engine.finish(job, outcome, delay_ms, error)
             times_ns.append(now_ns())
+            self._metrics.on_end(job, outcome, times_ns[-1] - times_ns[-2])
+            if outcome == RELEASE and self._late_calls is not None:
+                self._late_calls.accept(engine, job)  # a call may have succeeded just before the release
             if outcome in (ACCEPT, REJECT):
                 finished.append(job)
                 dead += outcome == REJECT
@@ -136,6 +143,8 @@ class QueueWorker:
 
     async def _attempt(self, stored: Job) -> _Attempt:
         run, self._stored = self._run, stored
+        if self._late_calls is not None and self._late_calls.take_success(stored):
+            return ACCEPT, 0, None, None
         try:
             job = await self._deserialized(stored)
         except DeserializationError as error:
@@ -146,14 +155,16 @@ class QueueWorker:
             return RETURN, 0, None, None
         except BaseException as failure:
             return RETURN, 0, None, failure
+        if self._engine.causes and (cause := self._engine.causes.get(place_of(job))):
+            return await self._give_up(job, JobFailedError(cause))
         try:
             result = self._handler(job)
             if self.awaited and isinstance(result, self.awaited):
                 result = await result
         except Exception as error:
             return await self._after_error(job, error)
-        except SystemExit as failure:  # the job ends its worker, so the attempt counts
-            return RELEASE, 0, None, failure
+        except SystemExit as failure:
+            return await self._after_exit(job, failure)
         except BaseException as failure:
             if await self._is_own_cancellation(failure):
                 return await self._after_error(
@@ -167,18 +178,41 @@ class QueueWorker:
                 return RETURN, 0, None, failure
         return ACCEPT, 0, None, None
 
+    def _is_at_limit(self, job: Job) -> bool:
+        return job.delivery_count >= self._engine.membership.group_config.delivery_count_limit
+
+    async def _after_exit(self, job: Job, failure: SystemExit) -> _Attempt:
+        """End the run, and count the attempt like one that kills the process."""
+        self._run.log.error(
+            "exits",
+            "%s raised %s, which ends the run",
+            describe_job(job),
+            describe_error(failure),
+            exc_info=failure,
+        )
+        error = JobFailedError(f"the handler raised {describe_error(failure)}")
+        error.__cause__ = failure
+        if not self._is_at_limit(job):
+            return RELEASE, 0, error, failure
+        outcome, _, _, final = await self._give_up(job, error)
+        return outcome, 0, error, failure if final in (None, error) else final
+
     async def _after_error(self, job: Job, error: Exception) -> _Attempt:
         if self._run.is_cancelled:
             return RETURN, 0, None, error
+        if self._late_calls is not None and self._late_calls.take_success(job):
+            return ACCEPT, 0, None, None
         delay_ms = self._run.policy.retry_delay_ms(error, job.delivery_count)
-        if (
-            delay_ms is None
-            or job.delivery_count >= self._engine.membership.group_config.delivery_count_limit
-        ):
+        if delay_ms is None or self._is_at_limit(job):
             return await self._give_up(job, error)
         message = "%s failed and will be retried in %g s: %s"
         self._run.log.warn(
-            "retries", message, describe_job(job), delay_ms / 1000, describe_error(error), exc_info=error
+            "retries",
+            message,
+            describe_job(job),
+            delay_ms / 1000,
+            describe_error(error),
+            exc_info=unless_deliberate(error),
         )
         return RELEASE, delay_ms, error, None
 
@@ -189,7 +223,10 @@ class QueueWorker:
                 return RETURN, 0, None, final
         except BaseException as failure:
             return RETURN, 0, None, failure
-        if self._engine.membership.group_config.dead_letters is None:
+        if (
+            self._engine.membership.group_config.dead_letters is None
+            and place_of(job) not in self._engine.causes
+        ):
             message = "%s failed and will not be retried: %s"
             self._run.log.error(
                 "skipped jobs", message, describe_job(job), describe_error(error), exc_info=error
@@ -267,13 +304,14 @@ class QueueRun(GroupRun):
         self, runtime: Runtime, make_member: Callable[[], Any], take_turns: bool, timeout_ms: int | None
     ) -> None:
         """Run the workers until they stop."""
-        self._timeout_ms = timeout_ms
+        self._timeout_ms, self._late_calls = timeout_ms, LateCalls(self, runtime, JobMetrics(self))
         self._make_member, self._keeper = make_member, LockKeeper(runtime)
         self._idle_turn: Any = runtime.lock() if take_turns else nullcontext()
         try:
             self.run(None)
         finally:
             self._keeper.stop()
+        self._late_calls.wait()
 
     def member_options(self, options: Mapping[str, Any]) -> list[dict[str, Any]]:
         return [{}] * self.workers
@@ -284,9 +322,14 @@ class QueueRun(GroupRun):
     def _consume(self, consumer: Any) -> None:
         with ExitStack() as stack:
             handler: Callable[[Job], Any] = self.handler
+            engine, late_calls = share_engine_of(consumer), None
             if self._timeout_ms is not None:
-                handler = stack.enter_context(closing(LimitedHandler(self, self._runtime, self._timeout_ms)))
-            worker = QueueWorker(self, handler, share_engine_of(consumer), self._keeper, self._idle_turn)
+                late_calls = self._late_calls
+                limited = LimitedHandler(
+                    self, self._runtime, self._timeout_ms, partial(late_calls.on_end, engine)
+                )
+                handler = stack.enter_context(closing(limited))
+            worker = QueueWorker(self, handler, engine, self._keeper, self._idle_turn, late_calls)
             if (failure := complete(worker.work())) is not None:
                 raise failure
         self.stop()  # the group has reached the end for one worker, and so for all

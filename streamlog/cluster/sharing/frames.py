@@ -255,6 +255,7 @@ _SHARE_REPLIES: Final[dict[type, Any]] = {
     share_events.ReplaceProgress: None,
     share_events.DeleteShareGroup: None,
     share_events.DescribeShareGroup: share_events.ShareGroupView,
+    share_events.AcceptReleased: bool,
 }
 _REPLIES: Final = {**_GROUP_REPLIES, **_TRANSACTION_REPLIES, **_SHARE_REPLIES}
 _EVENTS: Final = {kind.__name__: kind for kind in _REPLIES}

@@ -145,6 +145,23 @@ class ShareDraft:
         next_offset = max(partition.next_offset, log.end)
         self.set_partition(log.partition, replace(partition, waiting=waiting, next_offset=next_offset))
 
+    def accept_released(self, event: events.AcceptReleased) -> bool:
+        """Finish a record that waits for a retry, and return whether it was waiting."""
+        tp, offset = event.partition, event.offset
+        partition = self.partitions.get(tp)
+        if partition is None or partition.topic_id != event.topic_id:
+            return False
+        span = next((span for span in partition.waiting if span.first <= offset < span.end), None)
+        if span is None:
+            return False
+        self.store_span(tp, span.first, None)
+        self.partitions[tp] = replace(
+            partition, waiting=tuple(other for other in partition.waiting if other is not span)
+        )
+        rests = span.between(span.first, offset), span.between(offset + 1, span.end)
+        self.place(tp, [*partition.held, *filter(len, rests)])
+        return True
+
     # -- held records ----------------------------------------------------------------------------------------
 
     def place(self, tp: TopicPartition, spans: Iterable[Span], dead: int = 0, missed: int = 0) -> None:
@@ -182,7 +199,9 @@ class ShareDraft:
         for before, span in outcomes:
             if span.cause and not before.cause:
                 dead += len(span)
-                if self.config.dead_letters is None:
+                # If a worker did not see its record die, another gets it for `on_error`.
+                is_unseen = before.has_grace and not span.member_id
+                if self.config.dead_letters is None and not is_unseen:
                     what = f"{plural(len(span), 'job')} of {tp} at offset {span.first}"
                     text = f"dropped {what} without a dead letter: {span.cause}"
                     self.losses.append(events.Loss("jobs-dropped", text, len(span)))
@@ -256,8 +275,9 @@ class ShareDraft:
         """Return a span after a delivery that failed."""
         cause = span.cause
         if not cause and span.deliveries >= self.config.delivery_count_limit:
-            cause = f"{reason} at the delivery limit of {self.config.delivery_count_limit}"
-        return Span(delay_ms and self.wall_ms + delay_ms, span.first, span.end, span.deliveries, False, cause)
+            cause = f"{reason} {events.AT_LIMIT} {self.config.delivery_count_limit}"
+        due_ms = delay_ms and self.wall_ms + delay_ms
+        return Span(due_ms, span.first, span.end, span.deliveries, False, cause, released_ms=self.wall_ms)
 
     def release_member(self, request: events.ShareFetch) -> None:
         """Release the records of a member that leaves. A worker has some only if its cluster is being closed."""
@@ -288,6 +308,10 @@ class ShareDraft:
         def change(span: Span) -> Span:
             if span.member_id not in own:
                 return span
+            if events.needs_on_error(span.cause) and (span.is_suspect or not count):
+                span = replace(span, cause=span.cause + events.DIED_AGAIN)
+            elif span.cause:  # one of the other records may have killed the process
+                return replace(returned(span), is_suspect=True)
             if span.cause or (was_alone and span.deliveries >= limit):
                 return self.released(span, "its worker's process died")
             return Span(
@@ -297,6 +321,7 @@ class ShareDraft:
                 min(span.deliveries, limit - 1),
                 True,
                 expires_ms=self.wall_ms + DRAIN_MS,
+                released_ms=self.wall_ms,
             )
 
         self.change_held(change)
@@ -327,8 +352,15 @@ class ShareDraft:
 
 def returned(span: Span) -> Span:
     """Return a held span as it was before its delivery."""
+    deliveries = span.deliveries - (not span.cause)
     return Span(
-        span.due_ms, span.first, span.end, span.deliveries - (not span.cause), span.is_suspect, span.cause
+        span.due_ms,
+        span.first,
+        span.end,
+        deliveries,
+        span.is_suspect,
+        span.cause,
+        released_ms=span.released_ms,
     )
 
 

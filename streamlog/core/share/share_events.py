@@ -21,6 +21,15 @@ RENEW: Final = 4
 RETURN: Final = 5
 """Not in Kafka: release records that the application has not seen, without counting the delivery."""
 
+AT_LIMIT: Final = "at the delivery limit of"
+"""Part of the cause of every record that has used up its deliveries."""
+DIED_AGAIN: Final = ", and a process died while giving it up"
+
+
+def needs_on_error(cause: str) -> bool:
+    """Return whether a worker passes a dead record to `on_error`. It does not if that may kill its process too."""
+    return AT_LIMIT in cause and not cause.endswith(DIED_AGAIN)
+
 
 class LogRange(msgspec.Struct, frozen=True, array_like=True):
     """The offsets that a member can read in a partition."""
@@ -132,6 +141,14 @@ class SkipJobs(msgspec.Struct, frozen=True):
     ranges: list[LogRange]
 
 
+class AcceptReleased(msgspec.Struct, frozen=True):
+    """Finish a record that waits for a retry. The reply is whether it was waiting."""
+
+    partition: TopicPartition
+    topic_id: str
+    offset: int
+
+
 class ReplaceProgress(msgspec.Struct, frozen=True):
     """In a group without members, finish exactly the records before the end of each range, except its spans."""
 
@@ -184,6 +201,10 @@ class SharePartitionView(msgspec.Struct, frozen=True):
     """The wall-clock time at which the first released record is due."""
     spans: tuple[Span, ...] = ()
     """The unfinished records below `next_offset`, if they were requested."""
+    due_since_ms: int | None = None
+    """The earliest wall-clock time at which a released record became due, if that has passed."""
+    returned_offset: int | None = None
+    """The first waiting record that has no such time, because no attempt has failed."""
 
 
 class ShareGroupView(msgspec.Struct, frozen=True):

@@ -294,6 +294,11 @@ def _describe(draft: ShareDraft, event: events.DescribeShareGroup) -> events.Sha
         start = min(
             [span.first for spans in partition.unfinished for span in spans], default=partition.next_offset
         )
+        due = {
+            span.first: max(span.due_ms, span.released_ms)
+            for span in partition.waiting
+            if span.due_ms <= draft.wall_ms
+        }
         partitions[tp] = events.SharePartitionView(
             partition.topic_id,
             start,
@@ -304,6 +309,8 @@ def _describe(draft: ShareDraft, event: events.DescribeShareGroup) -> events.Sha
             partition.dead,
             partition.waiting[0].due_ms if partition.waiting else None,
             sum(partition.unfinished, ()) if event.with_spans else (),
+            min(filter(None, due.values()), default=None),
+            min([first for first, since_ms in due.items() if not since_ms], default=None),
         )
     return events.ShareGroupView(draft.settings, draft.epoch, draft.members, partitions)
 
@@ -314,6 +321,7 @@ _RULES: Final[dict[type, Callable[[ShareDraft, Any], object]]] = {
     events.ConfigureShareGroup: _configure,
     events.StartTopics: _start_topics,
     events.SkipJobs: _skip_jobs,
+    events.AcceptReleased: ShareDraft.accept_released,
     events.ReplaceProgress: _replace_progress,
     events.DropTopic: _drop_topic,
     events.EndProcess: lambda draft, event: draft.end_process(event.incarnation),

@@ -34,6 +34,8 @@ class Span(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
     has_grace: bool = False
     """Whether the holder gets one more chance to renew the lock when it expires, and after each pause."""
     is_in_grace: bool = False
+    released_ms: int = 0
+    """The wall-clock time at which the last delivery failed, or 0."""
 
     def __len__(self) -> int:
         return self.end - self.first

@@ -1,6 +1,8 @@
 """Steering retries, timeouts, and the warning about dropped jobs."""
 
 import asyncio
+import subprocess
+import sys
 import threading
 
 import pytest
@@ -119,3 +121,83 @@ def test_dropped_jobs_are_reported_with_their_total(cluster, caplog):
     assert "[jobs-dropped]" not in caplog.text
     cluster.share_group("g", ["jobs"]).run(int, retries=0, stop_at_end=True)
     assert "'g': this warning has affected 30 jobs in total [jobs-dropped]" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("kind", "method"), [("share_group", "run"), ("consumer_group", "run"), ("consumer_group", "run_batches")]
+)
+def test_deliberate_retry_logs_no_traceback(cluster, caplog, kind, method):
+    raised = [ValueError("bug"), Retry("busy", after=0)]
+
+    def handle(job):
+        if raised:
+            raise raised.pop()
+
+    getattr(getattr(cluster, kind)("g", ["jobs"]), method)(handle, retries=2, backoff=0, stop_at_end=True)
+    assert "busy" in caplog.text and caplog.text.count("Traceback") == 1
+
+
+def run_blocking(path, handler, **options):
+    with streamlog.open(path, sync="off") as cluster:
+        cluster.share_group("g", ["jobs"], value_deserializer="str").run(handler, stop_at_end=True, **options)
+
+
+def run_async(path, handler, **options):
+    async def main():
+        async with streamlog.aio.open(path, sync="off") as cluster:
+            jobs = cluster.share_group("g", ["jobs"], value_deserializer="str")
+            await jobs.run(handler, stop_at_end=True, **options)
+
+    asyncio.run(main())
+
+
+def enqueue_one(path, **options):
+    with streamlog.open(path, sync="off") as cluster, cluster.producer() as producer:
+        cluster.create_topic("jobs", 2)
+        cluster.share_group("g", ["jobs"], **options)
+        producer.send("jobs", b"a", partition=1)
+
+
+def kill_worker(path):
+    program = (
+        "import os, sys, streamlog; die = lambda *_: os._exit(9); "
+        "streamlog.open(sys.argv[1]).share_group('g', ['jobs']).run(die, on_error=die, stop_at_end=True)"
+    )
+    assert subprocess.run([sys.executable, "-c", program, path], check=False).returncode == 9
+
+
+@pytest.mark.parametrize("run", [run_blocking, run_async])
+def test_exit_is_logged_and_reaches_on_error_at_the_limit(tmp_path, caplog, run):
+    enqueue_one(tmp_path, delivery_count_limit=2, dead_letters="dead")
+    seen = []
+    for _ in range(2):
+        with pytest.raises(SystemExit, match="3"):
+            run(
+                tmp_path, lambda job: sys.exit(3), on_error=lambda job, error: seen.append(job.delivery_count)
+            )
+    assert seen == [2]
+    assert caplog.text.count("job 0 of jobs-1 raised SystemExit: 3, which ends the run") == 2
+    with streamlog.open(tmp_path) as cluster:
+        assert "sys.exit(3)" in failures(cluster)[b"a"]["traceback"]
+
+
+@pytest.mark.parametrize(("run", "letters"), [(run_blocking, None), (run_async, "dead")])
+def test_job_that_kills_its_process_reaches_on_error(tmp_path, run, letters):
+    enqueue_one(tmp_path, delivery_count_limit=1, dead_letters=letters)
+    kill_worker(tmp_path)
+    seen = []
+    with pytest.raises(ZeroDivisionError):
+        run(tmp_path, seen.append, on_error=lambda job, error: 1 / 0)
+    for _ in range(2):
+        run(tmp_path, seen.append, on_error=lambda job, error: seen.append((job.value, str(error))))
+    assert seen == [("a", "its worker's process died at the delivery limit of 1")]
+    with streamlog.open(tmp_path) as cluster:
+        assert (cluster.share_group("g").status().dead, len(failures(cluster))) == (1, bool(letters))
+
+
+def test_on_error_that_kills_its_process_is_not_called_again(tmp_path, caplog):
+    enqueue_one(tmp_path, delivery_count_limit=1)
+    kill_worker(tmp_path)
+    kill_worker(tmp_path)
+    run_blocking(tmp_path, pytest.fail, on_error=lambda job, error: pytest.fail("called again"))
+    assert "a process died while giving it up" in caplog.text

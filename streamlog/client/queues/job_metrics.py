@@ -1,0 +1,45 @@
+"""The counts, the durations and the DEBUG messages of the jobs that this process runs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from streamlog.client.queues.engine import describe_job
+from streamlog.core.share.share_events import ACCEPT, REJECT, RELEASE
+from streamlog.runtime import DEBUG, Logger
+
+if TYPE_CHECKING:
+    from streamlog.client.groups.worker import Run
+    from streamlog.client.queues.job import Job
+
+LOGGER: Final = "streamlog.consumer"
+MBEAN: Final = "kafka.consumer:type=Jobs,name=TimeMs"
+OUTCOMES: Final = {ACCEPT: "finished", RELEASE: "retried", REJECT: "failed"}
+
+
+class JobMetrics:
+    """Records the attempts of a run. The timers belong to the group, so that they outlast the run."""
+
+    def __init__(self, run: Run) -> None:
+        import logging
+
+        self._group_id, self._is_logged = run.group_id, logging.getLogger(LOGGER).isEnabledFor
+        registry = run.group._backend.metrics
+        self._timers = {
+            outcome: registry.timer(MBEAN, group=run.group_id, outcome=name)
+            for outcome, name in OUTCOMES.items()
+        }
+
+    def on_start(self, job: Job) -> None:
+        if self._is_logged(DEBUG):
+            self._log(job, "started")
+
+    def on_end(self, job: Job, outcome: int, duration_ns: int) -> None:
+        if outcome in self._timers:
+            self._timers[outcome].update(duration_ns / 1e6)
+        if self._is_logged(DEBUG):
+            self._log(job, f"ended after {duration_ns / 1e9:.3f} s ({OUTCOMES.get(outcome, 'returned')})")
+
+    def _log(self, job: Job, event: str) -> None:
+        message = "group %r: attempt %d of %s %s"
+        Logger(LOGGER).log(DEBUG, message, self._group_id, job.delivery_count, describe_job(job), event)
