@@ -111,6 +111,7 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
         every: Seconds | None = None,
         headers: HeadersLike | None = None,
         partition: int | None = None,
+        skip_if_unfinished: bool = False,
     ) -> str:
         """Store a job that is to be enqueued later or periodically, exactly once, and return its ID.
 
@@ -129,6 +130,7 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
                 every=every,
                 headers=headers,
                 partition=partition,
+                skip_if_unfinished=skip_if_unfinished,
             )
         )
 

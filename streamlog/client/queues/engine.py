@@ -18,7 +18,7 @@ from streamlog import pitfalls
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.cluster.letters import DeadLetters
 from streamlog.client.groups.resent_copies import record_for
-from streamlog.client.queues.job import ATTEMPTS
+from streamlog.client.queues.job import ATTEMPTS, with_occurrence
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
 from streamlog.core.share.share_events import ACCEPT, REJECT, RETURN, Loss, needs_on_error
 from streamlog.errors import ClosedError, DeserializationError, InvalidRecordStateError, JobFailedError
@@ -96,10 +96,11 @@ class ShareEngine:
 
     def deserialized(self, job: Job) -> Job:
         key, value = self._deserialize_key, self._deserialize_value
+        own = with_occurrence(job) if job.headers else job
         if key is None and value is None:
-            return job
+            return own
         try:
-            return replace(job, key=key(job) if key else job.key, value=value(job) if value else job.value)
+            return replace(own, key=key(job) if key else job.key, value=value(job) if value else job.value)
         except DeserializationError as error:
             raise DeserializationError(
                 f"{describe_job(job)} cannot be read: {error}",

@@ -7,6 +7,7 @@ from typing import Generic
 
 import msgspec
 
+from streamlog.client.scheduling.stored import DUE_HEADER, ID_HEADER
 from streamlog.record import Headers, K_co, Record, V_co
 
 ATTEMPTS = "__streamlog.attempts"
@@ -18,9 +19,25 @@ class Job(Record[K_co, V_co], frozen=True):
 
     Attributes:
         delivery_count: The number of this attempt, starting at 1.
+        schedule_id: The ID of a periodic job, and otherwise `None`.
+        due: The time at which this occurrence of a periodic job was due, in UTC. Retries keep it.
     """
 
     delivery_count: int = 1
+    schedule_id: str | None = None
+    due: datetime | None = None
+
+
+def with_occurrence(job: Job) -> Job:
+    """Move the ID and the due time of a periodic job from its headers to its attributes."""
+    own = dict(job.headers[:2])
+    if not ((name := own.get(ID_HEADER)) and (due := own.get(DUE_HEADER))):
+        return job
+    try:
+        schedule_id, time = name.decode(), datetime.fromisoformat(due.decode())
+    except ValueError:  # another producer has written them
+        return job
+    return msgspec.structs.replace(job, headers=job.headers[2:], schedule_id=schedule_id, due=time)
 
 
 class ScheduledJob(msgspec.Struct, Generic[K_co, V_co], frozen=True):

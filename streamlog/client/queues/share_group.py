@@ -11,7 +11,14 @@ from typing import TYPE_CHECKING, Any, Final, Generic, cast
 from msgspec.structs import replace
 
 from streamlog.client import signatures
-from streamlog.client.cluster.internals import admin_of, backend_of, before_closing, check_open, runtime_of
+from streamlog.client.cluster.internals import (
+    admin_of,
+    backend_of,
+    before_closing,
+    check_open,
+    is_remote,
+    runtime_of,
+)
 from streamlog.client.cluster.letters import make_topic
 from streamlog.client.consuming.assignment import checked_topics
 from streamlog.client.groups.consumer_group import HandlerGroup, check_letters_unread, stoppable
@@ -38,7 +45,14 @@ from streamlog.config import ProducerConfig
 from streamlog.config.option_rules import INT32_MAX
 from streamlog.config.share_config import ATTEMPTS_MAX, ShareConsumerConfig, ShareGroupConfig
 from streamlog.core.kafka_types import is_storable
-from streamlog.errors import ConfigError, DiskFullError, InvalidGroupIdError, ReadOnlyError, StoreFullError
+from streamlog.errors import (
+    ConfigError,
+    DiskFullError,
+    InvalidGroupIdError,
+    ReadOnlyError,
+    StoreFullError,
+    UnsupportedOperationError,
+)
 from streamlog.record import K_co, Record, V_co, V_contra
 from streamlog.runtime.signals import ended_by_sigterm
 
@@ -183,6 +197,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         every: Seconds | None = None,
         headers: HeadersLike | None = None,
         partition: int | None = None,
+        skip_if_unfinished: bool = False,
     ) -> str:
         """Store a job that is to be enqueued later or periodically, exactly once and never early.
 
@@ -199,11 +214,13 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             delay: The time until the job is due, as seconds, a `timedelta` or a string such as `"1h"`. A
                 negative one means now.
             at: The time at which it is due.
-            cron: A cron expression for a periodic job, such as `"0 3 * * *"`.
+            cron: A cron expression for a periodic job, such as `"0 3 * * *"` or `"@daily"`.
             timezone: The time zone of `cron`, such as `"Europe/Berlin"`. Defaults to UTC.
             every: The interval of a periodic job, which is first due one interval from now.
             headers: Its headers, as for `Producer.send`.
             partition: Its partition. By default, the partitioner chooses one.
+            skip_if_unfinished: Skip an occurrence of a periodic job while the last one is waiting, running or
+                being retried. Not available on Apache Kafka.
 
         Returns:
             The job's ID.
@@ -218,6 +235,15 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         options = self._producer_options
         if formats := formats_of(topic):
             options = {"key_serializer": formats.key, "value_serializer": formats.value, **options}
+        if skip_if_unfinished and is_remote(self._cluster):
+            raise UnsupportedOperationError(
+                "skip_if_unfinished is not available on Apache Kafka, where a job that waits for a retry counts as "
+                "finished; omit it"
+            )
+        if skip_if_unfinished and topic not in self._groups.topics(self.group_id):
+            reject_argument(
+                "topic", topic, "a topic that this group reads, because skip_if_unfinished is set"
+            )
         return schedule_of(self._cluster, self.group_id).add(
             name_of(topic),
             value,
@@ -230,6 +256,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             cron=cron,
             timezone=timezone,
             every=every,
+            skip_if_unfinished=skip_if_unfinished,
             producer_options=options,
         )
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from datetime import datetime, timedelta, timezone, tzinfo
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -11,6 +13,15 @@ from streamlog.client.groups.error_policy import reject_argument, seconds_of
 
 EPOCH: Final = datetime.fromtimestamp(0, timezone.utc)
 MICROSECOND: Final = timedelta(microseconds=1)
+ALIASES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
 
 
 class Recurrence(msgspec.Struct, frozen=True, array_like=True):
@@ -28,17 +39,35 @@ class Recurrence(msgspec.Struct, frozen=True, array_like=True):
         """
         if self.every_ms:
             return after_us + 1000 * self.every_ms - (after_us - anchor_us) % (1000 * self.every_ms)
-        from cronsim import CronSim, CronSimError
+        from cronsim import CronSimError
 
+        if (cron := ALIASES.get(self.cron.lower(), self.cron)).startswith("@"):
+            reject_argument(
+                "cron", self.cron, f"an expression such as '0 3 * * *', or one of {', '.join(ALIASES)}"
+            )
         reason = "it never matches"
         try:
             # In the hour that is repeated when daylight saving time ends, the first match can be in the past.
-            for occurrence in CronSim(self.cron, datetime_of(after_us).astimezone(_zone(self.timezone))):
-                if (due_us := microseconds_of(occurrence)) > after_us:
+            for due_us in _matches_us(cron, datetime_of(after_us), _zone(self.timezone)):
+                if due_us > after_us:
                     return due_us
         except CronSimError as error:
             reason = str(error).lower()
         reject_argument("cron", self.cron, "an expression such as '0 3 * * *'", f" ({reason})")
+
+
+def _matches_us(cron: str, start: datetime, zone: tzinfo) -> Iterator[int]:
+    """Yield the matches of an expression from the minute of `start` on.
+
+    cronsim runs a fixed time once when the clocks change, but only with five fields, so seconds are added here.
+    """
+    from cronsim import CronSim
+
+    fields, seconds = cron.split(), {0}
+    if len(fields) == 6:
+        seconds = {match.second for match in islice(CronSim(f"{fields.pop(0)} * * * * *", EPOCH), 60)}
+    for match in CronSim(" ".join(fields), (start - timedelta(minutes=1)).astimezone(zone)):
+        yield from (microseconds_of(match) + 1_000_000 * second for second in sorted(seconds))
 
 
 def recurrence_of(cron: object, zone: object, every: object) -> Recurrence | None:

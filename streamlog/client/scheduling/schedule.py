@@ -93,6 +93,7 @@ class Schedule:
         every: float | str | timedelta | None = None,
         producer_options: Mapping[str, Any] | None = None,
         ends_with_topic: bool = False,
+        skip_if_unfinished: bool = False,
     ) -> str:
         """Store a record that is to be written to `topic` later, as `ShareGroup.schedule` does. Return its ID."""
         check_open(self._cluster)
@@ -107,10 +108,13 @@ class Schedule:
             reject_argument(
                 "id", job_id, "a name for the periodic job, so that a restart does not add another"
             )
+        if skip_if_unfinished is not False and (skip_if_unfinished is not True or recurrence is None):
+            reject_argument("skip_if_unfinished", skip_if_unfinished, "False, or True with cron or every")
         job_id = new_id(self._runtime) if job_id is None else job_id
         job_key, due_us = key_of(job_id), checked_due_us(wall_us(self._runtime), delay, at, recurrence)
         job = self._writer.job(topic, value, key, headers, partition, producer_options or {})
         if recurrence is not None:
+            job = replace(job, skip_if_unfinished=skip_if_unfinished)
             declared = self._read(lambda index: index.entry(job_key).job, None)
             if declared is not None and declared.recurrence == recurrence:
                 due_us = declared.due_us or due_us  # the job's progress still applies

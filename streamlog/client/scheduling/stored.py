@@ -45,6 +45,9 @@ JOB_PREFIX: Final = b"\xffj"
 PROGRESS_PREFIX: Final = b"\xffp"
 TIMED_KEY_BYTES: Final = 24
 ID_BYTES_MAX: Final = 255
+ID_HEADER: Final = "__streamlog.schedule.id"
+DUE_HEADER: Final = "__streamlog.schedule.due"
+"""The first two headers of a periodic job's records: its ID, and the due time in ISO 8601."""
 SUMMARY_KEY: Final = b"summary"
 BATCH_OVERHEAD_BYTES: Final = 100
 """An allowance for the framing of a batch with one record."""
@@ -66,6 +69,7 @@ class Job(msgspec.Struct, frozen=True, array_like=True):
     due_us: int | None = None
     """The due time, or that of the first occurrence. None if it is in the key."""
     recurrence: Recurrence | None = None
+    skip_if_unfinished: bool = False
 
     @property
     def is_cancelled(self) -> bool:
@@ -93,12 +97,25 @@ class Job(msgspec.Struct, frozen=True, array_like=True):
             )
 
 
+class Occurrence(msgspec.Struct, frozen=True, array_like=True):
+    """The record that was enqueued for a periodic job."""
+
+    topic: str
+    topic_id: str
+    partition: int
+    offset: int
+
+
 class Progress(msgspec.Struct, frozen=True, array_like=True):
     """The next occurrence of a periodic job. It has its own key, so that declaring the job cannot undo it."""
 
     recurrence: Recurrence
     due_us: int
     postponements: int = 0
+    postponed_from_us: int = 0
+    """The original due time of an occurrence that was postponed."""
+    last: Occurrence | None = None
+    """The latest occurrence of a job with `skip_if_unfinished`."""
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True):

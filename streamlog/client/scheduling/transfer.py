@@ -20,10 +20,22 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog import errors
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.cluster.internals import admin_of, backend_of
 from streamlog.client.scheduling.index import find_topic, unreadable
-from streamlog.client.scheduling.stored import PROGRESS_PREFIX, SUMMARY_KEY, Job, Progress, Summary
-from streamlog.runtime import WARNING, Logger
+from streamlog.client.scheduling.recurrence import datetime_of
+from streamlog.client.scheduling.stored import (
+    DUE_HEADER,
+    ID_HEADER,
+    PROGRESS_PREFIX,
+    SUMMARY_KEY,
+    Job,
+    Occurrence,
+    Progress,
+    Summary,
+    id_of,
+)
+from streamlog.record import Headers, TopicPartition
+from streamlog.runtime import INFO, WARNING, Logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -60,6 +72,7 @@ class DueJob(NamedTuple):
     """The keys and values of the records that change its entry."""
     problem: str = ""
     """The reason for postponing the job."""
+    is_skipped: bool = False
 
 
 class OvertakenError(Exception):
@@ -93,10 +106,17 @@ class Transfer:
                     problem = f"topic {job.topic!r} does not exist"
                 elif not self._is_available(image, job, now_ms):
                     continue
+                elif job.skip_if_unfinished and self._is_unfinished(_last(entry)):
+                    chosen.append(DueJob(entry, None, _after_enqueueing(entry, job, now_us), is_skipped=True))
                 elif not problem:
                     if (config := config_of(job.topic)) is not None:
                         job.check(config)
-                    placed = replace(job, partition=_partition_in(image, job))
+                    placed = replace(
+                        job,
+                        partition=_partition_in(image, job),
+                        headers=_headers(entry, job),
+                        topic_id=image.topic_id,
+                    )
                     chosen.append(DueJob(entry, placed, _after_enqueueing(entry, job, now_us)))
             except (errors.ConfigError, *_REJECTIONS) as error:
                 problem = str(error)
@@ -106,6 +126,22 @@ class Transfer:
             if len(chosen) >= self._jobs_max or size_bytes >= BYTES_MAX:
                 break
         return chosen
+
+    def _is_unfinished(self, last: Occurrence | None) -> bool:
+        """Return whether the group is running an occurrence, or has yet to run or retry it."""
+        if (
+            last is None
+            or (image := find_topic(self._cluster, last.topic)) is None
+            or image.topic_id != last.topic_id
+        ):
+            return False
+        tp, offset = TopicPartition(last.topic, last.partition), last.offset
+        if (progress := admin_of(self._cluster).share_groups().progress(self._group_id).get(tp)) is None:
+            return False
+        if offset < progress.end:
+            return any(span.first <= offset < span.end for span in progress.unfinished)
+        partition = self._cluster.topic(last.topic)[last.partition]
+        return partition.log_start_offset <= offset < partition.log_end_offset  # otherwise it was deleted
 
     def _is_available(self, image: TopicImage, job: Job, now_ms: int) -> bool:
         number = _partition_in(image, job)
@@ -131,7 +167,12 @@ class Transfer:
             if not changed.isdisjoint(due.entry.key for due in chosen):
                 self._jobs_max = max(1, len(chosen) // 2)  # so that jobs which keep changing delay no others
                 raise OvertakenError
-            offsets |= self._enqueue(producer, jobs)
+            written = self._enqueue(producer, jobs)
+            for due in chosen:
+                if due.job:
+                    offset = offsets[due.job.topic, due.job.partition] = written[due.entry.key]
+                    if due.job.skip_if_unfinished:
+                        self._store_occurrence(producer, due, due.job, offset)
             enqueued = tuple((*target, offset) for target, offset in offsets.items())
             count = checkpoint.count - sum(
                 due.entry.is_waiting and due.claims[0][1] is None for due in chosen
@@ -145,7 +186,18 @@ class Transfer:
                 "share group %r cannot enqueue scheduled jobs in %r, and keeps them for a later attempt: %s"
             )
             Logger(LOGGER).log(WARNING, message, self._group_id, topic, problem)
+        for due in chosen:
+            if due.is_skipped:
+                message = "share group %r skips an occurrence of %r, because the last one is unfinished"
+                Logger(LOGGER).log(INFO, message, self._group_id, id_of(due.entry.key))
         return sent.result().offset + 1
+
+    def _store_occurrence(self, producer: Producer, due: DueJob, job: Job, offset: int) -> None:
+        """Write a job's progress again, with the offset that was unknown when the job was claimed."""
+        [(key, claim)] = due.claims
+        progress = msgspec.msgpack.decode(claim or b"", type=Progress)
+        last = Occurrence(job.topic, job.topic_id, job.partition, offset)
+        producer.send(self._name, msgspec.msgpack.encode(replace(progress, last=last)), key, partition=0)
 
     def _keys_of_others(self, offset: int, own: set[int]) -> Iterator[bytes | None]:
         """Yield the keys that other processes have written from `offset` up to the transaction's own records."""
@@ -168,10 +220,10 @@ class Transfer:
         except errors.TopicAuthorizationError:
             return None  # permission to write does not imply DescribeConfigs
 
-    def _enqueue(self, producer: Producer, jobs: dict[bytes, Job]) -> dict[tuple[str, int], int]:
-        """Write jobs to their topics, and return the last offset in each partition."""
+    def _enqueue(self, producer: Producer, jobs: dict[bytes, Job]) -> dict[bytes, int]:
+        """Write jobs to their topics, and return their offsets."""
         try:
-            return _send(producer, jobs.values())
+            return _send(producer, jobs)
         except errors.StreamlogError as error:
             self._jobs_max = 1
             if len(jobs) == 1:
@@ -189,6 +241,25 @@ def _partition_in(image: TopicImage, job: Job) -> int:
     return job.partition % len(image.partitions)
 
 
+def _last(entry: Entry) -> Occurrence | None:
+    return None if entry.progress is None else entry.progress.last
+
+
+def _occurrence_us(entry: Entry) -> int:
+    """Return the time at which a periodic job became due, before any postponement."""
+    progress = entry.progress
+    if progress is not None and progress.due_us == entry.due_us:  # otherwise the job was replaced
+        return progress.postponed_from_us or entry.due_us
+    return entry.due_us
+
+
+def _headers(entry: Entry, job: Job) -> Headers:
+    if job.recurrence is None:
+        return job.headers
+    due = datetime_of(_occurrence_us(entry)).isoformat()
+    return (ID_HEADER, id_of(entry.key).encode()), (DUE_HEADER, due.encode()), *job.headers
+
+
 def _removal(entry: Entry) -> list[tuple[bytes, bytes | None]]:
     keys = [entry.key] if entry.progress is None else [entry.key, PROGRESS_PREFIX + entry.key]
     return [(key, None) for key in keys]
@@ -198,7 +269,7 @@ def _after_enqueueing(entry: Entry, job: Job, now_us: int) -> list[tuple[bytes, 
     """Return the records that remove a job, or move it past all the occurrences that are due."""
     if job.recurrence is None:
         return _removal(entry)
-    progress = Progress(job.recurrence, job.recurrence.next_us(now_us, job.due_us or 0))
+    progress = Progress(job.recurrence, job.recurrence.next_us(now_us, job.due_us or 0), last=_last(entry))
     return [(PROGRESS_PREFIX + entry.key, msgspec.msgpack.encode(progress))]
 
 
@@ -207,9 +278,10 @@ def _postponement(entry: Entry, job: Job, now_us: int) -> tuple[bytes, bytes]:
     due_us = now_us + 1000 * min(POSTPONE_MS_MIN << min(count, 32), POSTPONE_MS_MAX)
     if job.recurrence is None:
         return entry.key, msgspec.msgpack.encode(replace(job, postponements=count + 1, due_us=due_us))
-    return PROGRESS_PREFIX + entry.key, msgspec.msgpack.encode(Progress(job.recurrence, due_us, count + 1))
+    progress = Progress(job.recurrence, due_us, count + 1, _occurrence_us(entry), _last(entry))
+    return PROGRESS_PREFIX + entry.key, msgspec.msgpack.encode(progress)
 
 
-def _send(producer: Producer, jobs: Iterable[Job]) -> dict[tuple[str, int], int]:
-    sent = [(job, producer.send(job.topic, job.value, job.key, job.headers, job.partition)) for job in jobs]
-    return {(job.topic, job.partition): future.result().offset for job, future in sent}
+def _send(producer: Producer, jobs: dict[bytes, Job]) -> dict[bytes, int]:
+    sent = [producer.send(job.topic, job.value, job.key, job.headers, job.partition) for job in jobs.values()]
+    return {key: future.result().offset for key, future in zip(jobs, sent, strict=True)}

@@ -1,17 +1,21 @@
 """Scheduled jobs with IDs, and periodic jobs."""
 
+import asyncio
 from datetime import datetime, timedelta, timezone
 from zoneinfo import ZoneInfo
 
 import pytest
 
 import streamlog
+import streamlog.aio
 from streamlog import errors
 from streamlog.client.cluster.internals import admin_of
 from streamlog.client.scheduling import schedule, transfer
 from streamlog.client.scheduling.recurrence import Recurrence, microseconds_of
+from streamlog.connectors import resend
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.testing import MovingClock
+from tests.backend_kinds import cluster_of_kind
 from tests.promises.archives import archives, extract, open_after
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -204,3 +208,100 @@ def test_jobs_of_an_earlier_release_can_be_cancelled_and_replaced(tmp_path, monk
         assert (first.value, jobs.cancel(first.id)) == (b"in two hours", True)
         jobs.schedule("emails", b"later", id=second.id, delay="9h")
         assert [(job.id, job.value) for job in jobs.scheduled()] == [(second.id, b"later")]
+
+
+@pytest.mark.parametrize(
+    ("cron", "start", "expected"),
+    [
+        ("15 30 2 * * *", "10-26", ["10-26 02:30:15", "10-27 02:30:15"]),
+        ("15,45 30 2 * * *", "03-30", ["03-30 03:00:15", "03-30 03:00:45", "03-31 02:30:15"]),
+        ("5 0 */2 * * *", "10-26", ["10-26 00:00:05", "10-26 02:00:05", "10-26 02:00:05"]),
+        ("*/30 * * * * *", "05-01", ["05-01 00:00:30", "05-01 00:01:00"]),
+        ("@hourly", "05-01", ["05-01 01:00:00"]),
+        ("@DAILY", "05-01", ["05-02 00:00:00"]),
+        ("@weekly", "05-01", ["05-04 00:00:00", "05-11 00:00:00"]),
+        ("@monthly", "05-01", ["06-01 00:00:00"]),
+        ("@yearly", "05-01", ["01-01 00:00:00"]),
+    ],
+)
+def test_seconds_and_aliases(cron, start, expected):
+    time_us = microseconds_of(datetime.fromisoformat(f"2031-{start}").replace(tzinfo=BERLIN))
+    for time in expected:
+        time_us = Recurrence(cron, "Europe/Berlin").next_us(time_us, 0)
+        assert f"{datetime.fromtimestamp(time_us / 1e6, BERLIN):%m-%d %H:%M:%S}" == time
+
+
+def test_id_and_due_time_survive_postponement_retry_and_dead_letter(cluster, jobs, clock):
+    jobs.schedule("jobs", "x", id="é", every="1h", headers={"own": b"1"})
+    [scheduled], seen = jobs.scheduled(), []
+    cluster.delete_topic("jobs")
+    clock.advance("1h")
+    assert run(jobs) == []
+    cluster.create_topic("jobs", 2)
+    clock.advance("5m")
+    jobs.run(
+        lambda job: seen.append(job) or 1 / 0, retries=1, backoff=0, dead_letters="dead", stop_at_end=True
+    )
+    for outcome in ("reject", "accept"):
+        resend(cluster, "dead")
+        with cluster.share_group("g", ["jobs"]).consumer(stop_at_end=True) as consumer:
+            for job in consumer:
+                seen.append(job)
+                consumer.acknowledge(job, outcome)
+    assert [(job.schedule_id, job.due, job.headers) for job in seen] == [
+        ("é", scheduled.due, (("own", b"1"),))
+    ] * 4
+
+
+@pytest.mark.parametrize("skips", [True, False])
+def test_occurrence_is_skipped_while_the_last_is_waiting_running_or_delayed(cluster, jobs, clock, skips):
+    def pass_an_hour():
+        jobs.schedule("jobs", "x", id="a", every="1h", skip_if_unfinished=skips)
+        clock.advance("1h")
+        jobs.consumer(stop_at_end=True).close()  # enqueues the due jobs
+
+    def handle(job):
+        jobs.stop()
+        pass_an_hour()
+        raise streamlog.Retry(after="61m")
+
+    pass_an_hour()
+    pass_an_hour()
+    jobs.run(handle)
+    pass_an_hour()
+    clock.advance("2m")
+    assert len(run(jobs)) == (1 if skips else 4)
+    pass_an_hour()
+    assert run(jobs) == ["x"]
+
+
+def test_asyncio_skips_occurrences_too(clock):
+    async def main():
+        async with streamlog.aio.open(":memory:", runtime=clock.runtime()) as cluster:
+            await cluster.create_topic("jobs", 2)
+            jobs, seen = cluster.share_group("g", ["jobs"]), []
+            await jobs.schedule("jobs", b"x", id="a", cron="@daily", skip_if_unfinished=True)
+            clock.advance("24h")
+            with pytest.raises(TypeError):
+                await jobs.run(int, retries=0, on_error="raise")
+            clock.advance("24h")
+            await jobs.run(seen.append, stop_at_end=True)
+            assert [(job.schedule_id, job.due.hour) for job in seen] == [("a", 0)]
+
+    asyncio.run(main())
+
+
+def test_impossible_schedules_are_rejected(cluster, jobs, tmp_path):
+    cluster.create_topic("other")
+    for topic, when, reason in [
+        ("jobs", {"cron": "@reboot"}, "@daily"),
+        ("jobs", {"delay": 1}, "with cron or every"),
+        ("other", {"every": 1}, "that this group reads"),
+    ]:
+        with pytest.raises(errors.ConfigError, match=reason):
+            jobs.schedule(topic, "x", id="a", skip_if_unfinished=True, **when)
+    with (
+        cluster_of_kind("kafka", tmp_path) as kafka,
+        pytest.raises(errors.UnsupportedOperationError, match="omit"),
+    ):
+        kafka.share_group("g", ["jobs"]).schedule("jobs", b"x", id="a", every=1, skip_if_unfinished=True)
