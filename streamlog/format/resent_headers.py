@@ -9,6 +9,7 @@ if TYPE_CHECKING:
 
 TIMESTAMP: Final = "__streamlog.resent.timestamp"
 GROUP: Final = "__streamlog.resent.group"
+FAILURE: Final = "__streamlog.resent.failure"
 TOPIC: Final = "__streamlog.resent.topic"
 
 

@@ -2,6 +2,7 @@
 
 The copy has the original's key, value and headers, followed by these headers:
 
+    __streamlog.resent.failure     for a streams application, where the original failed; see `Failure`
     __streamlog.resent.timestamp   the original's timestamp
     __streamlog.resent.group       the group that failed, if other groups are to skip the copy
     __streamlog.resent.topic       the topic that the copy was written to; always the last header
@@ -12,9 +13,11 @@ therefore does not make that topic's readers skip it.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from itertools import compress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from streamlog.format import resent_headers
@@ -29,6 +32,15 @@ POLL_SECONDS: Final = 0.25
 TIMESTAMP: Final = resent_headers.TIMESTAMP
 GROUP: Final = resent_headers.GROUP
 TOPIC: Final = resent_headers.TOPIC
+FAILURE: Final = resent_headers.FAILURE
+
+
+class Failure(NamedTuple):
+    """The error headers with these names in the letter of a streams application. A copy has them as a JSON array."""
+
+    group: str
+    step: str
+    branch: str
 
 
 def copy_headers(topic: str, group_id: str | None, timestamp: int) -> Headers:
@@ -47,7 +59,7 @@ def _original(
     if group_id is not None and named.get(GROUP) not in (None, group_id.encode()):
         return None
     digits = named.get(TIMESTAMP) or b""
-    own = tuple(header for header in headers if header[0] not in (TIMESTAMP, GROUP, TOPIC))
+    own = tuple(header for header in headers if header[0] not in (FAILURE, TIMESTAMP, GROUP, TOPIC))
     return int(digits) if digits.isdigit() and len(digits) < 19 else timestamp, own
 
 
@@ -111,3 +123,15 @@ def columns_for(group_id: str, columns: Columns) -> Columns:
         values=columns.values and list(compress(columns.values, originals)),
         headers=[headers for _, headers in kept],
     )
+
+
+def failures_in(group_id: str, columns: Columns) -> dict[tuple[TopicPartition, int], Failure]:
+    """Return the failure of each copy that was resent for a streams application, by partition and offset."""
+    failures, tp = {}, TopicPartition(columns.topic, columns.partition)
+    for offset, headers in zip(columns.offsets, columns.headers or (), strict=True):
+        if headers and headers[-1] == (TOPIC, tp.topic.encode()):
+            with suppress(msgspec.DecodeError, UnicodeDecodeError):
+                failure = msgspec.json.decode(dict(headers).get(FAILURE) or b"", type=Failure)
+                if failure.group == group_id:
+                    failures[tp, offset] = failure
+    return failures

@@ -32,7 +32,14 @@ from streamlog.client.cluster.letters import (
 )
 from streamlog.client.groups.consumer_group import SINK_PREFIX
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
-from streamlog.client.groups.resent_copies import GROUP, committed_among, copy_headers, record_for
+from streamlog.client.groups.resent_copies import (
+    FAILURE,
+    GROUP,
+    Failure,
+    committed_among,
+    copy_headers,
+    record_for,
+)
 from streamlog.connectors.running.refusals import ROW_FIELDS
 from streamlog.connectors.running.replaced_rows import row_id
 from streamlog.errors import (
@@ -89,6 +96,8 @@ def resend(
 
     Each record is sent exactly once, even if the process is killed and the call is repeated. Letters that an
     earlier call has sent or skipped are left out.
+
+    In a streams application, a copy reaches only the branch that failed.
 
     A copy names the group that failed. `ConsumerGroup.run`, `Cluster.process`, sinks, streams applications and
     persistent queries of other groups skip it. Other consumers do not, so a warning is logged if other groups
@@ -409,7 +418,7 @@ class _Run:
             reason = "its key has a later record in"
         else:
             record = (
-                destination.copy_for(_failed_group(about), original)
+                destination.copy_for(_failed_group(about), _with_failure(original, about))
                 if is_copy
                 else destination.dated(original)
             )
@@ -627,6 +636,14 @@ def _about(letter: Record) -> dict[str, str]:
         for name, value in letter.headers
         if (found := ERROR_HEADER.fullmatch(name))
     }
+
+
+def _with_failure(original: Record, about: dict[str, str]) -> Record:
+    """Add the header that directs a copy to the branch of a streams application that failed."""
+    if "step" not in about:
+        return original
+    failure = msgspec.json.encode([about.get(name, "") for name in Failure._fields])
+    return msgspec.structs.replace(original, headers=(*original.headers, (FAILURE, failure)))
 
 
 def _failed_group(about: dict[str, str]) -> str | None:

@@ -179,4 +179,10 @@ PITFALLS: tuple[Pitfall, ...] = (
         "To release them, pass `skip_idle_partitions=True` to `Streams`; older records that the partition "
         "receives afterwards are late. To keep waiting, pass False.",
     ),
+    Pitfall(
+        "resent-record-repeats",
+        "A resent dead letter reaches steps that have already processed its original.",
+        "To count it once, call `app.reset(store, publish=True)` for each store that it reaches, or `REBUILD`"
+        " the query. Events that were written twice remain.",
+    ),
 )

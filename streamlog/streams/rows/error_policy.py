@@ -87,11 +87,18 @@ class Faults:
         """Check a task's output before it is written. A subclass may raise to fail the responsible record."""
 
     def judge(
-        self, partition: TopicPartition, offset: int, error: Exception, step: str, has_letter: bool = True
+        self,
+        partition: TopicPartition,
+        offset: int,
+        error: Exception,
+        step: str,
+        has_letter: bool = True,
+        branch: str = "",
     ) -> None:
         """Apply the error policy to a failed record, and return if the record is to be skipped.
 
         The record is also written to the dead-letter topic, if there is one, unless `has_letter` is false.
+        `branch` describes the part of the program that a resent copy must reach.
 
         Raises:
             StreamProcessingError: The policy is `"raise"`. Exceptions from an `on_error` callable propagate.
@@ -114,6 +121,7 @@ class Faults:
                 ("offset", str(offset)),
                 ("group", self.application),
                 ("step", step),
+                *([("branch", branch)] if branch else []),
                 ("exception", type(error).__name__),
                 ("message", str(error)[:1000]),
             ]

@@ -29,6 +29,7 @@ from streamlog.errors import (
 )
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.runtime import WARNING, Logger
+from streamlog.streams.deployment.code_digests import digest_of
 from streamlog.streams.deployment.manifest import note_eviction
 from streamlog.streams.rows.async_calls import AsyncRunner
 from streamlog.streams.rows.error_policy import Faults
@@ -58,6 +59,7 @@ from streamlog.streams.tasks.intake import TakenRecords
 from streamlog.streams.tasks.output_buffer import combined
 from streamlog.streams.tasks.progress import TimeProgress
 from streamlog.streams.tasks.purge import TopicPurger
+from streamlog.streams.tasks.resent_records import ResentRecords
 from streamlog.streams.tasks.restoration import restore
 from streamlog.streams.tasks.task import OutputRecords, Task, written
 from streamlog.streams.tasks.task_time import IdleTimeouts
@@ -169,8 +171,6 @@ class Engine:
             self._checkpoints = Checkpoints(program, cluster, is_off=until is not None)
         else:
             self._checkpoints = DiskCheckpoints(program, cluster, run.disks)
-        logs = {program.log_topic(spec) for spec, _ in program.topology.stores.values()}
-        run.log_ids = {topic: cluster.topic(topic).topic_id for topic in logs}
         self._runner = AsyncRunner(program.name)
         try:
             with self._runner.active():  # loading a global table can call on_error
@@ -186,6 +186,8 @@ class Engine:
         for name, topic, message in timing.warnings():
             pitfalls.warn(name, f"{program.subject}, topic {topic!r}", message, count=0)
         make_topics(program, cluster, plans)
+        logs = {program.log_topic(spec) for spec, _ in program.topology.stores.values()}
+        program.run.log_ids = {topic: cluster.topic(topic).topic_id for topic in logs}
         self._known_topics = {*program.outputs, *timing.moves}
         self._trimming = TopicPurger(cluster, timing.moves)
         if self._deployment is not None:
@@ -203,6 +205,9 @@ class Engine:
         self._positions: dict[TopicPartition, tuple[int, TimeProgress]] = {}
         """The offsets and progress of the tracked partitions, as of the last call to `step`."""
         self._globals = GlobalTables(cluster, program.global_tables, self.faults)
+        specs = (spec for spec, _ in program.topology.stores.values() if spec.table_topic is None)
+        changelog_ids = {spec.name: program.run.log_ids[program.log_topic(spec)] for spec in specs}
+        self._resent = ResentRecords(program.subject, digest_of, changelog_ids)
         self._reader = InputReader(
             program,
             cluster,
@@ -211,6 +216,7 @@ class Engine:
             self._copartitioning.observe,
             self._traffic.profile.extract_times,
             lambda: self.wall_ms(),
+            self._resent.failures,
             self._until,
         )
         self._consumer = self._reader.consumer
@@ -523,6 +529,7 @@ class Engine:
                 None if disks is None else disks.open,
                 self._timing,
                 self._traffic.profile.timed,
+                self._resent,
             )
             self.restoring = task
             task.time.before_restoring(inputs[key].values())

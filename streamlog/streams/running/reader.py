@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from itertools import compress
 from operator import is_not
 from typing import TYPE_CHECKING, Final
 
@@ -12,7 +13,7 @@ from msgspec.structs import replace
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.groups.consumer_group import committed_with_metadata
-from streamlog.client.groups.resent_copies import columns_for
+from streamlog.client.groups.resent_copies import Failure, columns_for, failures_in
 from streamlog.columns import Columns
 from streamlog.format.batch_columnar import HAS_VALUE
 from streamlog.record import TopicPartition
@@ -58,6 +59,7 @@ class InputReader:
         on_read: Callable[[Columns], None],
         extract: Callable[[TimeRule, Columns, int], EventTimes],
         wall_ms: Callable[[], int],
+        failures: dict[tuple[TopicPartition, int], Failure],
         until: Mapping[TopicPartition, int] | None = None,
     ) -> None:
         """Join the group.
@@ -71,11 +73,12 @@ class InputReader:
             on_read: Called with the records of each partition as they are read.
             extract: Calls `TimeRule.extract`, and measures it.
             wall_ms: Returns the wall-clock time.
+            failures: Receives the failure of each resent dead letter that is read.
             until: Offsets at which to stop reading the input topics.
         """
         self._program, self._cluster, self._timing = program, cluster, timing
         self._on_assigned, self._on_read, self._extract = on_assigned, on_read, extract
-        self._wall_ms, self._until = wall_ms, until
+        self._wall_ms, self._failures, self._until = wall_ms, failures, until
         self._clock = runtime_of(cluster).clock
         self._ages, self._checks = AgeWatch(program, cluster), InputChecks(program)
         self.first_written_ms: int | None = None
@@ -220,7 +223,10 @@ class InputReader:
             if program.hooks.faults is not None:
                 program.hooks.faults.miss(missed)
         own = [columns_for(program.name, columns) for columns in polled]
-        self.has_skipped |= bool(missed) or any(map(is_not, own, polled))
+        self.has_skipped |= bool(missed)
+        for columns in compress(polled, map(is_not, own, polled)):  # those with resent dead letters
+            self.has_skipped = True
+            self._failures.update(failures_in(program.name, columns))
         if HAS_VALUE in self._fields:  # no step uses the headers
             own = [replace(columns, headers=None) for columns in own]
         parts = [columns for columns in own if columns]
@@ -277,6 +283,8 @@ class InputReader:
         self.generation += 1
         for tp in self.buffers.keys() & (self._revoked | (self.buffers.keys() - assignment)):
             del self.buffers[tp]
+        for place in [place for place in self._failures if place[0] not in assignment]:
+            del self._failures[place]
         self._revoked.clear()  # before restoring, which can take long enough for another rebalance
         engine_of(
             self.consumer

@@ -34,6 +34,7 @@ from streamlog.streams.tasks.intake import BatchOrigin, TakenRecords
 from streamlog.streams.tasks.key_window_store import KeyWindowStore
 from streamlog.streams.tasks.ownership import Ownership
 from streamlog.streams.tasks.reorder_buffer import with_sort_times
+from streamlog.streams.tasks.resent_records import Bypasses, ResentRecords
 from streamlog.streams.tasks.store import ChangelogRecords, Store, joined_changes
 from streamlog.streams.tasks.stream_time import StreamTime
 from streamlog.streams.tasks.task_time import TaskTime, TrackedTime
@@ -118,6 +119,7 @@ class Task:
         open_disk: Callable[[], DiskRegion] | None,
         timing: Timing,
         timed: Callable[[Task, Node, Operate], Operate],
+        resent: ResentRecords,
     ) -> None:
         self.plan = plan
         self.partition = partition
@@ -125,6 +127,8 @@ class Task:
         self.globals = shared or {}
         self._open_disk = open_disk
         self._timing = timing
+        self._resent = resent
+        self._bypasses: Bypasses = {}
         self.stores: dict[str, AnyStore] = {}
         self.folds: dict[str, LoggedStore] = {}
         self.sends: list[OutputRecords] = []
@@ -263,6 +267,7 @@ class Task:
     def rows_of(self, parts: Sequence[TakenRecords], wall_ms: int) -> dict[Node, RowBatch]:
         """Return the rows of each source, after applying the error policy to records that cannot be used."""
         given: dict[Node, RowBatch] = {}
+        self._bypasses = self._resent.bypasses(self.plan, parts) if self._resent.failures else {}
         for columns, order, newest_ms, event_times in parts:
             tp = TopicPartition(columns.topic, columns.partition)
             headers = columns.headers if columns.headers is not None and any(columns.headers) else None
@@ -275,14 +280,18 @@ class Task:
                 newest_ms=newest_ms if event_times is None else None,
                 headers=headers,
             )
-            judged: set[int] = set()
+            culprits: set[int] = set()
             for offset in columns.offsets if self.faults.culprits else ():
                 if (culprit := self.faults.culprits.get((tp, offset))) is not None:
-                    self.faults.judge(tp, offset, *culprit)
-                    judged.add(offset)
-            culprits = frozenset(judged)
+                    self._judge(tp, offset, *culprit, self.plan.sources[tp.topic])
+                    culprits.add(offset)
+            untimed: dict[int, dict[Node, Exception]] = {}
             for node in self.plan.sources[columns.topic]:
                 own, skipped = rows, culprits
+                if positions := self._bypasses.get((None, node)):
+                    skipped = skipped.union(
+                        offset for offset, at in zip(columns.offsets, order, strict=True) if at in positions
+                    )
                 if isinstance(node, SourceNode) and node.inspect is not None:
                     node.inspect(columns)
                 if isinstance(node, SourceNode) and (rule := node.time_rule) is not None:
@@ -290,15 +299,17 @@ class Task:
                     times, errors = (
                         event_times if event_times and is_extracted else rule.extract(columns, wall_ms)
                     )
-                    for offset in sorted(errors.keys() - judged):
-                        self.faults.judge(tp, offset, errors[offset], str(node))
-                        judged.add(offset)
+                    for offset in errors.keys() - skipped:
+                        untimed.setdefault(offset, {})[node] = errors[offset]
                     own = rows.with_timestamps(times, newest_ms if is_extracted else None)
-                    skipped = culprits.union(errors)
+                    skipped = skipped.union(errors)
                 if skipped:
                     own = own.where([offset not in skipped for offset in columns.offsets])
                 if len(own):
                     given[node] = own
+            for offset, failed in sorted(untimed.items()):
+                node, error = next(iter(failed.items()))
+                self._judge(tp, offset, error, str(node), list(failed))
         return given
 
     def run(self, given: dict[Node, RowBatch], parts: Sequence[TakenRecords], wall_ms: int) -> None:
@@ -317,13 +328,15 @@ class Task:
         results: list[Any] = [None] * len(self._steps)
         for node, rows in given.items():
             results[self._numbers[node]] = rows
-        if self.last_order < 2 * CHUNK_RECORDS:
+        if self._bypasses:
+            self._run_with_bypasses(results)
+        elif self.last_order < 2 * CHUNK_RECORDS:
             self._run(range(len(self._steps)), results)
         else:
             self._run_in_chunks(results)
-        for number, send in self._moves:
-            if results[number] is not None and len(results[number]):
-                send(results[number])
+        for move, (number, send) in zip(self.plan.sends, self._moves, strict=True):
+            if moved := self._passed_on(results, number, move):
+                send(moved)
         self.time.catch_up(self.sends, wall_ms)
 
     def _run(self, numbers: Iterable[int], results: list[Any]) -> None:
@@ -340,6 +353,22 @@ class Task:
                 if ticks or rows:
                     self._at = number
                     results[number] = operate(rows)
+
+    def _run_with_bypasses(self, results: list[Any]) -> None:
+        """Run all steps on a batch that has resent dead letters."""
+        for number, node in enumerate(self.plan.nodes):
+            visible = list(results)
+            for parent in self._steps[number][1]:
+                visible[parent] = self._passed_on(results, parent, node)
+            self._run([number], visible)
+            results[number] = visible[number]
+
+    def _passed_on(self, results: list[Any], parent: int, child: Node) -> Any:
+        """Return the output of a step for one of its children, without the resent records that bypass that child."""
+        rows, positions = results[parent], self._bypasses.get((self.plan.nodes[parent], child))
+        return (
+            rows.where([position not in positions for position in rows.order]) if positions and rows else rows
+        )
 
     def _run_in_chunks(self, results: list[Any]) -> None:
         if not self._gains_by_chunks:
@@ -389,4 +418,17 @@ class Task:
             self.faults.judge_tick(self.partition, self.stream_ms, error, str(step))
             return
         partition, offset = self.origin(place)
-        self.faults.judge(partition, offset, error, str(step))
+        self._judge(
+            partition,
+            offset,
+            error,
+            str(step),
+            [step if isinstance(step, Node) else self.plan.nodes[self._at]],
+        )
+
+    def _judge(
+        self, tp: TopicPartition, offset: int, error: Exception, step: str, failed: Sequence[Node]
+    ) -> None:
+        """Apply the error policy to a record that the steps in `failed`, and those after them, will lack."""
+        branch = self._resent.header(self.plan, tp, offset, failed) if self.faults.dead_letters else ""
+        self.faults.judge(tp, offset, error, step, branch=branch)
