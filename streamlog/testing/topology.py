@@ -3,28 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-import msgspec
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.backends.local.opening import open_cluster
 from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX, any_size
-from streamlog.client.serde import resolve_serializer
 from streamlog.config.durations import Duration, duration_ms
-from streamlog.errors import SerializationError
+from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.record import HeadersLike, Record, TopicPartition
-from streamlog.streams.rows.formats import ComputedKeys, Format, uses_registry
 from streamlog.streams.running.run_state import close_engine, create_engine
-from streamlog.streams.running.topics import input_formats, input_key_formats
-from streamlog.streams.tasks.store import WINDOW_MARK
-from streamlog.values.keys import written_key
+from streamlog.testing.topology_formats import TopicFormats
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
+    from streamlog.client.schema_registry import SchemaRegistry
     from streamlog.streams.app import Streams
     from streamlog.streams.running.views import StoreView
 
@@ -32,8 +29,8 @@ if TYPE_CHECKING:
 class TopologyDriver:
     """A driver that runs a streams application step by step in a test.
 
-    The driver runs the real engine on a private in-memory cluster, and never touches the application's own
-    cluster. Its wall clock is frozen until you call `advance`. Use the driver as a context manager, or call
+    The driver runs the real engine on a private in-memory cluster, and never opens the application's
+    directory. Its wall clock is frozen until you call `advance`. Use the driver as a context manager, or call
     `close` when you are done.
 
     Example:
@@ -64,21 +61,23 @@ class TopologyDriver:
         self._app = app
         self._now_ms = now_ms
         self._read: dict[TopicPartition, int] = {}
-        self._formats = input_formats(app.program)
-        self._key_formats = input_key_formats(app.program)
-        self._plain_keys: dict[bytes, bytes] = {}
-        """The plain form of each key that `send` has serialized differently."""
+        self._formats = TopicFormats(app.program)
         counts = dict(partitions or {})
         with ExitStack() as cleanup:
             self._cluster = cleanup.enter_context(
                 open_cluster(":memory:", sync="off", message_max_bytes=RECORD_BYTES_MAX)
             )
-            for topic in self._formats:
+            for topic in self._formats.inputs:
                 self._cluster.create_topic(
                     topic, partitions=counts.get(topic, 1), config={"retention.ms": -1}
                 )
             self._producer = self._cluster.producer(**any_size(self._cluster))
             cleanup.callback(setattr, app.program, "options", app.program.options)
+            app.program.options = replace(app.program.options, state_dir=None)
+            if app.program.schema_formats and not app.program.has_unopened_directory:
+                self._cluster._schemas = app.cluster.schemas  # the test may have registered schemas there
+            app.program.use_schemas_of(self._cluster)
+            cleanup.callback(app.program.use_schemas_of, None)
             if commit_records is not None:
                 app.program.options = replace(app.program.options, commit_records=commit_records)
             self._engine = create_engine(app.program, self._cluster)
@@ -94,6 +93,11 @@ class TopologyDriver:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    @property
+    def schemas(self) -> SchemaRegistry:
+        """The schema registry: that of the application's cluster, or a private one in place of its directory's."""
+        return self._cluster.schemas
 
     def send(
         self,
@@ -112,18 +116,22 @@ class TopologyDriver:
             value: The value. It is serialized in the format that the application reads from this topic. Bytes
                 and `None` are written unchanged.
             key: The key. Bytes and `None` are written unchanged. If the application reads this topic's keys
-                as `"int64"` or `"msgpack"`, or with a custom `Serde`, a key that fits is serialized that way.
+                as `"int64"` or `"msgpack"`, or with a serde, a key that fits is serialized that way.
                 Otherwise strings are encoded as UTF-8, so they can hold JSON text, and other values as JSON.
             timestamp: The record's timestamp, as for `Producer.send`. Defaults to the driver's current time.
             partition: The partition to write to. By default the producer chooses it.
             run: If false, do not process the record until `run` is called. Use this to give the application
                 several records together.
             headers: The record's headers, as a dict or `(name, value)` pairs.
+
+        Raises:
+            UnknownTopicOrPartitionError: The application does not read the topic.
         """
+        self._check_input(topic, value)
         self._producer.send(
             topic,
-            value if value is None or isinstance(value, bytes) else self._formats[topic].encode_one(value),
-            key=None if key is None else self._encoded_key(topic, key),
+            self._formats.encode_value(topic, value),
+            key=self._formats.encode_key(topic, key),
             timestamp=self._now_ms if timestamp is None else timestamp,
             partition=partition,
             headers=headers,
@@ -131,14 +139,28 @@ class TopologyDriver:
         if run:
             self.run()
 
-    def _encoded_key(self, topic: str, key: Any) -> bytes:
-        format = self._key_formats.get(topic)
-        data = None if format is None else _serialized_key(format, key)
-        if data is None:
-            return written_key(key)
-        with suppress(TypeError):  # only its own serde can encode this key
-            self._plain_keys[data] = written_key(key)
-        return data
+    def _check_input(self, topic: str, value: Any) -> None:
+        inputs = self._formats.inputs
+        if topic in inputs:
+            return
+        message = f"it does not read topic {topic!r}; its inputs are {sorted(inputs)}"
+        if topic not in self._cluster.topics or not (value is None or isinstance(value, bytes)):
+            raise UnknownTopicOrPartitionError(
+                f"cannot send to {self._app.program.subject}: {message}", topic=topic
+            )
+        if topic in self._app.program.outputs:
+            self._warn(topic, message)
+
+    def _check_output(self, topic: str) -> None:
+        outputs = self._app.program.outputs
+        is_created = topic in self._cluster.topics and topic not in self._formats.inputs
+        if not (topic in outputs or is_created or self._formats.sinks(topic)):
+            self._warn(topic, f"it does not write this topic; its outputs are {sorted(outputs)}")
+
+    def _warn(self, topic: str, message: str) -> None:
+        pitfalls.warn(
+            "driver-topic-unused", f"{self._app.program.subject}, topic {topic!r}", message, count=0
+        )
 
     def run(self) -> None:
         """Run the application until it has processed all available records."""
@@ -149,8 +171,9 @@ class TopologyDriver:
     def read(self, topic: str) -> list[tuple[Any, Any]]:
         """Return the keys and values written to a topic since the last call to `read` or `records`.
 
-        Keys and values are decoded as JSON if possible, or else as UTF-8. Other data is returned as bytes.
-        A key that `send` has serialized in an input's format is converted back first.
+        Keys and values are decoded in the output's formats, and JSON becomes dicts and lists. Data without a
+        format is decoded as JSON if possible, or else as UTF-8, or is returned as bytes. Reading a topic that
+        the application does not write causes the warning `driver-topic-unused`.
 
         Args:
             topic: The name of the topic.
@@ -159,23 +182,7 @@ class TopologyDriver:
             A `(key, value)` tuple for each record, sorted by partition and offset. The list is empty if the
             topic does not exist.
         """
-        plain_keys = {} if self._has_plain_keys(topic) else self._plain_keys
-        return [
-            (decoded(_plain_key(record.key, plain_keys)), decoded(record.value))
-            for record in self.records(topic)
-        ]
-
-    def _has_plain_keys(self, topic: str) -> bool:
-        """Return whether a topic gets only plain keys. These can equal others: `b"7"` is 55 in MessagePack."""
-        program = self._app.program
-        sinks = [node for node in program.topology.nodes if node.kind == "to"]
-        if topic in program.outputs:
-            sinks = [node for node in sinks if node.detail == repr(topic)]
-        elif topic in self._formats:
-            return _is_plain(self._key_formats.get(topic))
-        else:
-            sinks = [node for node in sinks if node.detail not in map(repr, program.outputs)]
-        return bool(sinks) and all(_is_plain(node.key_format) for node in sinks)
+        return self._formats.decode(topic, self.records(topic))
 
     def records(self, topic: str) -> list[Record]:
         """Return the records written to a topic since the last call to `read` or `records`.
@@ -188,6 +195,7 @@ class TopologyDriver:
         Returns:
             The records, sorted by partition and offset. The list is empty if the topic does not exist.
         """
+        self._check_output(topic)
         if topic not in self._cluster.topics:
             return []
         with self._cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
@@ -233,54 +241,6 @@ class TopologyDriver:
     def close(self) -> None:
         """Stop the application and close the driver's cluster."""
         self._cleanup.close()
-
-
-def _is_plain(format: Format | None) -> bool:
-    """Return whether the driver takes the keys of a format to be in plain form (see `values.keys`)."""
-    if format is None or isinstance(format, ComputedKeys) or uses_registry(format):
-        return True
-    return _is_plain(format.joined) if format.name == "bytes" else format.is_text
-
-
-def _serialized_key(format: Format, key: Any) -> bytes | None:
-    """Serialize a key as a producer would, or return None if its plain form is to be written."""
-    if isinstance(key, bytes) or _is_plain(format):
-        return None
-    if not format.is_binary:
-        with suppress(Exception):  # a custom serde may raise any error
-            read = format.decode_one(written_key(key))
-            is_serialized_text = isinstance(key, str) and (
-                not isinstance(read, str) or format.encode_one(read) == key.encode()
-            )
-            if read == key or is_serialized_text:
-                return None
-    serialize = resolve_serializer(format.codec, "key") or written_key
-    try:
-        return serialize(key)
-    except SerializationError:  # a test may send a faulty key on purpose
-        return None
-
-
-def _plain_key(key: bytes | None, plain_keys: Mapping[bytes, bytes]) -> bytes | None:
-    """Return the plain form of an output key, which may end with the times of a window."""
-    if key is None:
-        return None
-    start, mark, times = key.rpartition(WINDOW_MARK)
-    return plain_keys.get(key, plain_keys.get(start, start) + mark + times if mark else key)
-
-
-def decoded(data: bytes | None) -> Any:
-    """Decode stored bytes as JSON if possible, or else as UTF-8. Return other data unchanged."""
-    if data is None:
-        return None
-    try:
-        return msgspec.json.decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        pass
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return data
 
 
 __all__ = ["TopologyDriver"]

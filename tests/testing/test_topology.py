@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 import pytest
 
 from streamlog import serde, tumbling
+from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.streams import Streams
 from streamlog.testing import TopologyDriver
+from tests.named_warnings import warnings_as_errors
 
 
 @pytest.mark.parametrize("begin_ms", [0, 5_000])
@@ -57,5 +61,90 @@ def test_keys_that_no_step_decodes_give_the_same_results_in_every_format(format,
         driver.send("in", 7, key=key)
         assert driver.read("counts") == [(key, 1)] and driver.store("n")[key] == 1
         assert driver.read("windows") == [(f"{key}@0", 1)]
-        assert driver.read("rekeyed") == [(7, 7)]
+        assert driver.read("rekeyed") == [("7", 7)]
         assert driver.read("joined") == [(key, [7, 1])]
+
+
+@dataclass
+class Parcel:
+    id: int
+
+
+@pytest.mark.parametrize(
+    "format", ["str", None, "msgpack", serde.avro('"string"')], ids=["str", "none", "msgpack", "avro"]
+)
+@pytest.mark.parametrize("key", ["1001", "null", "a@1"])
+def test_string_key_stays_a_string(format, key):
+    app = Streams(":memory:", "app")
+    stream = app.stream("in", key=format, value="str")
+    stream.to("copies")
+    stream.group_by_key().window(tumbling("1s")).count("w").to("windows")
+    stream.group_by(str).count("strings").to("strings")
+    stream.group_by(int).count("numbers").to("numbers")
+    with TopologyDriver(app, {"in": 2}) as driver:
+        driver.send("in", "7", key=key)
+        assert driver.read("copies") == [(key, "7")]
+        assert driver.read("windows") == [(f"{key}@0", 1)]
+        assert (driver.read("strings"), driver.read("numbers")) == ([("7", 1)], [(7, 1)])
+
+
+@pytest.mark.parametrize(
+    ("format", "value", "read"),
+    [
+        ("int64", 7, 7),
+        ("msgpack", 55, 55),
+        (INT32, 7, 7),
+        (Parcel, Parcel(1), {"id": 1}),
+        (serde.avro(Parcel), Parcel(1), Parcel(1)),
+        (serde.avro(Parcel, id_in="header"), Parcel(1), Parcel(1)),
+        (serde.json_schema(Parcel), Parcel(1), Parcel(1)),
+    ],
+)
+def test_output_is_decoded_without_opening_any_directory(tmp_path, format, value, read):
+    app = Streams(tmp_path / "data", "app", store="disk", state_dir=str(tmp_path / "state"))
+    stream = app.stream("in", key="str", value=format)
+    stream.to_table("latest").to("out")
+    stream.map(lambda same: same).to(lambda _: "computed", value=format)
+    for _ in range(2):
+        with warnings_as_errors(), TopologyDriver(app, {"in": 2}) as driver:
+            assert driver.read("computed") == []
+            driver.send("in", value, key=b"1")
+            assert driver.read("out") == driver.read("computed") == [("1", read)]
+            assert driver.store("latest")["1"] == value
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+def test_schema_that_the_test_registers_is_used(cluster, tmp_path, is_open):
+    app = Streams(cluster if is_open else tmp_path, "app")
+    app.stream("in", value="schema").to("out")
+    with TopologyDriver(app, {"in": 2}) as driver:
+        (cluster if is_open else driver).schemas.register("in-value", '"long"')
+        driver.send("in", 7)
+        assert driver.read("out") == [(None, 7)]
+
+
+def test_directory_is_resolved_when_the_application_is_created(tmp_path, monkeypatch):
+    (tmp_path / "elsewhere").mkdir()
+    monkeypatch.chdir(tmp_path)
+    app = Streams("data", "app")
+    monkeypatch.chdir("elsewhere")
+    app.cluster.close()
+    assert (tmp_path / "data").is_dir()
+
+
+def test_topics_that_the_application_does_not_use_are_reported():
+    app = Streams(":memory:", "app", dead_letters="rejected")
+    app.stream("in").to("out")
+    with TopologyDriver(app, {"in": 2}) as driver:
+        for topic, value in ("inn", b"x"), ("inn", "x"), ("out", "x"):
+            with pytest.raises(UnknownTopicOrPartitionError, match=r"its inputs are \['in'\]"):
+                driver.send(topic, value)
+        for topic in "uot", "in":
+            with warnings_as_errors("driver-topic-unused"):
+                assert driver.read(topic) == []
+        with warnings_as_errors():
+            driver.send("in", "x")
+            assert (driver.read("out"), driver.read("rejected")) == ([(None, "x")], [])
+        with warnings_as_errors("driver-topic-unused"):
+            driver.send("out", b"x")

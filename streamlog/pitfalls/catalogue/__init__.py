@@ -15,6 +15,7 @@ from streamlog.pitfalls.catalogue import (
     schemas,
     sql,
     streams,
+    testing,
     topics,
     workers,
 )
@@ -32,6 +33,7 @@ AREAS: Final = {
     "Connectors": connectors.PITFALLS,
     "Databases": databases.PITFALLS,
     "Imported and captured tables": database_sources.PITFALLS,
+    "Testing": testing.PITFALLS,
 }
 """The declarations under the manual's headings."""
 

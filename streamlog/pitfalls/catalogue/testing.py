@@ -1,0 +1,14 @@
+"""The declarations of the named warnings about the test helpers."""
+
+from __future__ import annotations
+
+from streamlog.pitfalls.catalogue.pitfall import Pitfall
+
+PITFALLS: tuple[Pitfall, ...] = (
+    Pitfall(
+        "driver-topic-unused",
+        "A `TopologyDriver` test reads a topic that the application does not write, or sends bytes to one of "
+        "its outputs. Its assertions then hold whatever the application does.",
+        "Send to the application's inputs, and read its outputs.",
+    ),
+)
