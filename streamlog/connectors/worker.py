@@ -33,13 +33,14 @@ from streamlog.connectors.files.file_source import FileSource
 from streamlog.connectors.mirror.mirror_connector import MirrorSource
 from streamlog.connectors.running.connector import FAILED, PAUSED, RUNNING, Connector
 from streamlog.connectors.running.describing import component_of
+from streamlog.connectors.running.destination import create_topic
 from streamlog.connectors.running.options import Options, parsed
 from streamlog.connectors.running.positions import check_positions_topic, keep_paused, paused_connectors
 from streamlog.connectors.running.requests import ask_workers, handle_requests
 from streamlog.connectors.running.resending import resend
 from streamlog.connectors.running.sink_connector import SinkConnector
+from streamlog.connectors.running.source import as_source
 from streamlog.connectors.running.source_connector import SourceConnector
-from streamlog.connectors.running.source_part import create_topic
 from streamlog.connectors.running.source_tasks import SharedSourceConnector
 from streamlog.connectors.running.standby import Standby, runner_of
 from streamlog.errors import ConfigError, ConnectorError, IllegalStateError, UnknownTopicOrPartitionError
@@ -150,7 +151,7 @@ class Worker:
         is_partitioned = hasattr(source, "partitions")
         self._check(name, source.partitions if is_partitioned else source)
         checked = parsed(name, options)
-        create_topic(self._cluster, to, source)
+        create_topic(self._cluster, to, as_source(source).topic_config)
         _make_dead_letters(self._cluster, checked, [to])
         check_positions_topic(self._cluster)
         if isinstance(source, FileSource):
@@ -196,7 +197,7 @@ class Worker:
     def _may_create_topics(self) -> bool:
         """Return whether a source of this worker chooses its topics while it runs."""
         return any(
-            getattr(connector.subject, "names_topics", False) or isinstance(connector.subject, MirrorSource)
+            as_source(connector.subject).names_topics or isinstance(connector.subject, MirrorSource)
             for connector in self._connectors.values()
         )
 

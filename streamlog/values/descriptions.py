@@ -65,6 +65,10 @@ class Description(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether it comes from `declare_topic`."""
     source: str = ""
     """The identity of the table or the files that the writer copies. The keys of two sources may collide."""
+    key_columns: tuple[str, ...] = ()
+    """The fields of the values from which an import takes its keys."""
+    location: tuple[str, str] | None = None
+    """The current place of an imported table: a database file's path or a digest of an address, and its name."""
 
     @property
     def columns(self) -> tuple[Field, ...]:
@@ -83,11 +87,14 @@ def merged(descriptions: Sequence[Description]) -> Description:
     is_declared = any(description.is_declared for description in descriptions)
     kinds = {description.kind for description in descriptions} - {None}
     sources = {description.source for description in descriptions} - {""}
+    key = _common_encoding(description.key for description in descriptions)
+    key_columns = {description.key_columns for description in descriptions if description.source}
     return Description(
-        _common_encoding(description.key for description in descriptions),
+        key,
         _common_encoding(description.value for description in descriptions),
         kinds.pop() if len(kinds) == 1 and (is_declared or len(sources) <= 1) else None,
         is_declared,
+        key_columns=key_columns.pop() if key and len(key_columns) == 1 else (),
     )
 
 

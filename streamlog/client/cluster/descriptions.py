@@ -100,10 +100,15 @@ class _Stored:
         pitfalls.warn("description-unavailable", f"topic {self._topic!r}", message, count=0, remedy=remedy)
 
 
+def descriptions_of(cluster: Cluster, topic: str) -> list[Description]:
+    """Return the description of each writer of an existing topic, oldest first."""
+    return list(_Stored(cluster, topic).by_key.values())
+
+
 def description_of(cluster: Cluster, topic: str) -> Description | None:
     """Return what a topic holds, or None if it does not exist or no writer has described it. This creates nothing."""
     try:
-        descriptions = list(_Stored(cluster, topic).by_key.values())
+        descriptions = descriptions_of(cluster, topic)
     except UnknownTopicOrPartitionError:
         return None
     return merged(descriptions) if descriptions else None
@@ -155,7 +160,7 @@ def _check(stored: _Stored, topic: str, declaration: Description) -> None:
 
 def copy_description(source: Cluster, topic: str, target: Cluster, target_topic: str) -> None:
     """Give the copy of a topic the descriptions of the original, in place of declarations that contradict them."""
-    descriptions = list(_Stored(source, topic).by_key.values())
+    descriptions = descriptions_of(source, topic)
     if not descriptions:
         return
     stored = _Stored(target, target_topic)

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, contextmanager
 from typing import Any, Final
 
@@ -28,7 +28,7 @@ from streamlog import pitfalls
 from streamlog.connectors.databases import postgres_checks as checks
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
-from streamlog.connectors.databases.postgres_changes import Changes, TextRowDecoder
+from streamlog.connectors.databases.postgres_changes import Changes, Relation, TextRowDecoder
 from streamlog.connectors.databases.postgres_log import ChangeLog, format_lsn, parse_lsn
 from streamlog.connectors.databases.postgres_publications import Publications, publishes_updates
 from streamlog.connectors.databases.postgres_rows import complete
@@ -44,8 +44,12 @@ from streamlog.connectors.databases.postgres_snapshot import (
 from streamlog.connectors.databases.postgres_tables import Catalog, Table
 from streamlog.connectors.databases.postgres_values import OPTIONS, adapt
 from streamlog.connectors.databases.postgresql import PostgreSql
-from streamlog.connectors.running.source_part import TABLE_TOPIC, Batch
+from streamlog.connectors.databases.source_dialects import source_dialect
+from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
+from streamlog.connectors.running.row_descriptions import described_rows
+from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConfigError, ConnectorError
+from streamlog.files.column_types import types_of
 from streamlog.runtime import ThreadedRuntime
 
 TRANSACTION_ROWS_MAX: Final = ROWS_MAX // 2
@@ -146,7 +150,7 @@ def drop_slot(url: str, slot: str) -> None:
     PostgresSource(database_for(url), [], False, None).release({"slot": slot})
 
 
-class PostgresSource:
+class PostgresSource(Source):
     """A source that reads a snapshot of the tables and then streams the change log."""
 
     topic_config = TABLE_TOPIC
@@ -161,19 +165,16 @@ class PostgresSource:
         self._names = names
         self._publication = publication
         self._name = self._slot = self._topic = "streamlog"
-        self._open_topic: Callable[[str], str] = str
         self._runtime = ThreadedRuntime()
         self._details: dict[str, Any] = {}
         self._details_ms = 0
         self._warnings: list[str] = []
 
-    def introduce(self, name: str, cluster: str, topic: str) -> None:
+    def attach(self, destination: Destination) -> None:
         """Set the topic and derive a slot name that is unique to this connector and cluster."""
-        self._name, self._topic, self._slot = name, topic, slot_name(name, cluster)
-
-    def use_table_topics(self, topic: str, open_topic: Callable[[str], str]) -> None:
-        """Set the function that prepares the topic of a table."""
-        self._open_topic = open_topic
+        super().attach(destination)
+        self._name, self._topic = destination.connector, destination.topic
+        self._slot = slot_name(self._name, destination.identity)
 
     def release(self, position: Position | None) -> None:
         """Drop the replication slot and the connector's own publications, if they exist.
@@ -227,8 +228,8 @@ class PostgresSource:
         self, connection: Any, catalog: Catalog, position: Position, end: int | None = None
     ) -> Generator[Batch, None, Position]:
         """Yield the rest of the snapshot and then the log, up to the LSN `end` if there is one."""
-        for topic in {table.relation.topic or self._topic for table in catalog.referenced_first()}:
-            self._open_topic(topic)
+        for table in catalog.referenced_first():
+            self._open_topic(table.relation)
         position = yield from self._snapshot(connection, catalog, position)
         self._wait_for_slot(connection)
         with closing(ChangeLog(self._arguments())) as log:
@@ -239,6 +240,21 @@ class PostgresSource:
                 position = dict(reached)
                 yield records, position
         return position
+
+    def _open_topic(self, relation: Relation) -> None:
+        """Create and describe the topic of a table."""
+        if self.destination is None:
+            return
+        topic, types = relation.topic or self._topic, types_of(relation.type_headers)
+        self.destination.open_table(topic)
+        is_alone = self.names_topics or len(self._names) == 1
+        keys = [relation.columns[index] for index in relation.keys] if is_alone else []
+        key_types = {name: types.specs.get(name) if types else None for name in keys}
+        location = source_dialect(self._database).location(), f"{relation.schema}.{relation.name}"
+        rows = described_rows(
+            key_types, is_object=True, is_unique=True, location=location if is_alone else None
+        )
+        self.destination.describe(topic, rows)
 
     # -- connections -----------------------------------------------------------------------------------------
 
@@ -475,7 +491,12 @@ class PostgresSource:
     ) -> Iterator[Batch]:
         from psycopg.adapt import Transformer
 
-        changes = Changes(TextRowDecoder(Transformer(connection)), catalog.logged_relation)
+        def logged_relation(*definition: Any) -> Relation | None:
+            if relation := catalog.logged_relation(*definition):  # the log repeats it after a migration
+                self._open_topic(relation)
+            return relation
+
+        changes = Changes(TextRowDecoder(Transformer(connection)), logged_relation)
         changes.committed_to = parse_lsn(position["lsn"])
         changes.partly_stored = tuple(position.get("within", (0, 0)))
         changes.start_lsns = {

@@ -31,15 +31,18 @@ from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.mysql import zone_name
 from streamlog.connectors.databases.seen_rows import SeenRows
-from streamlog.connectors.databases.source_dialects import correct_binary, source_dialect
+from streamlog.connectors.databases.source_dialects import correct_types, source_dialect
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
 from streamlog.connectors.running.connector import IS_STOPPING
-from streamlog.connectors.running.source_part import TABLE_TOPIC, Batch
+from streamlog.connectors.running.destination import TABLE_TOPIC
+from streamlog.connectors.running.row_descriptions import described_rows
+from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.files.column_types import native_headers
 from streamlog.record import Record
 from streamlog.runtime import ThreadedRuntime
+from streamlog.values.descriptions import Description
 from streamlog.values.numbers import ENCODER
 
 ROWS_MAX: Final = 2_000
@@ -95,7 +98,7 @@ def query(
     )
 
 
-class QuerySource:
+class QuerySource(Source):
     """A source that reads rows in the order of an incrementing column."""
 
     topic_config = TABLE_TOPIC
@@ -116,6 +119,8 @@ class QuerySource:
             while True:
                 reader.follow_time_zone()
                 end = reader.end()
+                if self.destination is not None:
+                    self.destination.describe(self.destination.topic, reader.description)
                 if end is not None:
                     pause.wait(self._settle_ms)
                 polls = 0
@@ -151,6 +156,8 @@ class _Reader:
         self._dialect = source_dialect(database)
         self._dialect.check_exists()
         self._types: dict[str, str | None] = {}
+        self.description: Description | None = None
+        """The description of the rows, as of the last call of `end`."""
         self._writers: dict[str, int | None] = {}
         self._name = column
         self._subject = f"query {select!r}"
@@ -251,11 +258,28 @@ class _Reader:
             end = _as_position(connection.scalar(self._query(sa.func.max(self._column), self._is_new())))
             if end is not None or not self._types:
                 self._types = self._dialect.column_types(connection, self._from)
+                self.description = self._describe(connection)
             if end is not None:
                 self._writers = self._dialect.writers(connection, end, self._types.get(self._name))
             elif type(self._after) is int and self._is_serial:
                 self._check_reuse(connection, self._after)
             return end
+
+    def _describe(self, connection: Any) -> Description:
+        names = list(self._types)
+        key = names[_index_of(names, self._key)]
+        is_unique, location = False, None
+        if not self._is_statement:
+            schema = self._from.schema or sa.inspect(connection).default_schema_name
+            location = self._dialect.location(), f"{schema}.{self._from.name}"
+            # A unique index allows any number of NULLs, and those rows get no key.
+            keyless = self._query(sa.literal_column("1"), sa.column(key).is_(None)).limit(1)
+            is_unique = key in self._dialect.unique_columns(connection, self._from) and not connection.scalar(
+                keyless
+            )
+        return described_rows(
+            {key: self._types[key]}, is_object=False, is_unique=is_unique, location=location
+        )
 
     def open_writers(self) -> list[int | None]:
         """Return the process IDs of the transactions that may still add rows up to the last `end`."""
@@ -360,7 +384,7 @@ class _Reader:
         _index_of(names, self._name)  # SQLite reads a quoted name that matches no column as a string
         key, encode = _index_of(names, self._key), ENCODER.encode
         names = [*map(str, names)]
-        correct_binary(self._types, names, rows)
+        correct_types(self._types, names, rows)
         return [(as_key(row[key]), encode(dict(zip(names, row, strict=True)))) for row in rows]
 
     def _query(self, what: Any, *conditions: Any) -> Any:

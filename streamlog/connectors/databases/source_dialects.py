@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+from hashlib import blake2b
 from typing import Any, Final
 
 from streamlog.connectors.databases.databases import Database, execute_raw
@@ -31,6 +32,9 @@ _MYSQL_TYPES: Final = {
     4: "double", 5: "double", 7: "timestamptz", 10: "date", 11: "time", 12: "timestamp", 246: "decimal",
 }  # fmt: skip
 """The type for each code of the client protocol. Text and binary columns share their codes."""
+_MYSQL_BOOLEAN: Final = (1, 1)
+"""The code and width of TINYINT(1), for which BOOLEAN is a synonym."""
+_ADDRESS_OPTIONS: Final = ("host", "port", "dbname", "service", "unix_socket")
 _PARTITIONS: Final = "SELECT relname FROM pg_class WHERE relispartition AND pg_table_is_visible(oid)"
 _WRITERS: Final = """
 WITH locks AS (SELECT * FROM pg_locks),
@@ -53,6 +57,22 @@ class SourceDialect:
 
     def check_exists(self) -> None:
         """Raise `ConnectorError` if connecting would create an empty database."""
+
+    def location(self) -> str:
+        """Return the identity of the database, which does not depend on the credentials."""
+        url = self._database.engine.url
+        address = url.host, url.port, url.database, *map(url.query.get, _ADDRESS_OPTIONS)
+        return blake2b(repr(address).encode(), digest_size=8).hexdigest()
+
+    def unique_columns(self, connection: Any, table: Any) -> list[str]:
+        """Return the columns of a table that are its primary key or have a unique index, each on its own."""
+        primary = sa.inspect(connection).get_pk_constraint(table.name, table.schema)["constrained_columns"]
+        indexes: dict[object, list[str]] = {}
+        for index, column, _ in self._database.catalog(
+            connection, self._database.unique_indexes_query, table
+        ):
+            indexes.setdefault(index, []).append(column)
+        return [columns[0] for columns in (primary, *indexes.values()) if len(columns) == 1]
 
     def table_names(self, connection: Any) -> list[str]:
         """Return the tables of the default schema."""
@@ -86,6 +106,11 @@ class _Sqlite(SourceDialect):
         path = self._database.engine.url.database
         if path and not path.startswith((":memory:", "file:")) and not os.path.exists(path):
             raise ConnectorError(f"unable to open the database: no such file: {path}")
+
+    def location(self) -> str:
+        return os.fsencode(os.path.realpath(self._database.engine.url.database or "")).decode(
+            errors="replace"
+        )
 
     def table_names(self, connection: Any) -> list[str]:
         internal = set()
@@ -156,7 +181,7 @@ class _MySql(SourceDialect):
         return types
 
     def _type(self, code: int, precision: int | None, scale: int | None) -> str | None:
-        return _MYSQL_TYPES.get(code)
+        return "boolean" if (code, precision) == _MYSQL_BOOLEAN else _MYSQL_TYPES.get(code)
 
     def last_id(self, connection: Any, table: Any, column: str) -> Any:
         query = (
@@ -166,14 +191,19 @@ class _MySql(SourceDialect):
         return self._database.catalog(connection, query, table).scalar()
 
 
-def correct_binary(types: dict[str, str | None], names: list[str], rows: list[Any]) -> None:
-    """Remove the type of a binary column that has other values, so that text is not taken for base64.
+def correct_types(types: dict[str, str | None], names: list[str], rows: list[Any]) -> None:
+    """Change the declared types that the values contradict.
 
-    SQLite allows them, and also reports a column without a type as a BLOB.
+    SQLite allows text in a BLOB, which must not be taken for base64, and reports a column without a type as one.
+    A boolean column of SQLite or MySQL can hold any small integer.
     """
     for index, name in enumerate(names):
         if types.get(name) == "binary" and any(isinstance(row[index], (str, int, float)) for row in rows):
             types[name] = None
+        elif types.get(name) == "boolean" and any(
+            type(row[index]) is int and row[index] not in (0, 1) for row in rows
+        ):
+            types[name] = "integer"
 
 
 def source_dialect(database: Database) -> SourceDialect:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from tempfile import SpooledTemporaryFile
 from typing import Any, Final, NamedTuple
@@ -35,11 +35,13 @@ from streamlog.connectors.databases.query_source import (
     QuerySource,
     as_key,
 )
-from streamlog.connectors.databases.source_dialects import correct_binary, source_dialect
+from streamlog.connectors.databases.source_dialects import correct_types, source_dialect
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_names import NameSource, resolve
+from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
 from streamlog.connectors.running.positions import TrackedPosition
-from streamlog.connectors.running.source_part import TABLE_TOPIC, Batch
+from streamlog.connectors.running.row_descriptions import described_rows
+from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.errors.wording import closest, plural
 from streamlog.files.column_types import native_headers
@@ -59,6 +61,7 @@ _Change = tuple[bytes, int | None, bytes, bytes | None]
 
 class _Table(NamedTuple):
     clause: Any
+    qualified_name: str
     keys: list[str]
     types: dict[str, str | None]
     headers: Headers
@@ -88,7 +91,7 @@ def named_table(url: str, select: str) -> TableSource:
     return TableSource(database_for(url), [select], names_topics=False, prefers_id=True)
 
 
-class TableSource:
+class TableSource(Source):
     """A source that reads tables repeatedly and emits the differences."""
 
     topic_config = TABLE_TOPIC
@@ -101,12 +104,12 @@ class TableSource:
         self._database, self._dialect = database, source_dialect(database)
         self._names, self._prefers_id = names, prefers_id
         self._topic = ""
-        self._open_topic: Callable[[str], str] = str
         self._by_id = QuerySource(database, names[0], ID, ID, SETTLE_MS)  # also configures the connections
 
-    def use_table_topics(self, topic: str, open_topic: Callable[[str], str]) -> None:
-        """Set the connector's topic, and the function that prepares a topic and returns its ID."""
-        self._topic, self._open_topic = topic, open_topic
+    def attach(self, destination: Destination) -> None:
+        super().attach(destination)
+        self._by_id.attach(destination)
+        self._topic = destination.topic
 
     def tables_by_topic(self, topic: str) -> dict[str, str]:
         """Return the table for each destination topic, given the connector's topic."""
@@ -189,12 +192,14 @@ class TableSource:
             clause = sa.table(sa.quoted_name(name, True), schema=schema)
             keys = inspector.get_pk_constraint(name, schema)["constrained_columns"]
             types = self._dialect.column_types(connection, clause)
-            origin = ("__schema", (schema or inspector.default_schema_name).encode()), (TABLE, name.encode())
-            return _Table(clause, keys, types, origin)
+            schema = schema or str(inspector.default_schema_name)
+            origin = ("__schema", schema.encode()), (TABLE, name.encode())
+            return _Table(clause, f"{schema}.{name}", keys, types, origin)
 
     def _imported(self, table: _Table, topic: str, position: TrackedPosition) -> ImportedRows:
         """Return the rows that a topic has, and assign the topic to the table."""
-        field, now = f"topic {topic}", {"table": str(table.clause.fullname), "id": self._open_topic(topic)}
+        topic_id = topic if self.destination is None else self.destination.open_table(topic)
+        field, now = f"topic {topic}", {"table": str(table.clause.fullname), "id": topic_id}
         before = position.get(field, now)
         if before["id"] != now["id"]:
             ImportedRows(position, before["id"]).clear()
@@ -226,6 +231,7 @@ class TableSource:
         with SpooledTemporaryFile(SPOOL_BYTES_MAX) as spool:
             pages = self._changes(table, missing, is_by_id)
             sizes = [spool.write(msgspec.msgpack.encode(page)) for page in pages if page]
+            self._describe(table, topic, is_by_id)
             deleted = [key for key in missing if key[:1] == b"{"] if table.keys and not is_by_id else []
             if count := len(missing) - len(deleted):
                 message = f"it keeps {plural(count, 'row')} that the table {table.clause.name} no longer has"
@@ -236,6 +242,13 @@ class TableSource:
             spool.seek(0)
             for size in sizes:
                 yield batch(msgspec.msgpack.decode(spool.read(size), type=list[_Change]))
+
+    def _describe(self, table: _Table, topic: str, is_by_id: bool) -> None:
+        if self.destination is not None:
+            location = self._dialect.location(), table.qualified_name
+            key_types = {name: table.types[name] for name in table.keys}
+            rows = described_rows(key_types, is_object=not is_by_id, is_unique=True, location=location)
+            self.destination.describe(topic, rows, deletes_old_keys=bool(table.keys) and not is_by_id)
 
     def _changes(self, table: _Table, missing: dict[bytes, int], is_by_id: bool) -> Iterator[list[_Change]]:
         """Yield the new and changed rows in pages, and remove the key of every row from `missing`."""
@@ -250,7 +263,7 @@ class TableSource:
             names = [*map(str, result.keys())]
             for page in result.partitions():
                 changes: list[_Change] = []
-                correct_binary(table.types, names, page)
+                correct_types(table.types, names, page)
                 for values in page:
                     row = dict(zip(names, values, strict=True))
                     value = ENCODER.encode(row)

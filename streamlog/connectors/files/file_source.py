@@ -42,8 +42,9 @@ from streamlog.connectors.files.parquet_reader import RowSegment, parquet_segmen
 from streamlog.connectors.files.pattern_records import PatternRecords, compile_pattern
 from streamlog.connectors.files.rotated_files import RotatedFiles
 from streamlog.connectors.files.row_keys import keyed
-from streamlog.connectors.running.source_connector import Batch
-from streamlog.connectors.running.source_part import TABLE_TOPIC
+from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
+from streamlog.connectors.running.row_descriptions import described_rows
+from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConfigError, StreamlogError
 from streamlog.files import FilePath, line_ending_warning, local_path
 from streamlog.files.binary_files import NUL_WARNING, implied_format
@@ -195,7 +196,7 @@ class FileOptions(NamedTuple):
         return " ".join(f"{name}={value}" for name, value in given.items() if value) or "no format"
 
 
-class FileSource:
+class FileSource(Source):
     """A source that tails files.
 
     Attributes:
@@ -207,8 +208,8 @@ class FileSource:
     def __init__(self, paths: list[str], options: FileOptions) -> None:
         self.unfinished: set[str] = set()
         self.earlier_reads: EarlierReads | None = None
-        has_rows = options.format in ("csv", "parquet") or options.items or (options.format and options.key)
-        self.topic_config = TABLE_TOPIC if has_rows else None
+        self.reporter = self
+        self.topic_config = TABLE_TOPIC if options.format else None
         self._paths = paths
         self._hidden = LAKE_HIDDEN if options.format == "parquet" else "."
         self._options = options
@@ -233,6 +234,14 @@ class FileSource:
     def skipped(self) -> int:
         """The number of files and lines that were skipped."""
         return self._reports.count
+
+    def attach(self, destination: Destination) -> None:
+        super().attach(destination)
+        key = self._options.key
+        has_rows = self._options.format in ("csv", "parquet") or (self._options.format and key)
+        # The types of the key columns may differ between files.
+        rows = described_rows(dict.fromkeys(key), is_object=len(key) > 1, is_unique=False)
+        destination.describe(destination.topic, rows if has_rows else None)
 
     def details(self) -> dict[str, Any]:
         """Return the skipped files and lines, for the connector's status."""

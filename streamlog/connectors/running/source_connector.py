@@ -2,8 +2,8 @@
 
 A source is a function that takes its last stored position, or `None` on the first run. It yields pairs of a
 list of records and the position after them. An empty list means that no data is available. The source is then
-polled again after a short delay, unless the connector was asked to stop at the end of the data. While a source
-sets `is_provisional`, a retry would fetch its batches again, so they do not reset the backoff or the timeout.
+polled again after a short delay, unless the connector was asked to stop at the end of the data.
+`source.py` has the full interface.
 
 See `source_tasks.py` for partitioned sources, which consist of several such functions.
 """
@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.connectors.running.connector import Connector
 from streamlog.connectors.running.positions import Position, Positions
-from streamlog.connectors.running.source_part import Batch as Batch
-from streamlog.connectors.running.source_part import Source as Source
+from streamlog.connectors.running.source import SourceFunction, as_source
 from streamlog.connectors.running.source_part import SourcePart
 
 if TYPE_CHECKING:
@@ -43,7 +42,7 @@ class SourceConnector(Connector):
         options: Options,
         source: Any,
         topic: str,
-        sources: Mapping[str, Source] | None = None,
+        sources: Mapping[str, SourceFunction] | None = None,
     ) -> None:
         """Create the connector. `sources` maps position names to sources, and defaults to `source` alone."""
         super().__init__(cluster, name, options, source, [topic])
@@ -58,14 +57,16 @@ class SourceConnector(Connector):
     def alter_offsets(self, position: Position | None) -> None:
         """Replace the stored position. `None` resets the source to the beginning."""
         with SourcePart(self.cluster, self.name, self._topic, self.refusals, lambda _: ()) as part:
-            part.start()
-            part.write([], position)
+            part.replace_position(position)
 
     def _work(self) -> None:
+        is_transformed = self._options.transform is not None
         with ExitStack() as stack:
             # Fence all parts before any reads its position, so that none waits for another's transaction.
             self._parts = [
-                stack.enter_context(SourcePart(self.cluster, name, self._topic, self.refusals, source))
+                stack.enter_context(
+                    SourcePart(self.cluster, name, self._topic, self.refusals, source, is_transformed)
+                )
                 for name, source in self.sources.items()
             ]
             self._copy(self._parts)
@@ -76,7 +77,7 @@ class SourceConnector(Connector):
         super()._while_paused()
 
     def _copy(self, parts: list[SourcePart]) -> None:
-        clock = self._runtime.clock
+        clock, source = self._runtime.clock, as_source(self.subject)
         while parts and self.should_continue():
             is_last_poll = self.is_ending  # read before polling, or newly arrived data could be missed
             began_ms = clock.monotonic_ms()
@@ -87,12 +88,12 @@ class SourceConnector(Connector):
                     parts.remove(part)
                 else:
                     self.records += count - part.skipped
-                    if not getattr(self.subject, "is_provisional", False):
+                    if not source.is_provisional:
                         self.succeed(0)
                     has_records = has_records or count > 0
             if parts and not has_records:
                 if is_last_poll:
+                    source.report_unread()
                     return
-                has_own_schedule = getattr(self.subject, "has_own_schedule", False)
-                poll_ms = 0 if has_own_schedule else clock.monotonic_ms() - began_ms
+                poll_ms = 0 if source.has_own_schedule else clock.monotonic_ms() - began_ms
                 self._sleep(max(POLL_MS, 9 * poll_ms))

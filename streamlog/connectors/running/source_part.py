@@ -9,13 +9,14 @@ Invariant: the position is read after fencing, so a worker that was presumed dea
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Final
 
-from streamlog import pitfalls
 from streamlog.client.producing.failures import rejection_of
+from streamlog.connectors.running.destination import Destination, create_topic
 from streamlog.connectors.running.positions import TOPIC, Position, Positions, wait_until_stable
 from streamlog.connectors.running.refusals import PRODUCE, TRANSFORMATION, Refusal, Refusals
+from streamlog.connectors.running.source import Batch, SourceFunction, as_source
 from streamlog.errors import RecordTooLargeError, StreamlogError
 from streamlog.record import NO_TIMESTAMP, Record
 
@@ -24,51 +25,34 @@ if TYPE_CHECKING:
 
     from streamlog.client.cluster.cluster import Cluster
 
-Batch = tuple[list[Record], Position]
-Source = Callable[[Any], Iterable[Batch]]
-
 PREFIX: Final = "connect-"
 """The prefix of transactional IDs. A new connector fences any earlier one with the same name."""
 REQUEST_BYTES_MIN: Final = 1 << 20
 REQUEST_BYTES_MAX: Final = 1 << 24
 """The range within which the producer of a `ReportsOversized` source adopts the topic's size limit."""
-TABLE_TOPIC: Final = {"retention.ms": "-1"}
-"""The `topic_config` of a source of table rows. Compaction would reject rows without keys, and remove history."""
-
-
-def create_topic(cluster: Cluster, name: str, source: object) -> None:
-    """Create a source's topic with its optional `topic_config`, unless the topic exists."""
-    if name not in cluster.topics:
-        cluster.create_topic(name, config=getattr(source, "topic_config", None), exist_ok=True)
-
-
-class ReportsOversized(Protocol):
-    """A source that can locate its records in the input, and that skips oversized ones by default."""
-
-    def may_exceed(self, size: int) -> bool:
-        """Return whether a value in the current batch may be larger than `size` bytes."""
-
-    def origin(self, record: Record) -> str:
-        """Return the location of a record of the current batch, such as a file name and line number."""
-
-    def report_skipped(self, origin: str, reason: str) -> None:
-        """Report that the record at `origin` is not copied."""
 
 
 class SourcePart:
     """Copy from one source into a topic, one batch at a time."""
 
-    def __init__(self, cluster: Cluster, name: str, topic: str, refusals: Refusals, source: Source) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        name: str,
+        topic: str,
+        refusals: Refusals,
+        source: SourceFunction,
+        is_transformed: bool = False,
+    ) -> None:
         """Fence the previous producer. Call `start` before `write`."""
         self.skipped = 0
         """The number of records in the latest batch that were reported to the source as skipped."""
         self._cluster = cluster
         self._name = name
         self._topic = topic
-        self._source = source
-        self._names_topics = getattr(source, "names_topics", False)
-        """Whether the source's records specify their own destination topics."""
-        self._reporter = cast(ReportsOversized, source) if hasattr(source, "report_skipped") else None
+        self._is_transformed = is_transformed
+        self.source = as_source(source)
+        self._reporter = self.source.reporter
         self._refusals = refusals
         self._positions = Positions(cluster, name, topic)
         self._batches: Iterator[Batch] | None = None
@@ -82,27 +66,19 @@ class SourcePart:
 
     def start(self) -> None:
         """Read the stored position and pass it to the source."""
-        wait_until_stable(self._cluster, self._name)
-        position = self._positions.read()
-        introduce = getattr(self._source, "introduce", None)
-        if callable(introduce):  # the source needs a unique name for its external state
-            introduce(self._name, self._positions.identity, self._topic)
-        if hasattr(self._source, "use_table_topics"):
-            self._source.use_table_topics(self._topic, self._open_table_topic)
-        self._batches = iter(self._source(position))
+        position = self._read_position()
+        identity, is_transformed = self._positions.identity, self._is_transformed
+        self.source.attach(Destination(self._cluster, self._name, self._topic, identity, is_transformed))
+        self._batches = iter(self.source(position))
 
-    def _open_table_topic(self, name: str) -> str:
-        """Create or check a topic that must keep all rows of a table, and return its ID."""
-        create_topic(self._cluster, name, self._source)
-        topic = self._cluster.topic(name)
-        config = topic.config
-        expires = "delete" in config.get("cleanup.policy", "") and config.get("retention.ms", "-1") != "-1"
-        if expires and "retention.ms" not in topic.config_overrides:
-            message = (
-                f"it holds the rows of a table, which expire after retention.ms={config['retention.ms']}"
-            )
-            pitfalls.warn("imported-rows-expire", f"topic {name!r}", message, count=0)
-        return topic.topic_id
+    def replace_position(self, position: Position | None) -> None:
+        """Store a position without starting the source."""
+        self._read_position()
+        self.write([], position)
+
+    def _read_position(self) -> Position | None:
+        wait_until_stable(self._cluster, self._name)
+        return self._positions.read()
 
     def __enter__(self) -> Self:
         return self
@@ -115,7 +91,7 @@ class SourcePart:
 
     def suspend(self) -> None:
         """Close the source if it sets `closes_when_paused`. The next `copy` starts it again."""
-        if getattr(self._source, "closes_when_paused", False):
+        if self.source.closes_when_paused:
             self._close_source()
 
     def _close_source(self) -> None:
@@ -221,14 +197,14 @@ class SourcePart:
         return [*self._find_rejected(records[:half]), *self._find_rejected(records[half:])]
 
     def _send(self, records: list[Record]) -> None:
-        if not self._names_topics:
+        if not self.source.names_topics:
             self._send_to(self._topic, records)
             return
         by_topic: dict[str, list[Record]] = {}
         for record in records:
             by_topic.setdefault(record.topic, []).append(record)
         for topic, some in by_topic.items():
-            create_topic(self._cluster, topic, self._source)
+            create_topic(self._cluster, topic, self.source.topic_config)
             self._send_to(topic, some)
 
     def _send_to(self, topic: str, records: list[Record]) -> None:

@@ -73,8 +73,7 @@ class SharedSourceConnector(Connector):
         for name, position in changed.items():
             place = self._place(name)
             with SourcePart(self.cluster, place, self.topics[0], self.refusals, lambda _: ()) as part:
-                part.start()
-                part.write([], position)
+                part.replace_position(position)
 
     def _place(self, partition: str) -> str:
         return f"{self.name}/{partition}"

@@ -32,7 +32,7 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.config.durations import duration_ms
-from streamlog.connectors.running.source_connector import Batch
+from streamlog.connectors.running.source import Batch, Source
 from streamlog.connectors.servers.http_client import AwayError, HttpClient, Response
 from streamlog.connectors.servers.http_headers import date_ms, media_type, next_link, parameter
 from streamlog.connectors.servers.seen_items import SeenItems, digest
@@ -112,7 +112,7 @@ def http(
     return HttpSource(client, duration_ms(every, "every"), items, ids, next_page, dict(cursor or {}))
 
 
-class HttpSource:
+class HttpSource(Source):
     """A source that polls an HTTP endpoint."""
 
     has_own_schedule = True
@@ -134,11 +134,11 @@ class HttpSource:
         self._cursor = cursor
         self._clock = SystemClock()
         self._checked_paths: set[str] = set()
-        self.is_provisional = False
-        """Whether a retry would fetch the latest batch again."""
 
     def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
+        if self.destination is not None:
+            self.destination.describe(self.destination.topic)
         state = dict(position or {})
         seen = SeenItems(state)
         poll = self._poll_by_cursor if self._cursor else self._poll_by_links

@@ -1,0 +1,135 @@
+"""Create and describe the topics of a source connector.
+
+A topic is a table only while all of its records come from one source and have the same key columns. Each source
+has one description per topic, which it replaces after a migration. Any other records are represented by
+`_OTHER_RECORDS`, which counts as a second source.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from streamlog import pitfalls
+from streamlog.client.cluster.descriptions import describe, descriptions_of
+from streamlog.connectors.running.committed_records import read_records
+from streamlog.connectors.running.positions import stored_positions
+from streamlog.connectors.running.row_descriptions import could_have_written
+from streamlog.values.descriptions import Description, Encoding
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+TABLE_TOPIC: Final = {"retention.ms": "-1"}
+"""The `topic_config` of a source of table rows. Compaction would reject rows without keys, and remove history."""
+SAMPLE_RECORDS: Final = 1_000
+"""The number of records per partition that are checked in a topic that an earlier release has filled."""
+_OTHER_RECORDS: Final = Description(Encoding("bytes"), source="other records")
+
+
+def create_topic(cluster: Cluster, name: str, config: Mapping[str, str] | None) -> None:
+    """Create a source's topic, unless it exists."""
+    if name not in cluster.topics:
+        cluster.create_topic(name, config=config, exist_ok=True)
+
+
+class Destination:
+    """The topics that one source writes to.
+
+    Attributes:
+        connector: The name under which the source's position is stored.
+        topic: The connector's topic, which is only a prefix if the source names its topics.
+        identity: The ID after which the source names external state; see `positions.identity_of`.
+        is_transformed: Whether a user's function may change the records, so that the source cannot describe them.
+    """
+
+    def __init__(
+        self, cluster: Cluster, connector: str, topic: str, identity: str, is_transformed: bool
+    ) -> None:
+        self.cluster, self.connector, self.topic, self.identity = cluster, connector, topic, identity
+        self.is_transformed = is_transformed
+        self._described: dict[str, Description | None] = {}
+        """The latest argument of `describe` for each topic ID."""
+
+    def open_table(self, name: str) -> str:
+        """Create or check a topic that must keep all rows of a table, and return its ID."""
+        create_topic(self.cluster, name, TABLE_TOPIC)
+        topic = self.cluster.topic(name)
+        config = topic.config
+        expires = "delete" in config.get("cleanup.policy", "") and config.get("retention.ms", "-1") != "-1"
+        if expires and "retention.ms" not in topic.config_overrides:
+            message = (
+                f"it holds the rows of a table, which expire after retention.ms={config['retention.ms']}"
+            )
+            pitfalls.warn("imported-rows-expire", f"topic {name!r}", message, count=0)
+        return topic.topic_id
+
+    def describe(
+        self, topic: str, rows: Description | None = None, *, deletes_old_keys: bool = False
+    ) -> None:
+        """Describe the records that the source is about to write. Repeating a call is cheap.
+
+        Args:
+            topic: An existing topic.
+            rows: The description, or None if nothing is known. That matters only if the topic has another source.
+            deletes_old_keys: Whether the source deletes its earlier rows when the key columns change.
+        """
+        topic_id, rows = self.cluster.topic(topic).topic_id, None if self.is_transformed else rows
+        if (topic_id, rows) in self._described.items():
+            return
+        stored = descriptions_of(self.cluster, topic)
+        if rows is not None:
+            self._store(topic, rows, stored, deletes_old_keys)
+        elif any(other.source for other in stored) and not any(other.is_declared for other in stored):
+            describe(self.cluster, topic, _OTHER_RECORDS)
+        self._described[topic_id] = rows
+
+    def _store(
+        self, topic: str, rows: Description, stored: Sequence[Description], deletes_old_keys: bool
+    ) -> None:
+        own = next(
+            (one for one in stored if one.source == self.connector or _is_same_source(one, rows)), None
+        )
+        if own is None:
+            is_accounted_for = any(other.source or other.is_declared for other in stored)
+            is_mixed = not is_accounted_for and self._has_other_records(topic, rows)
+        else:
+            has_new_format = own.key and rows.key and own.key.format != rows.key.format
+            has_new_columns = own.key_columns != rows.key_columns and not deletes_old_keys
+            is_mixed = bool(has_new_format or has_new_columns) and any(self.cluster.topic(topic).read())
+        if is_mixed:
+            describe(self.cluster, topic, _OTHER_RECORDS)
+        rows = replace(rows, source=self.connector if own is None else own.source)
+        if rows != own:
+            describe(self.cluster, topic, rows, replaces_own=True)
+
+    def _has_other_records(self, topic: str, rows: Description) -> bool:
+        """Return whether a topic has records, except those that this connector wrote with an earlier release."""
+        sample = [
+            record
+            for partition in self.cluster.topic(topic)
+            for record in islice(read_records(self.cluster, partition.topic_partition), SAMPLE_RECORDS)
+        ]
+        if not sample:
+            return False
+        writers = {
+            name
+            for (name, written), position in stored_positions(self.cluster).items()
+            if written == topic
+            or f"topic {topic}" in position
+            or (name, written) == (self.connector, self.topic)
+        }
+        return writers != {self.connector} or not all(could_have_written(rows, record) for record in sample)
+
+
+def _is_same_source(earlier: Description, later: Description) -> bool:
+    """Return whether two connectors read the same table, possibly in a database file that has moved."""
+    if not (earlier.location and later.location):
+        return False
+    (old_path, old_table), (new_path, new_table) = earlier.location, later.location
+    has_moved = os.path.basename(old_path) == os.path.basename(new_path) and not os.path.exists(old_path)
+    return old_table == new_table and (old_path == new_path or has_moved)

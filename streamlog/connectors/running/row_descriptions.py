@@ -1,0 +1,62 @@
+"""Build the description of a topic that holds imported rows. The types of their columns are in record headers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from streamlog.files.change_headers import is_change
+from streamlog.record import Record
+from streamlog.values.descriptions import TABLE, Description, Encoding
+from streamlog.values.shapes import Field, TypeShape
+
+_KINDS: Final = {
+    "boolean": "boolean", "integer": "long", "double": "double", "decimal": "decimal", "date": "date",
+    "time": "time", "timestamp": "local", "timestamptz": "timestamp", "binary": "bytes",
+}  # fmt: skip
+"""The kind of shape for each type of `files.column_types`."""
+
+
+def described_rows(
+    key_types: Mapping[str, str | None],
+    *,
+    is_object: bool,
+    is_unique: bool,
+    location: tuple[str, str] | None = None,
+) -> Description:
+    """Return the description of rows that are written as JSON objects.
+
+    Args:
+        key_types: The type of each key column, as in the type header. It is empty if the records have no keys.
+        is_object: Whether a key is a JSON object of these columns, as opposed to the text of the only one.
+        is_unique: Whether the source has at most one row for each key.
+        location: See `Description.location`.
+    """
+    kinds = {name: _KINDS.get((spec or "").partition(":")[0], "any") for name, spec in key_types.items()}
+    if not kinds:
+        return Description(value=Encoding("json"), location=location)
+    if is_object:
+        fields = tuple(Field(name, TypeShape(kind)) for name, kind in kinds.items())
+        key = Encoding("row", TypeShape("record", fields=fields))
+    else:
+        [kind] = kinds.values()
+        key = Encoding("text", TypeShape(kind if kind in ("long", "date") else "string"))
+    return Description(
+        key, Encoding("json"), TABLE if is_unique else None, key_columns=tuple(kinds), location=location
+    )
+
+
+def could_have_written(rows: Description, record: Record) -> bool:
+    """Return whether a record looks like one of the described rows."""
+    if rows.key is None or record.key is None:
+        return rows.key is None and record.key is None
+    try:
+        if rows.key.format == "row":  # a truncation has an empty key
+            return set(msgspec.json.decode(record.key, type=dict)) in (set(rows.key_columns), set())
+        row = msgspec.json.decode(record.value or b"", type=dict[str, msgspec.Raw])
+        cell = bytes(row[rows.key_columns[0]])
+        return not is_change(record.headers) and record.key in (cell, str(msgspec.json.decode(cell)).encode())
+    except (msgspec.DecodeError, UnicodeError, LookupError):
+        return False

@@ -1,0 +1,87 @@
+"""The interface between a source connector and its source, and the adapter for users' functions and objects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Protocol
+
+from streamlog.connectors.running.destination import Destination
+from streamlog.connectors.running.positions import Position
+from streamlog.record import Record
+
+Batch = tuple[list[Record], Position]
+SourceFunction = Callable[[Any], Iterable[Batch]]
+
+
+class ReportsOversized(Protocol):
+    """A source that can locate its records in the input, and that skips oversized ones by default."""
+
+    def may_exceed(self, size: int) -> bool:
+        """Return whether a value in the current batch may be larger than `size` bytes."""
+
+    def origin(self, record: Record) -> str:
+        """Return the location of a record of the current batch, such as a file name and line number."""
+
+    def report_skipped(self, origin: str, reason: str) -> None:
+        """Report that the record at `origin` is not copied."""
+
+
+class Source:
+    """The base class of sources."""
+
+    topic_config: Mapping[str, str] | None = None
+    """The options of the topics that the connector creates."""
+    names_topics = False
+    """Whether each record specifies its own topic."""
+    has_own_schedule = False
+    """Whether the source decides when to do any work, so that a slow poll does not delay the next one."""
+    is_provisional = False
+    """Whether a retry would fetch the latest batch again, so that it resets neither the backoff nor the timeout."""
+    closes_when_paused = False
+    """Whether pausing closes the iterator of batches. Resuming then calls the source again."""
+    reporter: ReportsOversized | None = None
+    """The object that reports oversized records, if they are skipped by default."""
+    destination: Destination | None = None
+    """The connector's topics. It is None if the source is called by a user's function."""
+
+    def __call__(self, position: Any) -> Iterable[Batch]:
+        """Yield batches, resuming after the stored position. An empty one means that no data is available."""
+        raise NotImplementedError
+
+    def attach(self, destination: Destination) -> None:
+        """Prepare to write to a connector's topics. This precedes each call."""
+        self.destination = destination
+
+    def report_unread(self) -> None:
+        """Warn about input that is left for a later run. This is called when the connector finishes."""
+
+
+class CustomSource(Source):
+    """A user's function or object. Any members of `Source` that it has replace the defaults."""
+
+    _MEMBERS = ("topic_config", "names_topics", "has_own_schedule", "closes_when_paused", "report_unread")
+
+    def __init__(self, source: Any) -> None:
+        self._function = source
+        vars(self).update({name: getattr(source, name) for name in self._MEMBERS if hasattr(source, name)})
+        self.reporter = source if hasattr(source, "report_skipped") else None
+
+    @property
+    def is_provisional(self) -> bool:  # type: ignore[override]
+        return getattr(self._function, "is_provisional", False)
+
+    def __call__(self, position: Any) -> Iterable[Batch]:
+        batches: Iterable[Batch] = self._function(position)
+        return batches
+
+    def attach(self, destination: Destination) -> None:
+        destination.is_transformed = True
+        destination.describe(destination.topic)
+        attach = getattr(self._function, "attach", None)
+        if attach and isinstance(getattr(attach, "__self__", None), Source):  # it wraps a built-in source
+            attach(destination)
+
+
+def as_source(source: object) -> Source:
+    """Return a built-in source unchanged, and adapt any other."""
+    return source if isinstance(source, Source) else CustomSource(source)

@@ -1,0 +1,91 @@
+"""The descriptions that table imports and polls give their topics."""
+
+import shutil
+
+import pytest
+
+from streamlog import Record, connectors
+from streamlog.client.cluster.descriptions import description_of
+from streamlog.connectors.running.destination import Destination
+from streamlog.files.column_types import types_of
+from tests.connectors.databases.helpers import run
+
+VISITS = (
+    "CREATE TABLE t (id INT PRIMARY KEY, code VARCHAR(9) UNIQUE, mail VARCHAR(9) UNIQUE, patient INT)",
+    "INSERT INTO t VALUES (1, 'a', 'x', 7), (2, 'b', NULL, 7)",
+)
+both_sources = pytest.mark.parametrize(
+    "source", [lambda url: connectors.tables(url, "t"), lambda url: connectors.query(url, "t", settle_ms=0)]
+)
+
+
+def described(cluster, source, name="import", **options):
+    with connectors.Worker(cluster) as worker:
+        worker.source(name, source, to="t", **options)
+        worker.run(stop_at_end=True)
+    return description_of(cluster, "t")
+
+
+@pytest.mark.parametrize(
+    ("key", "kind"), [("id", "table"), ("code", "table"), ("mail", None), ("patient", None)]
+)
+def test_polled_rows_are_a_table_only_with_a_unique_key(cluster, url, key, kind):
+    run(url, *VISITS)
+    found = described(cluster, connectors.query(url, "t", key=key, settle_ms=0))
+    assert (found.kind, found.key.format, found.key_columns) == (kind, "text", (key,))
+
+
+def test_poll_with_another_key_column_is_no_longer_a_table(cluster, url):
+    run(url, *VISITS)
+    described(cluster, connectors.query(url, "t", settle_ms=0))
+    assert described(cluster, connectors.query(url, "t", key="code", settle_ms=0)).kind is None
+
+
+def test_description_follows_a_new_primary_key(cluster, url):
+    run(url, *VISITS)
+    assert described(cluster, connectors.tables(url, "t")).key_columns == ("id",)
+    run(url, "DROP TABLE t", "CREATE TABLE t (id INT, day DATE, PRIMARY KEY (id, day))")
+    found = described(cluster, connectors.tables(url, "t"))
+    assert found.kind == "table"
+    assert {field.name: field.shape.kind for field in found.key.shape.fields} == {"id": "long", "day": "date"}
+
+
+@both_sources
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_topic_is_a_table_unless_it_has_other_records(
+    cluster, url, monkeypatch, source, is_shared, is_upgraded
+):
+    run(url, *VISITS)
+    topic = cluster.create_topic("t", partitions=2, retention_ms=-1)
+    if is_shared:
+        topic.write(b'{"id":5}', key=b"1")
+    if is_upgraded:
+        with monkeypatch.context() as patch:
+            patch.setattr(Destination, "describe", lambda *arguments, **options: None)
+            assert described(cluster, source(url)) is None
+    assert [described(cluster, source(url)).kind for _ in range(2)] == [None if is_shared else "table"] * 2
+
+
+@pytest.mark.parametrize(("operation", "kind"), [(shutil.move, "table"), (shutil.copy, None)])
+def test_copied_file_is_a_second_source_but_a_moved_one_is_not(cluster, tmp_path, operation, kind):
+    run(f"sqlite:///{tmp_path}/shop.db", *VISITS)
+    described(cluster, connectors.tables(f"sqlite:///{tmp_path}/shop.db", "t"))
+    (tmp_path / "new").mkdir()
+    operation(tmp_path / "shop.db", tmp_path / "new")
+    assert described(cluster, connectors.tables(f"sqlite:///{tmp_path}/new/shop.db", "t"), "new").kind == kind
+
+
+def test_function_is_a_second_source_but_a_renamed_connector_is_not(cluster, url):
+    run(url, *VISITS)
+    described(cluster, connectors.tables(url, "t"))
+    assert described(cluster, connectors.tables(url, "t"), "renamed").kind == "table"
+    assert described(cluster, lambda _: [([Record(value=b"{}")], {})], "function").kind is None
+
+
+@both_sources
+def test_boolean_columns_are_marked(cluster, url, source):
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, paid BOOLEAN)", "INSERT INTO t VALUES (1, TRUE)")
+    described(cluster, source(url))
+    (record,) = cluster.topic("t").read()
+    assert types_of(record.headers).types["paid"] == "boolean"
