@@ -60,7 +60,7 @@ def data_matches(wanted: Any, data: Any) -> bool:
 
 def _can_decode(cls: type, data: bytes) -> bool:
     """Return false if a class rejects plain JSON. The comparison is more lenient, for example with a strict model."""
-    from streamlog.schemas.instances import has_fields
+    from streamlog.values.instances import has_fields
 
     if isinstance(data, RegisteredData) or not has_fields(cls):
         return True

@@ -257,7 +257,7 @@ def test_recreated_topic_is_not_awaited(cluster):
     settle(cluster, 0)
 
 
-@pytest.mark.parametrize("by_client", [True])
+@pytest.mark.parametrize("by_client", [False, True])
 def test_deleted_group_loses_its_history(cluster, by_client):
     abandon_record(cluster)
     if by_client:

@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.broker.coordinators.read_history import history_of
 from streamlog.client import signatures
 from streamlog.client.consuming.assignment import Topics, checked_topics
 from streamlog.client.consuming.consumer import Consumer
@@ -349,6 +350,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         else:
             self._on_delete()
         self._on_reset(self.group_id)
+        history_of(self._backend).remove(self.group_id)
 
     # -- running a handler -----------------------------------------------------------------------------------
 
