@@ -88,10 +88,10 @@ class Handler(Pipeline):
 
     def _run(self, cluster: Any, handler: Callable[[Any], Any]) -> Any:
         """Run the handler on a blocking cluster, or return the coroutine that does so on an asyncio one."""
-        group = self._group = cluster.consumer_group("benchmark", [self.topic])
+        group = self._group = cluster.consumer_group("benchmark", [self.handles.get(self.topic, self.topic)])
         if self.output is None:
             return getattr(group, self.method)(handler, **self._options)
-        return cluster.process(group, handler, self.output, **self._options)
+        return cluster.process(group, handler, self.handles.get(self.output, self.output), **self._options)
 
     async def _run_async(self, cluster: Cluster) -> None:
         from streamlog.aio.cluster import Cluster as AsyncCluster
@@ -148,7 +148,9 @@ class JobHandler(Handler):
     def _run(self, cluster: Any, handler: Callable[[Any], Any]) -> Any:
         of_run = signature(ShareGroup.run).parameters
         options = {name: value for name, value in self._options.items() if name not in of_run}
-        group = self._group = cluster.share_group("benchmark", [self.topic], **options)
+        group = self._group = cluster.share_group(
+            "benchmark", [self.handles.get(self.topic, self.topic)], **options
+        )
         return group.run(handler, **{name: self._options[name] for name in self._options.keys() & of_run})
 
     def group(self, cluster: Cluster, name: str) -> ShareGroup:

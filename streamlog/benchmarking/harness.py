@@ -17,6 +17,7 @@ from streamlog.benchmarking.results import BenchmarkResult
 from streamlog.benchmarking.search import estimate, highest_rate
 from streamlog.benchmarking.settings import BACKLOG_RECORDS, Settings, check_number
 from streamlog.benchmarking.trial import Trials
+from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.runtime.platform import load_average
 from streamlog.streams.app import Streams
@@ -24,14 +25,13 @@ from streamlog.streams.app import Streams
 if TYPE_CHECKING:
     from streamlog.benchmarking.figures import Trial
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.cluster.topic import Topic
     from streamlog.connectors.files.file_source import FileSource
     from streamlog.files import FilePath
 
 
 def benchmark_pipeline(
     pipeline: Streams | Sequence[Streams] | Callable[[Any], Any] | str | Sequence[FilePath],
-    records: Callable[[int], Any] | Iterable[Any] | FilePath | FileSource | Topic,
+    records: Callable[[int], Any] | Iterable[Any] | FilePath | FileSource | Handle,
     *,
     rate: float | None = None,
     backlog: int | None = None,
@@ -39,8 +39,8 @@ def benchmark_pipeline(
     seconds: float = 2.0,
     warmup: int = 100,
     repeats: int = 5,
-    topic: str | None = None,
-    output: str | None = None,
+    topic: str | Handle | None = None,
+    output: str | Handle | None = None,
     partitions: int = 2,
     sync: str = "off",
     setup: Callable[[Cluster], object] | None = None,
@@ -70,6 +70,7 @@ def benchmark_pipeline(
         warmup: The number of records that the pipeline finishes before each trial is timed.
         repeats: How often to repeat the trial, or the whole search.
         topic: The input topic. Required for a command, and for an application or SQL with several inputs.
+            A declared topic brings its formats, here, in `output` and in `records`, unless the pipeline has its own.
         output: For a handler, the topic to which `Cluster.process` writes its results. For a command, the
             topic to measure up to, instead of its commits. It must then write one record per input with the
             same key; inputs without a key get one.
@@ -104,9 +105,12 @@ def benchmark_pipeline(
     )
     check_number("repeats", repeats)
     check_number("timeout", timeout)
-    subject = _pipeline_of(pipeline, topic, output, queue, batches, options)
-    if output == subject.topic:
-        raise ConfigError(f"output={output!r} is also the input topic; choose another", option="output")
+    subject = _pipeline_of(pipeline, name_of(topic), name_of(output), queue, batches, options)
+    if subject.output == subject.topic:
+        raise ConfigError(
+            f"output={subject.output!r} is also the input topic; choose another", option="output"
+        )
+    subject.use_formats(formats_of(topic) or formats_of(records), formats_of(output))
     with closing(subject), open_inputs(records, subject.formats) as inputs:
         settings = replace(settings, warmup=inputs.fitting(0, warmup))
         if backlog is not None:

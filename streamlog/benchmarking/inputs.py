@@ -18,6 +18,7 @@ from streamlog.benchmarking.settings import BYTES_MAX, RECORDS_MAX, RECORDS_MIN
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX
 from streamlog.client.cluster.topic import Topic, committed_reader
+from streamlog.client.handles import Handle
 from streamlog.client.serde import resolve_serializer
 from streamlog.connectors.files.file_source import FileSource, files
 from streamlog.connectors.worker import Worker
@@ -95,6 +96,8 @@ def open_inputs(given: object, formats: Formats) -> Iterator[Inputs]:
     """Open the `records` argument of a benchmark. `formats` applies to those of a list or a function."""
     if isinstance(given, (str, os.PathLike)):
         given = file_source(given)
+    elif isinstance(given, Handle):
+        given = getattr(given, "_blocking", given)  # of an asyncio topic
     with ExitStack() as stack:
         if isinstance(given, FileSource):
             cluster = stack.enter_context(

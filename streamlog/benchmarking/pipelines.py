@@ -15,10 +15,12 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.benchmarking.completion import Stage
 from streamlog.benchmarking.omissions import SetupCounts, setup_counts_of
 from streamlog.benchmarking.threads import STOP_SECONDS, Background
+from streamlog.client import handles, serde
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.errors.wording import readable
 from streamlog.runtime import platform
+from streamlog.streams.rows.formats import format_of, written_format
 from streamlog.streams.running.main_loop import ThreadedRun, already_running
 from streamlog.streams.running.topics import input_formats, input_key_formats, input_topics
 
@@ -38,6 +40,8 @@ class Pipeline(ABC):
 
     Attributes:
         topic: The topic that gets the load.
+        declared: The formats of the input and the output, if they were given as declared topics.
+        handles: Those topics in the current trial.
         schema_clusters: The clusters whose schema registries it uses outside a benchmark.
     """
 
@@ -49,9 +53,22 @@ class Pipeline(ABC):
     def __init__(self, name: str, topic: str, output: str | None) -> None:
         self.name, self.topic, self.output = name, topic, output
         self.formats: Formats = {}
+        self.declared: dict[str, handles.Formats] = {}
+        self.handles: dict[str | None, handles.Handle] = {}
         self.schema_clusters: list[Cluster] = []
         self.notes: list[str] = []
         self._threads: list[Background] = []
+
+    def use_formats(self, of_input: handles.Formats | None, of_output: handles.Formats | None) -> None:
+        """Add the formats of declared topics. The pipeline's own take precedence."""
+        if self.output is not None and of_output is not None:
+            self.declared[self.output] = of_output
+        if of_input is not None:
+            self.declared[self.topic] = of_input
+            for part, codec in ("key", of_input.key), ("value", of_input.value):
+                own = self.formats.get(part)
+                if codec is not serde.BYTES and (own is None or own.name == written_format().name):
+                    self.formats[part] = format_of(codec, part, nonce="")
 
     @abstractmethod
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:

@@ -14,6 +14,7 @@ from streamlog.aio.cluster import with_blocking
 from streamlog.aio.waiting import Workers
 from streamlog.client.cluster.cluster import Cluster as BlockingCluster
 from streamlog.client.cluster.internals import AsyncCluster, blocking_of
+from streamlog.client.handles import Handle
 from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
 from streamlog.record import Record
@@ -47,7 +48,7 @@ async def settle(
 
 async def wait_for_records(
     cluster: Cluster | BlockingCluster,
-    topic: str,
+    topic: str | Handle,
     wanted: int | Callable[[Record], object] = 1,
     timeout: Seconds = 10.0,
 ) -> list[Record]:
@@ -57,7 +58,7 @@ async def wait_for_records(
 
     Args:
         cluster: The cluster that has the topic.
-        topic: The name of the topic. It does not have to exist yet.
+        topic: The topic's name, or a handle, whose formats then apply. It does not have to exist yet.
         wanted: The minimum number of records, or a predicate that at least one record must satisfy.
         timeout: Maximum time to wait, in seconds.
 
@@ -117,12 +118,12 @@ async def wait_until(
     raise await asyncio.to_thread(conditions.timeout_error, timeout_ms, last_result, blocking)
 
 
-async def read_records(cluster: Cluster | BlockingCluster, topic: str) -> list[Record]:
+async def read_records(cluster: Cluster | BlockingCluster, topic: str | Handle) -> list[Record]:
     """Return all committed records that a topic currently has.
 
     Args:
         cluster: The cluster that has the topic.
-        topic: The name of the topic.
+        topic: The topic's name, or a handle, whose formats then apply.
 
     Returns:
         The records, sorted by partition and offset.
@@ -136,7 +137,7 @@ async def read_records(cluster: Cluster | BlockingCluster, topic: str) -> list[R
 
 async def assert_records(
     cluster: Cluster | BlockingCluster,
-    topic: str,
+    topic: str | Handle,
     expected: Iterable[Any],
     *,
     ordered: bool = True,
@@ -148,7 +149,7 @@ async def assert_records(
 
     Args:
         cluster: The cluster that has the topic.
-        topic: The name of the topic.
+        topic: The topic's name, or a handle, whose formats then apply.
         expected: One item per record: a value, a `(key, value)` tuple, a `Record` or a predicate.
         ordered: Whether the records of each partition must be in the given order.
         quiet: The seconds for which no further record may arrive. `True` means 1.5.

@@ -13,11 +13,13 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.schemas import may_have_schemas
+from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
+from streamlog.errors import DeserializationError
 from streamlog.errors.wording import plural
 from streamlog.record import Record
-from streamlog.testing.matching import data_matches, with_decoded_data
+from streamlog.testing.matching import data_matches, with_declared_data, with_decoded_data, with_values
 from streamlog.testing.observing import check_cluster, check_may_wait
 from streamlog.testing.records import RecordsMissingError, read_records, wait_for_records
 
@@ -34,7 +36,7 @@ INTERLEAVINGS_MAX: Final = 64
 
 def assert_records(
     cluster: Cluster,
-    topic: str,
+    topic: str | Handle,
     expected: Iterable[Any],
     *,
     ordered: bool = True,
@@ -47,11 +49,12 @@ def assert_records(
     In expected keys and values, a string matches its UTF-8 encoding. A dict, list, number or string also matches
     data that decodes to an equal value, with its registered schema or as JSON. A dataclass, pydantic model or
     `msgspec.Struct` matches data that decodes to an equal instance and has no other fields.
-    `unittest.mock.ANY` matches anything.
+    `unittest.mock.ANY` matches anything. Given a declared topic, every record must be readable in its
+    formats, and predicates get decoded records.
 
     Args:
         cluster: The cluster that has the topic.
-        topic: The name of the topic.
+        topic: The topic's name, or a handle, whose formats then apply.
         expected: One item per record. An item is a value, a `(key, value)` tuple, a `Record` (compared by
             key, value and headers), or a predicate that takes a record.
         ordered: Whether the records of each partition must be in the given order. The order across partitions
@@ -73,19 +76,22 @@ def assert_records(
     """
     __tracebackhide__ = True
     check_cluster("assert_records", cluster)
-    wanted = list(expected)
+    wanted, name = list(expected), name_of(topic)
     if quiet:
         check_may_wait("assert_records")
         quiet_ms = milliseconds("assert_records", QUIET_SECONDS if quiet is True else quiet, 0)
         with suppress(RecordsMissingError):
-            wait_for_records(cluster, topic, len(wanted) + 1, quiet_ms / 1000)
-    records = read_records(cluster, topic)
+            wait_for_records(cluster, name, len(wanted) + 1, quiet_ms / 1000)
+    try:
+        records = with_declared_data(cluster, topic, read_records(cluster, name))
+    except DeserializationError as error:
+        raise AssertionError(f"topic {name!r} differs: {error}") from error
     lines = differences(wanted, records, ordered=ordered)
-    if lines and may_have_schemas(cluster):
+    if lines and formats_of(topic) is None and may_have_schemas(cluster):
         lines = differences(wanted, with_decoded_data(cluster, records), ordered=ordered)
     if lines:
         counts = f"expected {plural(len(wanted), 'record')}, found {len(records):,}"
-        raise AssertionError("\n".join([f"topic {topic!r} differs: {counts}", *lines]))
+        raise AssertionError("\n".join([f"topic {name!r} differs: {counts}", *lines]))
 
 
 def differences(expected: Sequence[Any], records: Sequence[Record], *, ordered: bool = True) -> list[str]:
@@ -119,7 +125,7 @@ def matches(wanted: Any, record: Record) -> bool:
     if isinstance(wanted, tuple) and len(wanted) == 2:
         return data_matches(wanted[0], record.key) and data_matches(wanted[1], record.value)
     if callable(wanted):
-        return bool(wanted(record))
+        return bool(wanted(with_values(record)))
     return data_matches(wanted, record.value)
 
 

@@ -11,7 +11,10 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from streamlog.client import serde
+from streamlog.client.handles import Handle, formats_of
+from streamlog.testing.records import deserialized
 from streamlog.values.branches import without_tags
+from streamlog.values.instances import fields_of_instance, has_fields
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,6 +31,64 @@ class RegisteredData(bytes):
 
     def __repr__(self) -> str:
         return f"{self.decoded.value!r} ({self.decoded.schema.type})"
+
+
+class DeclaredData(bytes):
+    """A key or value of a declared topic. JSON is shown as stored, because decoding can hide fields."""
+
+    value: Any
+    codec: serde.Serde[Any]
+
+    def __repr__(self) -> str:
+        return repr(bytes(self) if self.is_json else self.value)
+
+    @property
+    def is_json(self) -> bool:
+        return isinstance(self.codec, serde.TypedSerde) and self.codec.format == "json"
+
+    def matches(self, wanted: Any) -> bool:
+        """Return whether it decodes to the expected value, or a dict or list describes it."""
+        if not self.is_json:
+            is_plain = isinstance(wanted, dict) and has_fields(type(self.value))
+            return _is_equal(wanted, fields_of_instance(self.value) if is_plain else self.value)
+        stored = json.loads(self)
+        if not has_fields(type(wanted)) or not has_fields(type(self.value)):
+            return _is_equal(wanted, stored) or bool(wanted == self.value)
+        # The format may write more than the fields, such as the class name in a union.
+        written = json.loads(self.codec.serialize(self.value) or b"null")
+        if isinstance(stored, dict):
+            stored = {name: value for name, value in stored.items() if (name, value) not in written.items()}
+        return bool(wanted == self.value) and not _is_changed_by_parsing(self.value, stored)
+
+
+def with_declared_data(cluster: Cluster, topic: str | Handle, records: list[Record]) -> list[Record]:
+    """Replace the keys and values that a handle decodes with `DeclaredData`. Raises DeserializationError."""
+    if (formats := formats_of(topic)) is None:
+        return records
+
+    def data_of(stored: bytes | None, value: Any, codec: serde.Serde[Any]) -> Any:
+        if stored is None or codec is serde.BYTES:
+            return stored
+        data = DeclaredData(stored)
+        data.value, data.codec = value, codec
+        return data
+
+    return [
+        msgspec.structs.replace(
+            record,
+            key=data_of(record.key, read.key, formats.key),
+            value=data_of(record.value, read.value, formats.value),
+        )
+        for record, read in zip(records, deserialized(cluster, topic, records), strict=True)
+    ]
+
+
+def with_values(record: Record) -> Record:
+    """Replace a record's `DeclaredData` with the decoded values."""
+    key, value = (
+        data.value if isinstance(data, DeclaredData) else data for data in (record.key, record.value)
+    )
+    return msgspec.structs.replace(record, key=key, value=value)
 
 
 def with_decoded_data(cluster: Cluster, records: Sequence[Record]) -> list[Record]:
@@ -49,6 +110,8 @@ def with_decoded_data(cluster: Cluster, records: Sequence[Record]) -> list[Recor
 
 def data_matches(wanted: Any, data: Any) -> bool:
     """Return whether a key or value matches the expected one, as defined by `assert_records`."""
+    if isinstance(data, DeclaredData):
+        return bool(wanted == data) or data.matches(wanted)
     if isinstance(wanted, str):
         return wanted.encode() == data or (isinstance(data, RegisteredData) and wanted in _meanings(data))
     if wanted is None or isinstance(wanted, (bytes, bytearray, memoryview)) or not isinstance(data, bytes):
@@ -60,8 +123,6 @@ def data_matches(wanted: Any, data: Any) -> bool:
 
 def _can_decode(cls: type, data: bytes) -> bool:
     """Return false if a class rejects plain JSON. The comparison is more lenient, for example with a strict model."""
-    from streamlog.values.instances import has_fields
-
     if isinstance(data, RegisteredData) or not has_fields(cls):
         return True
     try:
@@ -95,8 +156,6 @@ def _is_equal(wanted: Any, value: Any) -> bool:
 
 def _is_equal_instance(wanted: Any, value: Any) -> bool:
     """Return whether a plain value is a form of a date, a decimal, a dataclass, a pydantic model or the like."""
-    from streamlog.values.instances import fields_of_instance, has_fields
-
     cls: Any = type(wanted)
     if hasattr(wanted, "model_dump") and _is_readable_dump(wanted, value):
         return True
@@ -121,8 +180,6 @@ def _is_readable_dump(wanted: Any, value: Any) -> bool:
 
 def _is_changed_by_parsing(parsed: Any, value: Any) -> bool:
     """Return whether parsing `value` has dropped an unknown field, or has read a string as a number."""
-    from streamlog.values.instances import fields_of_instance, has_fields
-
     if isinstance(value, list) and isinstance(parsed, (list, tuple)):
         return any(map(_is_changed_by_parsing, parsed, value))
     if isinstance(value, dict) and has_fields(type(parsed)):

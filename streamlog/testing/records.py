@@ -8,11 +8,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.consuming.offsets import checked_count
+from streamlog.client.handles import Handle, formats_of, name_of
+from streamlog.client.record_serdes import bound_deserializer, record_deserializer
 from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
-from streamlog.errors import UnknownTopicOrPartitionError
+from streamlog.errors import DeserializationError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import closest, plural
 from streamlog.record import Record, TopicPartition
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
@@ -38,12 +42,12 @@ class RecordsMissingError(AssertionError):
         self.found = found
 
 
-def read_records(cluster: Cluster, topic: str) -> list[Record]:
+def read_records(cluster: Cluster, topic: str | Handle) -> list[Record]:
     """Return all committed records that a topic currently has.
 
     Args:
         cluster: The cluster that has the topic.
-        topic: The name of the topic.
+        topic: The topic's name, or a handle, whose formats then apply.
 
     Returns:
         The records, sorted by partition and offset.
@@ -53,12 +57,15 @@ def read_records(cluster: Cluster, topic: str) -> list[Record]:
     """
     check_cluster("read_records", cluster)
     with observing(), cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
-        reader.assign(partitions_of(cluster, topic))
-        return in_order(reader)
+        reader.assign(partitions_of(cluster, name_of(topic)))
+        return deserialized(cluster, topic, in_order(reader))
 
 
 def wait_for_records(
-    cluster: Cluster, topic: str, wanted: int | Callable[[Record], object] = 1, timeout: Seconds = 10.0
+    cluster: Cluster,
+    topic: str | Handle,
+    wanted: int | Callable[[Record], object] = 1,
+    timeout: Seconds = 10.0,
 ) -> list[Record]:
     """Wait until a topic has the wanted committed records, and return them.
 
@@ -66,7 +73,7 @@ def wait_for_records(
 
     Args:
         cluster: The cluster that has the topic.
-        topic: The name of the topic.
+        topic: The topic's name, or a handle, whose formats then apply.
         wanted: The minimum number of records, or a predicate that takes a record. With a predicate, the call
             returns as soon as a record matches, and returns only matching records.
         timeout: Maximum time to wait, in seconds.
@@ -99,14 +106,14 @@ def wait_for_records(
         read = 0
         while True:
             try:
-                partitions = partitions_of(cluster, topic)
+                partitions = partitions_of(cluster, name_of(topic))
             except UnknownTopicOrPartitionError:
                 partitions = []
             left_ms = deadline_ms - runtime.clock.monotonic_ms()
             if partitions:
                 if len(partitions) != len(reader.assignment):
                     reader.assign(partitions)
-                polled = reader.poll(max(0, min(left_ms, POLL_MS)) / 1000)
+                polled = deserialized(cluster, topic, reader.poll(max(0, min(left_ms, POLL_MS)) / 1000))
                 read += len(polled)
                 found += polled if is_wanted is None else filter(is_wanted, polled)
             elif left_ms > 0:
@@ -116,11 +123,29 @@ def wait_for_records(
             if left_ms <= 0:
                 expected = plural(count, "record") if is_wanted is None else "a record matching the predicate"
                 raise RecordsMissingError(
-                    _missing_message(topic, expected, timeout_ms, bool(partitions), read, found), found
+                    _missing_message(name_of(topic), expected, timeout_ms, bool(partitions), read, found),
+                    found,
                 )
 
     with observing(), cluster.consumer(isolation_level="read_committed") as reader:
         return read_until_found(reader)
+
+
+def deserialized(cluster: Cluster, topic: str | Handle, records: list[Record]) -> list[Record]:
+    """Decode records if the topic is a handle with formats. Raises DeserializationError."""
+    if (formats := formats_of(topic)) is None:
+        return records
+    key_of = record_deserializer(bound_deserializer(formats.key, "key", cluster), "key")
+    value_of = record_deserializer(bound_deserializer(formats.value, "value", cluster), "value")
+
+    def decode(record: Record) -> Record:
+        try:
+            key = key_of(record) if key_of else record.key
+            return replace(record, key=key, value=value_of(record) if value_of else record.value)
+        except DeserializationError as error:
+            raise DeserializationError(f"{record} cannot be read: {error}", record=record) from error
+
+    return list(map(decode, records))
 
 
 def partitions_of(cluster: Cluster, topic: str) -> list[TopicPartition]:

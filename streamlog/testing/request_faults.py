@@ -32,6 +32,7 @@ from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.requests import api
 from streamlog.broker.turns.pending import Pending
 from streamlog.client.consuming.offsets import checked_count
+from streamlog.client.handles import Handle, name_of
 from streamlog.config.durations import Duration, in_unit_of
 from streamlog.core.share.share_events import ShareFetch
 from streamlog.errors import (
@@ -172,7 +173,7 @@ class Faults:
         api: str,
         error: type[StreamlogError] | StreamlogError | int,
         times: int = 1,
-        topic: str | None = None,
+        topic: str | Handle | None = None,
     ) -> Fault:
         """Make the next matching requests fail with an error, without executing them.
 
@@ -194,7 +195,9 @@ class Faults:
         fault.error = _error(error, fault.api)
         return self._add(fault)
 
-    def drop_next(self, api: str, times: int = 1, topic: str | None = None, *, after: bool = False) -> Fault:
+    def drop_next(
+        self, api: str, times: int = 1, topic: str | Handle | None = None, *, after: bool = False
+    ) -> Fault:
         """Drop the connection instead of responding to the next matching requests.
 
         In-process clients have no connection, and get a `NetworkError` instead.
@@ -216,7 +219,7 @@ class Faults:
             self._rule("lose answer" if after else "drop", api, topic, checked_count("times", times))
         )
 
-    def delay(self, api: str, ms: Duration, topic: str | None = None) -> Fault:
+    def delay(self, api: str, ms: Duration, topic: str | Handle | None = None) -> Fault:
         """Delay all matching requests until `clear` is called.
 
         For a Kafka client, later requests on the same connection have to wait too.
@@ -301,7 +304,9 @@ class Faults:
 
     # -- rules -----------------------------------------------------------------------------------------------
 
-    def _rule(self, kind: str, api: str, topic: str | None, left: int = ALWAYS, ms: int = 0) -> Fault:
+    def _rule(
+        self, kind: str, api: str, topic: str | Handle | None, left: int = ALWAYS, ms: int = 0
+    ) -> Fault:
         name = API_NAMES.get(api.lower()) if isinstance(api, str) else None
         if name is None:
             near = closest(str(api).lower(), API_NAMES)
@@ -309,7 +314,7 @@ class Faults:
             raise ConfigError(
                 f"unknown Kafka API {api!r}{hint}", option="api", value=api, allowed="the name of an API"
             )
-        return Fault(kind, name, topic, left, ms)
+        return Fault(kind, name, name_of(topic), left, ms)
 
     def _add(self, fault: Fault) -> Fault:
         with self._lock:

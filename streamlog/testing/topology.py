@@ -12,10 +12,13 @@ from msgspec.structs import replace
 from streamlog import pitfalls
 from streamlog.backends.local.opening import open_cluster
 from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX, any_size
+from streamlog.client.handles import Handle, formats_of, name_of
+from streamlog.client.record_serdes import RecordSerializer
 from streamlog.config.durations import Duration, duration_ms
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.record import HeadersLike, Record, TopicPartition
 from streamlog.streams.running.run_state import close_engine, create_engine
+from streamlog.testing.records import deserialized
 from streamlog.testing.topology_formats import TopicFormats
 
 if TYPE_CHECKING:
@@ -44,7 +47,7 @@ class TopologyDriver:
     def __init__(
         self,
         app: Streams,
-        partitions: Mapping[str, int] | None = None,
+        partitions: Mapping[Any, int] | None = None,
         *,
         now_ms: int = 0,
         commit_records: int | None = None,
@@ -53,7 +56,7 @@ class TopologyDriver:
 
         Args:
             app: The application to test.
-            partitions: The number of partitions of each input topic. Topics that are not listed get one.
+            partitions: The number of partitions of each input topic, by name or handle. The others get one.
             now_ms: The initial wall-clock time, in milliseconds since the epoch.
             commit_records: The maximum number of records per transaction. Defaults to the application's
                 setting.
@@ -62,7 +65,7 @@ class TopologyDriver:
         self._now_ms = now_ms
         self._read: dict[TopicPartition, int] = {}
         self._formats = TopicFormats(app.program)
-        counts = dict(partitions or {})
+        counts = {name_of(topic): count for topic, count in dict(partitions or {}).items()}
         with ExitStack() as cleanup:
             self._cluster = cleanup.enter_context(
                 open_cluster(":memory:", sync="off", message_max_bytes=RECORD_BYTES_MAX)
@@ -101,7 +104,7 @@ class TopologyDriver:
 
     def send(
         self,
-        topic: str,
+        topic: str | Handle,
         value: Any = None,
         key: Any = None,
         timestamp: int | datetime | None = None,
@@ -112,7 +115,7 @@ class TopologyDriver:
         """Write a record to an input topic and process it.
 
         Args:
-            topic: The name of the topic.
+            topic: The topic's name, or a handle, whose formats then apply.
             value: The value. It is serialized in the format that the application reads from this topic. Bytes
                 and `None` are written unchanged.
             key: The key. Bytes and `None` are written unchanged. If the application reads this topic's keys
@@ -127,7 +130,15 @@ class TopologyDriver:
         Raises:
             UnknownTopicOrPartitionError: The application does not read the topic.
         """
+        declared, topic = formats_of(topic), name_of(topic)
         self._check_input(topic, value)
+        if declared is not None:
+            key, value, headers = RecordSerializer(
+                None if isinstance(key, bytes) else declared.key,
+                None if isinstance(value, bytes) else declared.value,
+                self._cluster,
+                ("key", "value"),
+            ).serialize(topic, key, value, headers)
         self._producer.send(
             topic,
             self._formats.encode_value(topic, value),
@@ -168,7 +179,7 @@ class TopologyDriver:
         while idle < 2:  # the first step may only have joined the group
             idle = 0 if self._engine.step(0.05 if not self._engine.tasks else 0.0) else idle + 1
 
-    def read(self, topic: str) -> list[tuple[Any, Any]]:
+    def read(self, topic: str | Handle) -> list[tuple[Any, Any]]:
         """Return the keys and values written to a topic since the last call to `read` or `records`.
 
         Keys and values are decoded in the output's formats, and JSON becomes dicts and lists. Data without a
@@ -176,25 +187,29 @@ class TopologyDriver:
         the application does not write causes the warning `driver-topic-unused`.
 
         Args:
-            topic: The name of the topic.
+            topic: The topic's name, or a handle, whose formats then apply.
 
         Returns:
             A `(key, value)` tuple for each record, sorted by partition and offset. The list is empty if the
             topic does not exist.
         """
-        return self._formats.decode(topic, self.records(topic))
+        records = self.records(topic)
+        if formats_of(topic) is None:
+            return self._formats.decode(name_of(topic), records)
+        return [(record.key, record.value) for record in deserialized(self._cluster, topic, records)]
 
-    def records(self, topic: str) -> list[Record]:
+    def records(self, topic: str | Handle) -> list[Record]:
         """Return the records written to a topic since the last call to `read` or `records`.
 
         Unlike `read`, this returns complete records, with their timestamps and raw bytes.
 
         Args:
-            topic: The name of the topic.
+            topic: The topic's name or handle.
 
         Returns:
             The records, sorted by partition and offset. The list is empty if the topic does not exist.
         """
+        topic = name_of(topic)
         self._check_output(topic)
         if topic not in self._cluster.topics:
             return []
