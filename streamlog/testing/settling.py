@@ -220,9 +220,10 @@ def _stuck_consumers(cluster: Cluster, groups: list[str] | None, queues: list[st
     find_stuck = _stuck if isinstance(backend_of(cluster), BrokerCluster) else _stuck_remote
     if groups is not None and queues:
         groups = [name for name in groups if name not in queues or name in cluster.groups]
-    # Joins come first, so that a member whose join completes in between is found in its group.
+    # A join may end or begin while the groups are checked, so joins are checked before and afterwards.
     joining = list(_stuck_joins(cluster, groups))
-    found = find_stuck(cluster, groups)
+    found = list(find_stuck(cluster, groups))
+    joining = joining or list(_stuck_joins(cluster, groups))
     return [*(stuck for stuck in found if not ((queues or joining) and stuck.why == NO_GROUPS)), *joining]
 
 

@@ -14,7 +14,7 @@ from streamlog.core.group.consumer_protocol import (
     encode_subscription,
 )
 from streamlog.errors import CommitFailedError, CoordinatorLoadInProgressError
-from streamlog.testing import Faults, NotSettledError, settle
+from streamlog.testing import Faults, NotSettledError, settle, settling
 from tests.waiting import until
 from tests.wire.consumer_group import WireGroup
 from tests.wire.wire_client import WireClient, fetch
@@ -184,6 +184,19 @@ def test_joining_member_is_awaited_without_records_until_it_disconnects(cluster)
         with pytest.raises(NotSettledError, match="'billing' has a member that is still joining"):
             settle(cluster, 0)
     settle(cluster)
+
+
+def test_join_that_begins_during_the_check_is_awaited(cluster, monkeypatch):
+    find_stuck = settling._stuck
+
+    def join_and_check(*arguments):
+        client.call("JoinGroup", 5, member_id="", **JOIN)
+        return find_stuck(*arguments)
+
+    add_idle_group(cluster)
+    monkeypatch.setattr(settling, "_stuck", join_and_check)
+    with WireClient(cluster.listen().bootstrap_servers) as client:
+        assert not is_settled(cluster)
 
 
 def test_own_consumer_is_awaited_from_its_first_poll(cluster):
