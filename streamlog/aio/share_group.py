@@ -175,8 +175,9 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
 
         `handler` and `on_error` may be coroutine functions. Plain functions block the event loop while they
         run. Cancellation also cancels the running handlers, whose jobs return to the group without counting
-        an attempt. SIGTERM lets them finish, and then raises SystemExit from the event loop. A handler that
-        exceeds `timeout` is cancelled at its current `await`, and its job counts as failed.
+        an attempt. SIGTERM lets them finish, and then raises SystemExit from the event loop. So does the
+        first Ctrl-C, with KeyboardInterrupt. A handler that exceeds `timeout` is cancelled at its current
+        `await`, and its job counts as failed.
 
         Returns:
             The throughput and latency of the run.

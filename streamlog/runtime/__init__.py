@@ -366,6 +366,16 @@ def is_main_thread() -> bool:
     return threading.get_ident() == threading.main_thread().ident
 
 
+def is_own_thread() -> bool:
+    """Return whether the caller runs in a thread that streamlog has started."""
+    return threading.current_thread().name.startswith("streamlog-")
+
+
+def main_thread_frame() -> FrameType | None:
+    """Return the frame that the main thread is executing."""
+    return current_frames().get(threading.main_thread().ident or 0)
+
+
 def may_be_interrupt(error: BaseException) -> bool:
     """Return whether an exception may come from a signal handler, and so must propagate to the caller.
 

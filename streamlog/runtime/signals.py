@@ -1,11 +1,13 @@
-"""Stop the `run` and `process` loops on SIGTERM, after their current records.
+"""Stop the `run` and `process` loops of all threads on SIGTERM or Ctrl-C, after their current records.
 
     ended_by_sigterm   SIGTERM --> all loops stop --> SystemExit(143) --> cleanup --> exit
                                  '-- STOP_MS_MAX --'                '-- EXIT_MS_MAX --'   or the process is killed
-    stopped_by_signals SIGTERM or Ctrl-C --> the loop stops and returns, and the program continues
+                       Ctrl-C --> all loops stop --> KeyboardInterrupt in the main thread, SystemExit in others
+    stopped_by_signals SIGTERM or Ctrl-C --> all loops stop, this one returns, and the program continues
 
 Invariants:
- 1. A handler is installed only while the main thread is in a loop, and only in place of the default.
+ 1. A handler is installed only while the main thread is in a loop, and only in place of the default
+    or, for Ctrl-C, that of `asyncio.run`.
  2. Once `ended_by_sigterm` has taken a signal, the process ends, even if a record never finishes, another
     thread remains or SystemExit is caught. A second SIGTERM ends it immediately.
  3. A loop that runs on behalf of another, as in a record's handler, is part of that loop's current record.
@@ -16,12 +18,23 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from streamlog.runtime import ERROR, Logger, ThreadWaiter, forks, is_main_thread, platform, start_bare_thread
+from streamlog.runtime import (
+    ERROR,
+    Logger,
+    ThreadWaiter,
+    forks,
+    is_main_thread,
+    is_own_thread,
+    platform,
+    start_bare_thread,
+    unguarded_runs,
+)
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -51,6 +64,10 @@ class _Loop:
         """Set for a loop after which the program continues."""
         self.signals: list[int] = []
         """The signals that it handles. There are none outside the main thread."""
+        self.is_in_other_thread = not (is_main_thread() or is_own_thread())
+        """Whether the program has started it in a thread. Whatever started one of streamlog's also stops it."""
+        self.interrupted_by = 0
+        """The signal that has stopped it without having to end the process, or 0."""
 
 
 class _Process:
@@ -61,6 +78,10 @@ class _Process:
         self.loops: dict[_Loop, None] = {}
         self.is_terminating = False
         self.exiting_event_loops: set[AbstractEventLoop] = set()
+        self.asyncio_handler: Any = None
+        """The Ctrl-C handler of `asyncio.run`, while it is replaced."""
+        self.owes_interrupt = False
+        """Whether a Ctrl-C is held back until the loops have stopped."""
 
     def handling(self, number: int) -> list[_Loop]:
         return [loop for loop in self.loops.copy() if number in loop.signals]
@@ -73,12 +94,15 @@ _blocked_for_fork: Final[ContextVar[bool]] = ContextVar("streamlog.blocked_for_f
 
 @contextmanager
 def stopped_by_signals(running: Stoppable) -> Iterator[None]:
-    """Make SIGTERM and Ctrl-C stop a run in the main thread. A second signal raises KeyboardInterrupt."""
+    """Make SIGTERM and Ctrl-C stop the runs, if this is the main thread. A second signal raises KeyboardInterrupt."""
     with _registered(_Loop(running.stop, running), signal.SIGTERM, signal.SIGINT) as loop:
-        if not loop.signals:
+        if not (loop.signals or loop.is_in_other_thread):
             _process.loops.pop(loop, None)  # whatever started it also stops it
+        is_registered = loop in _process.loops
         yield
-    if _process.is_terminating and loop.signals:
+        if loop.signals:
+            _await_threads()
+    if _process.is_terminating and is_registered:
         raise SystemExit(EXIT_CODE)
 
 
@@ -86,8 +110,12 @@ def stopped_by_signals(running: Stoppable) -> Iterator[None]:
 def ended_by_sigterm(stop: Callable[[], None]) -> Iterator[None]:
     """Make SIGTERM call `stop` in another thread, and raise SystemExit once all loops have finished."""
     is_nested = _enclosing.get() in _process.loops
-    with _registered(_Loop(stop), signal.SIGTERM):
+    with _registered(_Loop(stop), signal.SIGTERM) as loop:
         yield
+    if (
+        loop.interrupted_by
+    ):  # returning would let the thread start again, or assume that it has reached the end
+        raise SystemExit(128 + loop.interrupted_by)
     if _process.is_terminating and not is_nested:
         # The event loop of any other run in the main thread is blocked by this call.
         while _process.loops and not (is_main_thread() and _process.handling(signal.SIGTERM)):
@@ -100,12 +128,13 @@ async def task_ended_by_sigterm(stop: Callable[[], None]) -> AsyncIterator[None]
     """Like `ended_by_sigterm`, but SystemExit is raised by the event loop, and only once.
 
     `asyncio.run` then cancels all tasks and waits for their cleanup, which a second SystemExit would interrupt.
+    Ctrl-C would cancel the handlers, so it takes effect only after their current records, or if it is repeated.
     """
     import asyncio
 
     event_loop, is_nested = asyncio.get_running_loop(), _enclosing.get() in _process.loops
     try:
-        with _registered(_Loop(stop), signal.SIGTERM):
+        with _registered(_Loop(stop), signal.SIGTERM, signal.SIGINT) as loop:
             yield
     finally:
         if _process.is_terminating and event_loop not in _process.exiting_event_loops:
@@ -113,6 +142,52 @@ async def task_ended_by_sigterm(stop: Callable[[], None]) -> AsyncIterator[None]
             event_loop.call_soon(_exit_after_last_loop, event_loop)
     if _process.is_terminating and not is_nested:
         await event_loop.create_future()
+    if loop.interrupted_by:
+        await _resume_interrupt(loop, event_loop)
+
+
+async def _resume_interrupt(loop: _Loop, event_loop: AbstractEventLoop) -> None:
+    """Once the interrupted loops have finished, end another thread, or pass Ctrl-C to its usual handler."""
+    import asyncio
+
+    while any(other.interrupted_by for other in _process.loops.copy()):
+        await asyncio.sleep(CHECK_MS / 1000)
+    if loop.is_in_other_thread:
+        if event_loop not in _process.exiting_event_loops:
+            _process.exiting_event_loops.add(event_loop)
+            event_loop.call_soon(sys.exit, 128 + loop.interrupted_by)
+        await event_loop.create_future()
+    if _process.owes_interrupt:
+        _process.owes_interrupt = False
+        _restore(signal.SIGINT)  # a loop may have started meanwhile
+        event_loop.call_soon(signal.raise_signal, signal.SIGINT)
+    await asyncio.sleep(CHECK_MS / 1000)
+    raise asyncio.CancelledError  # `asyncio.run` cancels only its main task, which may be waiting for this one
+
+
+def stop_threads_after(error: BaseException | None, *, waits: bool = True) -> None:
+    """If an error is the first Ctrl-C, stop the loops of the program's other threads."""
+    if (
+        isinstance(error, KeyboardInterrupt)
+        and not isinstance(error.__context__, KeyboardInterrupt)
+        and is_main_thread()
+    ):
+        _interrupt(signal.SIGINT, [])
+        if waits:
+            _await_threads()
+
+
+def _interrupt(number: int, own: list[_Loop]) -> None:
+    """Stop some loops of the main thread, and those of the program's other threads."""
+    for loop in _process.loops.copy():
+        if (loop.is_in_other_thread or loop in own) and not loop.interrupted_by:
+            loop.interrupted_by = number
+            start_bare_thread(loop.stop)
+
+
+def _await_threads() -> None:
+    while any(loop.interrupted_by and loop.is_in_other_thread for loop in _process.loops.copy()):
+        ThreadWaiter().wait(CHECK_MS)
 
 
 def _exit_after_last_loop(event_loop: AbstractEventLoop) -> None:
@@ -132,9 +207,14 @@ def _registered(loop: _Loop, *numbers: int) -> Iterator[_Loop]:
     try:
         _process.loops[loop] = None
         _install(loop, numbers)
-        if _process.is_terminating and (loop.signals or loop.returning is None):
+        if _process.is_terminating and (loop.signals or loop.returning is None or loop.is_in_other_thread):
             loop.stop()
+        if loop.is_in_other_thread:
+            unguarded_runs.watch(lambda: loop in _process.loops and _is_killed_by_sigterm())
         yield loop
+    except KeyboardInterrupt as interrupt:
+        stop_threads_after(interrupt)
+        raise
     except Exception as error:
         if not _process.is_terminating or (loop.returning is not None and not loop.signals):
             raise
@@ -151,7 +231,12 @@ def _registered(loop: _Loop, *numbers: int) -> Iterator[_Loop]:
 def _install(loop: _Loop, numbers: tuple[int, ...]) -> None:
     for number in numbers:
         handler = signal.getsignal(number)
-        if handler is _on_signal or (handler is _DEFAULTS[number] and not _is_handled_in_c(loop)):
+        is_default = handler is _DEFAULTS[number]
+        if loop.returning is None and number == signal.SIGTERM:
+            is_default = is_default and not _is_handled_in_c()
+        elif loop.returning is None and _is_of_asyncio_run(handler) and is_main_thread():
+            _process.asyncio_handler, is_default = handler, True
+        if handler is _on_signal or is_default:
             loop.signals.append(number)
             try:
                 signal.signal(number, handler if _process.is_terminating else _on_signal)
@@ -160,9 +245,21 @@ def _install(loop: _Loop, numbers: tuple[int, ...]) -> None:
                 return
 
 
-def _is_handled_in_c(loop: _Loop) -> bool:
+def _is_of_asyncio_run(handler: Any) -> bool:
+    """Return whether a handler is that of an `asyncio.run` which has not ended. Python 3.10 has none."""
+    is_of_runner = getattr(getattr(handler, "func", None), "__module__", "") == "asyncio.runners"
+    return is_of_runner and "main_task" in handler.keywords and not handler.keywords["main_task"].done()
+
+
+def _is_killed_by_sigterm() -> bool:
+    return signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and not (
+        _process.is_terminating or _is_handled_in_c()
+    )
+
+
+def _is_handled_in_c() -> bool:
     """Return whether a server such as uWSGI has a SIGTERM handler, which Python does not know of."""
-    if loop.returning is not None or not platform.IS_LINUX:
+    if not platform.IS_LINUX:
         return False
     with suppress(OSError, IndexError), open(platform.proc_file("self/status"), "rb") as file:
         caught = int(file.read().partition(b"SigCgt:")[2].split()[0], 16)
@@ -171,8 +268,12 @@ def _is_handled_in_c(loop: _Loop) -> bool:
 
 
 def _restore(number: int) -> None:
+    handler = _DEFAULTS[number]
+    if number == signal.SIGINT:
+        replaced, _process.asyncio_handler = _process.asyncio_handler, None
+        handler = replaced if _is_of_asyncio_run(replaced) else handler
     if signal.getsignal(number) is _on_signal:  # otherwise the program has installed its own since
-        signal.signal(number, _DEFAULTS[number])
+        signal.signal(number, handler)
 
 
 def _on_signal(number: int, frame: object) -> None:
@@ -182,14 +283,22 @@ def _on_signal(number: int, frame: object) -> None:
     if not loops:  # the program has put this handler back after the run, or was forked in C
         _restore(number)
         signal.raise_signal(number)
+    elif number == signal.SIGINT and loops[0].returning is None:
+        _restore(number)
+        _process.owes_interrupt = True
+        _interrupt(number, loops)
     elif (running := loops[0].returning) is None:
         _restore(number)
         _process.is_terminating = True
         start_bare_thread(_stop_loops)
         start_bare_thread(_kill_if_overdue)
     elif running.stopping:
+        for loop in _process.loops.copy():
+            if loop.interrupted_by:
+                _process.loops.pop(loop, None)  # a second signal does not wait for it
         raise KeyboardInterrupt
     else:
+        _interrupt(number, [])
         running.stop()
 
 

@@ -359,3 +359,110 @@ def test_worker_of_a_pool_finishes_its_record_when_the_pool_terminates(folder):
     with started(folder, program) as child:
         code, lines, errors = ended(folder, child)
     assert (code, lines[-1], errors) == (0, "returned", "") and committed(folder, "g")
+
+
+TWO_RUNS = """
+def until_stopped(number):
+    loop = signals._enclosing.get()
+    say("started")
+    while not (signals._process.is_terminating or any(other.interrupted_by for other in list(signals._process.loops))):
+        time.sleep(0.01)
+    while loop.is_in_other_thread and "finished" not in open("out").read():
+        time.sleep(0.01)
+    cluster.topics  # it is still open
+    say("finished")
+
+def queue(name):
+    cluster.share_group(name, ["in"]).run(until_stopped)
+    raise AssertionError("returned")
+
+def streams(name):
+    app = streamlog.Streams(cluster, name)
+    app.stream("in").peek(until_stopped).to("out")
+    app.run()
+
+def aio_queue(name):
+    async def main():
+        async with streamlog.aio.open("data", sync="off") as cluster:
+            await cluster.share_group(name, ["in"]).run(lambda job: asyncio.to_thread(until_stopped, job))
+    asyncio.run(main())
+    raise AssertionError("returned")
+"""
+
+
+@pytest.mark.parametrize(
+    ("main", "other", "number", "expected"),
+    [
+        ("queue", "queue", signal.SIGINT, -signal.SIGINT),
+        ("aio_queue", "queue", signal.SIGINT, -signal.SIGINT),
+        ("streams", "aio_queue", signal.SIGTERM, 0),
+        ("queue", "streams", signal.SIGTERM, 143),
+    ],
+)
+def test_runs_of_all_threads_stop_together(folder, main, other, number, expected):
+    program = f"""{TWO_RUNS}
+with opened() as cluster:
+    threading.Thread(target={other}, args=["other"]).start()
+    {main}("main")
+"""
+    with started(folder, program, handlers=2) as child:
+        child.send_signal(number)
+        code, lines, errors = ended(folder, child)
+    assert (code, lines.count("finished")) == (expected, lines.count("started")), errors
+    assert "Exception in thread" not in errors and "run-outside-main-thread" not in errors
+    with streamlog.open(folder / "data", sync="off") as cluster:
+        for name, kind in (("main", main), ("other", other)):
+            group = cluster.consumer_group(name) if kind == "streams" else cluster.share_group(name)
+            assert sum(group.offsets().values())
+
+
+def test_run_outside_the_main_thread_warns_and_finishes_on_ctrl_c(folder):
+    program = f"""{TWO_RUNS}
+with opened() as cluster:
+    threading.Thread(target=queue, args=["other"]).start()
+    say("finished")
+    time.sleep(99)
+"""
+    with started(folder, program) as child:
+        waiting.until(lambda: "[run-outside-main-thread]" in (folder / "errors").read_text(), seconds=SECONDS)
+        child.send_signal(signal.SIGINT)
+        code, lines, _ = ended(folder, child)
+    assert (code, lines.count("finished")) == (-signal.SIGINT, lines.count("started") + 1)
+
+
+def test_own_handler_that_stops_the_runs_gets_no_warning(folder):
+    program = """
+        signals.unguarded_runs.start_bare_thread = lambda watch: watch()
+        with opened() as cluster:
+            group = cluster.share_group("g", ["in"])
+            signal.signal(signal.SIGTERM, lambda *_: group.stop())
+            thread = threading.Thread(target=group.run, args=[lambda job: say("started")])
+            thread.start()
+            while thread.is_alive():
+                thread.join(0.1)
+        """
+    code, _, errors = terminated(folder, program)
+    assert (code, errors) == (0, "")
+
+
+def test_second_ctrl_c_cancels_an_async_handler(folder):
+    program = """
+        async def handler(job):
+            say("started")
+            while not signals._process.owes_interrupt:
+                await asyncio.sleep(0.01)
+            signal.raise_signal(signal.SIGINT)
+            await asyncio.Event().wait()
+
+        async def main():
+            async with streamlog.aio.open("data", sync="off") as cluster:
+                usual = signal.getsignal(signal.SIGINT)
+                await cluster.share_group("earlier", ["in"]).run(id, stop_at_end=True)
+                assert signal.getsignal(signal.SIGINT) is usual
+                await cluster.share_group("g", ["in"]).run(handler)
+
+        asyncio.run(main())
+        """
+    with started(folder, program) as child:
+        child.send_signal(signal.SIGINT)
+        assert ended(folder, child)[:2] == (-signal.SIGINT, ["started"])

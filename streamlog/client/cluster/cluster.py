@@ -121,7 +121,13 @@ class Cluster(
 
     def __exit__(self, kind: object, exception: BaseException | None, traceback: object) -> None:
         try:
-            self._close(exit_exception=exception)
+            try:
+                if isinstance(exception, KeyboardInterrupt):
+                    from streamlog.runtime.signals import stop_threads_after
+
+                    stop_threads_after(exception)  # their current records need the cluster
+            finally:
+                self._close(exit_exception=exception)
         except Exception as error:
             if exception is None:
                 raise

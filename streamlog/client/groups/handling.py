@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from streamlog.client.groups.batches import BatchWorker
 from streamlog.client.groups.worker import GroupWorker, Run, complete, unawaited_error
+from streamlog.runtime.signals import stop_threads_after
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
@@ -91,6 +92,7 @@ class GroupRun(Run):
         except BaseException as error:  # Ctrl-C in the waiting thread
             self._first_error = self._first_error or error
             self.stop()
+            stop_threads_after(error, waits=False)
             self._close_idle(members)
             self._wait_for(members, tasks)
         if self._first_error is not None:
