@@ -240,7 +240,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
                 "skip_if_unfinished is not available on Apache Kafka, where a job that waits for a retry counts as "
                 "finished; omit it"
             )
-        if skip_if_unfinished and topic not in self._groups.topics(self.group_id):
+        if skip_if_unfinished and name_of(topic) not in self._groups.topics(self.group_id):
             reject_argument(
                 "topic", topic, "a topic that this group reads, because skip_if_unfinished is set"
             )
