@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Callable, Generator, Mapping
+from collections.abc import AsyncIterator, Callable, Generator, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from re import Pattern
@@ -183,6 +183,9 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
 
     def __repr__(self) -> str:
         return f"<aio {repr(self._blocking)[1:]}"
+
+    def __reduce__(self) -> Any:
+        return self._blocking.__reduce__()  # it raises an error with advice
 
     async def __aenter__(self) -> Self:
         self._blocking._check_open()
@@ -744,6 +747,9 @@ class Topic(TopicInfo[K, V]):
 
     def __getitem__(self, number: int) -> Partition:
         return self._make_partition(self._blocking[number].number)
+
+    def __iter__(self) -> Iterator[Partition]:
+        return iter(self.partitions)
 
     @property
     def partitions(self) -> tuple[Partition, ...]:

@@ -9,7 +9,7 @@ Invariants:
  2. Records logged by streamlog itself, or by a sink that reads the same topic, are ignored. Otherwise each
     record would trigger another one.
  3. The queue is flushed when the cluster is closed and when the interpreter exits.
- 4. A forked child starts with an empty queue. Unless the cluster is shared, its records are dropped and counted.
+ 4. A forked child starts with an empty queue. Unless the cluster is shared, its records are dropped with a warning.
 
 Modeled on `logging.handlers.QueueHandler`. Field names follow the Elastic Common Schema.
 """
@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.client.cluster.internals import before_closing, is_shared, runtime_of
 from streamlog.client.cluster.worker_exit import worker_exit
 from streamlog.connectors.running.connector import TOPICS_READ
@@ -123,6 +124,11 @@ class LogHandler(logging.Handler):
         is_full = self._added_bytes - self._taken_bytes + len(value) > self._buffer_memory
         if is_full or not is_usable:
             self._discarded += 1
+            if not (is_usable or self._is_closed):
+                message = "its LogHandler drops the records of this forked process"
+                if text := pitfalls.record("log-handler-after-fork", f"topic {self._topic!r}", message):
+                    # A log message would be lost too if this is the only handler.
+                    warnings.warn(text, RuntimeWarning, stacklevel=1)
             if self._may_warn and not sys.is_finalizing():
                 self._may_warn = False
                 warnings.warn(

@@ -43,6 +43,9 @@ LATE_OR_MISSING = {
     "Producer": set(),
     "Consumer": set(),
     "ConsumerGroup": set(),
+    "EventStore": set(),
+    "ShareConsumer": set(),
+    "ShareGroup": set(),
 }
 
 
@@ -268,6 +271,27 @@ def test_asyncio_classes_mirror_the_blocking_api(name: str) -> None:
         if inspect.isfunction(blocking_method) and inspect.isfunction(async_method):
             wanted = list(inspect.signature(blocking_method).parameters)
             assert list(inspect.signature(async_method).parameters) == wanted, method
+
+
+@pytest.mark.parametrize("name", sorted(LATE_OR_MISSING))
+def test_asyncio_classes_have_the_same_special_methods(name: str) -> None:
+    def special(cls: type) -> set[str]:
+        return {
+            method for method, _ in inspect.getmembers(cls, inspect.isfunction) if method.startswith("__")
+        }
+
+    awaited = {"__enter__": "__aenter__", "__exit__": "__aexit__", "__next__": "__anext__"}
+    if name.endswith("Consumer"):
+        awaited["__iter__"] = "__aiter__"
+    wanted = {awaited.get(method, method) for method in special(getattr(streamlog, name))}
+    assert wanted - special(getattr(streamlog.aio, name)) == set()
+
+
+@in_loop
+async def test_topic_iterates_over_its_partitions() -> None:
+    async with streamlog.aio.open(":memory:") as cluster:
+        topic = await cluster.create_topic("orders", 2)
+        assert [(partition.number, await partition.read()) for partition in topic] == [(0, []), (1, [])]
 
 
 def test_import_streamlog_does_not_import_asyncio() -> None:

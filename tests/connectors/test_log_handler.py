@@ -174,6 +174,7 @@ def test_fork_and_interpreter_exit(tmp_path: Path, end: str) -> None:
         timeout=120,
     )
     assert (done.returncode, done.stdout) == (0, "1\n"), done.stderr
+    assert done.stderr.count("[log-handler-after-fork]") == 1
     with streamlog.open(tmp_path / "data") as cluster:
         messages = [line["message"] for line in lines(cluster)]
     assert [message for message in messages if message != "parent"] == [str(number) for number in range(500)]

@@ -26,4 +26,9 @@ PITFALLS: tuple[Pitfall, ...] = (
         "several keys of an event store together, use `append_many` without a transaction.",
         "call",
     ),
+    Pitfall(
+        "log-handler-after-fork",
+        "A forked process cannot use its parent's cluster unless that is shared, so `LogHandler` drops its records.",
+        "Open the directory with shared=True. On Kafka, connect and add the handler after the fork.",
+    ),
 )

@@ -96,11 +96,24 @@ def volume_type(path: AnyPath) -> str | None:
 
 def boot_id() -> str:
     """Return an id that changes when the machine restarts, or "" if the system has none."""
+    if sys.platform == "darwin":
+        return _sysctl(b"kern.bootsessionuuid")
     try:
         with open("/proc/sys/kernel/random/boot_id", "rb", buffering=0) as file:
             return file.read().decode().strip()
     except OSError:
         return ""
+
+
+def _sysctl(name: bytes) -> str:
+    """Return a short string from the macOS kernel, or "" if it cannot be read."""
+    try:
+        import ctypes
+    except ImportError:  # Python was built without it
+        return ""
+    value, size = ctypes.create_string_buffer(64), ctypes.c_size_t(64)
+    failed = ctypes.CDLL(None).sysctlbyname(name, value, ctypes.byref(size), None, ctypes.c_size_t(0))
+    return "" if failed else value.value.decode()
 
 
 def errno_of(code: int) -> int:
