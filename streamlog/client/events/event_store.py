@@ -287,7 +287,7 @@ class EventStore(Generic[K, V]):
             try:
                 offset = appender.append(self.name, number, conditional(batch.seal(), conditions), timeout_ms)
             except VersionConflictError as error:
-                change = changes[error.facts.get("condition", 0)]
+                change = changes[cast(int, error.facts.get("condition", 0))]
                 raise self._conflict(change.key, change.expected, error.actual) from None
             except RecordTooLargeError as error:
                 raise too_large_error(self.name, number, error.size_bytes, error.allowed_bytes) from None
