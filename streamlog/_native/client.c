@@ -155,6 +155,7 @@ static PyObject *send(PyObject *self, PyObject *const *args, size_t flags, PyObj
         else
             is_supported = 0;
     }
+    is_supported = is_supported && (value != Py_None || key == Py_None); /* Python checks where tombstones go */
     PyObject *buffer = is_supported && is_bytes_or_none(key) && is_bytes_or_none(value) ? Py_XNewRef(plain_buffer(args[0], args[1])) : NULL;
     PyObject *future = buffer == NULL ? NULL : append_record(args[0], buffer, key, value);
     Py_XDECREF(buffer);

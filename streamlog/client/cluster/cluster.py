@@ -446,13 +446,17 @@ class Cluster(
     def _make_producer(self, config: ProducerConfig, loop: CallersLoop | None = None) -> Producer:
         """Create a producer from parsed options. `loop` is the caller's event loop, which must not block."""
         from streamlog.client.producing.producer import Producer  # lazy: speeds up programs that only read
+        from streamlog.client.producing.tombstones import TombstoneCheck
         from streamlog.client.record_serdes import RecordSerializer
 
         self._check_open()
         serializer = RecordSerializer(config.key_serializer, config.value_serializer, self)
         backend, lifeline = self._clients.producer(config, loop), Lifeline()
-        producer = Producer(backend, self._producers.remove, None, serializer)
-        handle = Producer(backend, lambda _: self._producers.remove(producer), lifeline, serializer)
+        tombstones = TombstoneCheck(self, config.partitioner, may_block=loop is None)
+        producer = Producer(backend, self._producers.remove, None, serializer, tombstones)
+        handle = Producer(
+            backend, lambda _: self._producers.remove(producer), lifeline, serializer, tombstones
+        )
         self._producers.add(producer, handle, lifeline)
         return handle
 

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.lifeline import Lifeline
     from streamlog.client.producing.backend import ProducerBackend
+    from streamlog.client.producing.tombstones import TombstoneCheck
     from streamlog.client.record_serdes import RecordSerializer
     from streamlog.client.transactions.transaction import Transaction
     from streamlog.config.durations import Seconds
@@ -75,6 +76,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         on_close: Callable[[Producer], object],
         lifeline: Lifeline | None,
         serializer: RecordSerializer,
+        tombstones: TombstoneCheck,
     ) -> None:
         config = backend.config
         self._lifeline = lifeline
@@ -82,7 +84,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         # `send` looks for a topic's buffer here first. It is empty if every record must go to the backend.
         self._topics = backend.topics
         self._on_close = on_close
-        self._serializer = serializer
+        self._serializer, self._tombstones = serializer, tombstones
         self._default_timeout_ms = config.delivery_timeout_ms + DELIVERY_GRACE_MS
 
     def __repr__(self) -> str:
@@ -197,6 +199,8 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         size = RECORD_OVERHEAD_BYTES if data is None else len(data) + RECORD_OVERHEAD_BYTES
         if key_data is not None:
             size += len(key_data)
+            if data is None and partition is None:
+                self._tombstones.note(buffer)
         if partition is not None:
             partition = buffer.checked_partition(partition)
         elif buffer.hashes and key_data is not None:
@@ -274,7 +278,10 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             keys, values = serializer.columns(name, keys, values)
         if not are_bytes or serializer.converts:
             keys, values = checked_columns(keys, values)
-        now_ms = self._backend.buffer_of(name).wall_ns() // 1_000_000
+        buffer = self._backend.buffer_of(name)
+        if buffer.topic_config.compacts and None in values:
+            self._tombstones.note(buffer)
+        now_ms = buffer.wall_ns() // 1_000_000
         sent = self._backend.append_columns(name, Outgoing(keys, values, now_ms), None)
         return sent if written is None else joined([written, sent])
 
@@ -354,6 +361,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         forks.notice()
         self._backend.check_open()
         self._backend.flush(milliseconds("flush", timeout, self._default_timeout_ms))
+        self._tombstones.finish()
 
     def close(self, timeout: Seconds | None = None, **others: NoReturn) -> None:
         """Abort any open transaction, flush buffered records and close the producer.
@@ -400,6 +408,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             if self._backend.is_closed:
                 self._on_close(self)
                 backend.expired.report()
+                self._tombstones.finish()
 
     def transaction(self, consumer: Consumer | None = None) -> Transaction:
         """Create a transaction for use in a `with` statement.

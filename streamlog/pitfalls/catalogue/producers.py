@@ -31,4 +31,10 @@ PITFALLS: tuple[Pitfall, ...] = (
         "A forked process cannot use its parent's cluster unless that is shared, so `LogHandler` drops its records.",
         "Open the directory with shared=True. On Kafka, connect and add the handler after the fork.",
     ),
+    Pitfall(
+        "tombstones-miss-values",
+        "A compacted topic has keys that another partitioner placed, or that are older than its last partitions. "
+        "Tombstones then go to other partitions, and the values are never deleted.",
+        "Send each tombstone to every partition, with `partition=`.",
+    ),
 )
