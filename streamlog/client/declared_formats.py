@@ -13,6 +13,7 @@ from streamlog.errors.wording import invalid_argument
 from streamlog.values.class_shapes import encoding_of_type
 from streamlog.values.descriptions import TEXT, Encoding
 from streamlog.values.foreign_types import union_members
+from streamlog.values.keys import text_of
 from streamlog.values.shapes import TypeShape
 
 _PARSERS: Final[dict[type, Callable[[str], Any]]] = {int: int, UUID: UUID, date: date.fromisoformat}
@@ -58,7 +59,7 @@ def _text_serde(cls: type) -> serde.Serde[Any]:
         return str(key.value if isinstance(key, Enum) else key).encode()
 
     return serde.TypedSerde(
-        serialize, lambda data: parse(data.decode()), f"text({cls.__name__})", of_type=cls
+        serialize, lambda data: parse(text_of(data).decode()), f"text({cls.__name__})", of_type=cls
     )
 
 

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
+from streamlog import pitfalls
 from streamlog.client.rows import ResultWarning
 from streamlog.errors import ReadOnlyError
 
@@ -31,6 +32,13 @@ def warn(warnings: Iterable[ResultWarning]) -> None:
     """Attach warnings to the result of the current statement."""
     if (collected := _warnings.get()) is not None:
         collected.update(dict.fromkeys(warnings))
+
+
+def warn_by_name(name: str, subject: str, message: str, topic: str, remedy: str | None = None) -> None:
+    """Attach a named warning about a topic to the result of the current statement, unless it is ignored."""
+    if not pitfalls.is_ignored(name):
+        pitfalls.record(name, subject, message, count=0, remedy=remedy)
+        warn([ResultWarning(pitfalls.describe(name, subject, message, remedy), 0, topic)])
 
 
 @contextmanager

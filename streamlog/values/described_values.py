@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from copy import deepcopy
 from typing import Any, Final
+from uuid import UUID
 
 import msgspec
 
 from streamlog.values.descriptions import Encoding
-from streamlog.values.keys import text_of
+from streamlog.values.keys import KEY_ENCODER, text_of, value_of
 from streamlog.values.numbers import DECODER
-from streamlog.values.shapes import Convert, to_json, with_defaults
+from streamlog.values.shapes import Convert, from_json, to_json, with_defaults
 
+BINARY_FORMATS: Final = ("int64", "msgpack")
 UNDECODABLE: Final = (ValueError, msgspec.DecodeError, RecursionError)
 """The errors for data that does not have the described format."""
 
@@ -32,10 +35,54 @@ def decoder_of(encoding: Encoding | None) -> Callable[[bytes], Any] | None:
     return decode if complete is None else lambda data: complete(decode(data))
 
 
+def readable(data: bytes | None, encoding: Encoding | None) -> bytes | None:
+    """Return data of a binary format as JSON. Other data, and data that does not fit, is returned unchanged."""
+    if data is not None and encoding is not None and encoding.format in BINARY_FORMATS:
+        with suppress(*UNDECODABLE):
+            return to_json(_DECODERS[encoding.format](data))
+    return data
+
+
+def from_text(text: bytes, encoding: Encoding | None, *, is_key: bool) -> bytes:
+    """Return the bytes that a program would write for a key or value that a user has typed.
+
+    Raises:
+        ValueError: The format is binary, and the text cannot be converted to it. Other text is kept as it is.
+    """
+    if encoding is None or encoding.window_ms is not None:
+        return text
+    try:
+        return _encoded(text, encoding, is_key)
+    except (*UNDECODABLE, OverflowError) as error:
+        is_stored_form = not text.decode("latin-1").isprintable() and readable(text, encoding) is not text
+        if encoding.format in BINARY_FORMATS and not is_stored_form:
+            raise ValueError(
+                f"the topic's {'keys' if is_key else 'values'} are {encoding}: {error}"
+            ) from None
+        return text
+
+
+def _encoded(text: bytes, encoding: Encoding, is_key: bool) -> bytes:
+    format, kind = encoding.format, encoding.shape.kind
+    if format == "int64":
+        return int(text).to_bytes(8, "big", signed=True)
+    if format == "text" and kind in ("long", "uuid"):
+        return str(int(text) if kind == "long" else UUID(text.decode())).encode()
+    if format == "json" and is_key:
+        return KEY_ENCODER.encode(value_of(text))
+    if format != "msgpack":
+        return text
+    value = value_of(text) if is_key else DECODER.decode(text)
+    convert = from_json(encoding.shape)
+    return msgspec.msgpack.encode(value if convert is None else convert(value), order="deterministic")
+
+
 def split_window(key: bytes, encoding: Encoding) -> tuple[bytes, int, int]:
     """Return a windowed key without its window, and the window's start and end in ms. Raises ValueError."""
     plain, _, span = key.rpartition(b"@")
     start, _, end = span.partition(b"-")
+    if encoding.calendar is not None:
+        return plain, *encoding.calendar.span(int(start))
     return plain, int(start), int(end) if end else int(start) + (encoding.window_ms or 0)
 
 

@@ -18,11 +18,12 @@ as `custom`.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.values.calendars import Calendar
 from streamlog.values.shapes import ANY, Field, TypeShape
 
 TABLE: Final = "table"
@@ -44,6 +45,8 @@ class Encoding(msgspec.Struct, frozen=True, omit_defaults=True):
     """The classes of such a union, by the text of their tag. `shape` has the fields of all of them."""
     window_ms: int | None = None
     """If each key ends with `@START`, the size of that window. It is 0 if they end with `@START-END`."""
+    calendar: Calendar | None = None
+    """The periods of calendar windows, which differ in size."""
 
     def __str__(self) -> str:
         is_implied = self.shape.kind in ("any", "record") or self.format == "int64" or self == TEXT
@@ -75,6 +78,12 @@ class Description(msgspec.Struct, frozen=True, omit_defaults=True):
         """The fields of the values, if a class has declared them."""
         return () if self.value is None else self.value.shape.fields
 
+    def summary(self) -> dict[str, Any]:
+        """Return the description in the words that commands and the console show."""
+        parts = {"kind": self.kind, "key": self.key, "value": self.value}
+        columns = {field.name: type_name(field.shape) for field in self.columns}
+        return {**{name: str(part or "unknown") for name, part in parts.items()}, "columns": columns}
+
 
 def type_name(shape: TypeShape) -> str:
     """Return the name of a type as users see it."""
@@ -100,7 +109,7 @@ def merged(descriptions: Sequence[Description]) -> Description:
 
 def _common_encoding(given: Iterable[Encoding | None]) -> Encoding | None:
     encodings = [encoding for encoding in given if encoding is not None]
-    if len({(encoding.format, encoding.window_ms) for encoding in encodings}) != 1:
+    if len({(encoding.format, encoding.window_ms, encoding.calendar) for encoding in encodings}) != 1:
         return None
     typed = [encoding for encoding in encodings if encoding.shape != ANY] or encodings
     versions: dict[str, list[TypeShape]] = {}

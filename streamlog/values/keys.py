@@ -50,6 +50,13 @@ def text_of(key: bytes) -> bytes:
     return key
 
 
+def plain_forms(value: Any) -> tuple[bytes, ...]:
+    """Return the keys that a lookup tries, so that a UUID, date or enum and its text find each other."""
+    key = written_key(value)
+    other = KEY_ENCODER.encode(value) if isinstance(value, str) else text_of(key)
+    return (key,) if other == key else (key, other)
+
+
 def is_typed_string(key: bytes) -> bool:
     """Return whether a key is the text of a UUID, date, time or decimal, without quotes."""
     return _TYPED_STRING.fullmatch(key) is not None

@@ -41,8 +41,8 @@ TIMEOUT_MS: Final = 30_000
 class _Stored:
     """The descriptions that one topic has now."""
 
-    def __init__(self, cluster: Cluster, topic: str) -> None:
-        self._cluster, self._topic = cluster, topic
+    def __init__(self, cluster: Cluster, topic: str, *, warns: bool = True) -> None:
+        self._cluster, self._topic, self._warns = cluster, topic, warns
         self.by_key: dict[bytes, Description] = {}
         """The descriptions, oldest first."""
         self._outdated: list[bytes] = []
@@ -63,7 +63,8 @@ class _Stored:
         except UnknownTopicOrPartitionError:
             return {}
         except AuthorizationError as error:
-            self._warn("read", error)
+            if self._warns:
+                self._warn("read", error)
             return {}
 
     def key_of(self, description: Description) -> bytes:
@@ -105,13 +106,24 @@ def descriptions_of(cluster: Cluster, topic: str) -> list[Description]:
     return list(_Stored(cluster, topic).by_key.values())
 
 
-def description_of(cluster: Cluster, topic: str) -> Description | None:
-    """Return what a topic holds, or None if it does not exist or no writer has described it. This creates nothing."""
+def description_of(cluster: Cluster, topic: str, *, waits: bool = True) -> Description | None:
+    """Return what a topic holds, or None if it does not exist or no writer has described it.
+
+    This creates nothing. Unless `waits` is true, it also returns None while the descriptions have no leader.
+    """
     try:
+        if not waits and cluster.topic(FLOW_TOPIC)[0].leader is None:
+            return None
         descriptions = descriptions_of(cluster, topic)
-    except UnknownTopicOrPartitionError:
+    except (UnknownTopicOrPartitionError, AuthorizationError):
         return None
     return merged(descriptions) if descriptions else None
+
+
+def declaration_of(cluster: Cluster, topic: str) -> Description | None:
+    """Return a topic's description if a program has declared it. Clients that handle raw records use only these."""
+    description = description_of(cluster, topic, waits=False)
+    return description if description is not None and description.is_declared else None
 
 
 def describe(cluster: Cluster, topic: str, description: Description, *, replaces_own: bool = False) -> None:
@@ -122,6 +134,20 @@ def describe(cluster: Cluster, topic: str, description: Description, *, replaces
     stored = _Stored(cluster, topic)
     own = [key for key, earlier in stored.by_key.items() if earlier.source == description.source != ""]
     stored.write([description], own if replaces_own else ())
+
+
+def describe_output(cluster: Cluster, topic: str, description: Description, *, is_created: bool) -> None:
+    """Describe an output of an application or query, if it is a table in a new topic, or keep its description true.
+
+    The program may have been edited, or the topic may belong to another writer, with whom it then disagrees.
+    """
+    if is_created:
+        is_needed = description.kind is not None
+    else:
+        stored = _Stored(cluster, topic, warns=False).by_key.values()
+        is_needed = bool(stored) and not any(earlier.is_declared for earlier in stored)
+    if is_needed:
+        describe(cluster, topic, description, replaces_own=True)
 
 
 def declare(cluster: Cluster, topic: str, declaration: Description, *, replace: bool) -> None:

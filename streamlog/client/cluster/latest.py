@@ -82,8 +82,13 @@ class LatestRecords:
 def warn_of_missing_keys(topic: str, count: int) -> None:
     """Warn that a table has ignored this many records of its topic, if there are any."""
     if count:
-        message = f"it is read as a table, which ignored {plural(count, 'record')} without a key"
-        pitfalls.warn("table-records-without-keys", f"topic {topic!r}", message, count=count)
+        pitfalls.warn(*missing_keys_warning(topic, count), count=count)
+
+
+def missing_keys_warning(topic: str, count: int) -> tuple[str, str, str]:
+    """Return the name, the subject and the message of that warning."""
+    message = f"it is read as a table, which ignored {plural(count, 'record')} without a key"
+    return "table-records-without-keys", f"topic {topic!r}", message
 
 
 def at_offsets(part: Columns, offsets: set[int]) -> Columns:

@@ -5,6 +5,7 @@ day > '2026-01-05'     A string constant is parsed once, as the type that it is 
 rowtime > '2026-01'    A string constant is a timestamp next to the columns that hold milliseconds.
 text > '2026-01-05'    Strings are compared as times next to such a constant; see `time_strings`.
 day LIKE '2026-%'      A number, date or time read from CSV is converted where a string is expected.
+is_staff = 1           A boolean that its database stores as 0 or 1 is an integer next to a number.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from streamlog.sql.functions.types import (
     BIGINT,
     BOOLEAN,
     DECIMAL,
+    INTEGER_BOOLEAN,
     MOMENTS,
     STRING,
     TEMPORAL,
@@ -99,6 +101,8 @@ class Coercion:
     def together(self, nodes: Sequence[syntax.Expression]) -> list[CompiledExpression]:
         """Compile operands. If one of them is a DECIMAL, so are the literals in the others."""
         operands = [self._compiler.compile(node) for node in nodes]
+        if any(operand.type.is_number for operand in operands):
+            operands = list(map(self.as_number, operands))
         if self.is_exact or not any(operand.type.contains("DECIMAL") for operand in operands):
             return operands
         return [
@@ -124,6 +128,10 @@ class Coercion:
     ) -> list[CompiledExpression]:
         """Compile an operand and the values that it is compared with. `is_list` is true for IN."""
         first, *others = self.together(nodes)
+        if first.type == BOOLEAN and all(other.type.is_number for other in others):
+            # The result of a persistent query no longer shows that its column came from such a database.
+            is_flag = all(self._written(node) in (0, 1) for node in nodes[1:])
+            first = self.as_number(replace(first, type=INTEGER_BOOLEAN)) if is_flag else first
         others = [
             self._as_milliseconds(node, operand, nodes[0], first)
             or self._parsed(node, operand, first, is_list)
@@ -226,6 +234,12 @@ class Coercion:
             f"{self._compiler.value(_string)}({operand.source})", STRING, operand.has_null
         )
 
+    def as_number(self, operand: CompiledExpression) -> CompiledExpression:
+        """Convert an `INTEGER_BOOLEAN` to 0 or 1. Return any other operand unchanged."""
+        if operand.type != INTEGER_BOOLEAN:
+            return operand
+        return replace(operand, source=f"{self._compiler.value(_number)}({operand.source})", type=BIGINT)
+
     def arguments(self, function: str, nodes: Sequence[syntax.Expression]) -> list[CompiledExpression]:
         """Compile the arguments of a function."""
         if function in _COMBINE_ARGUMENTS:
@@ -245,6 +259,8 @@ class Coercion:
             arguments = [self._compiler.compile(node) for node in nodes]
         finally:
             self.is_exact = before
+        if function in ("ABS", "ROUND", "SIGN"):
+            return list(map(self.as_number, arguments))
         if function.startswith("REGEXP_EXTRACT"):
             return [self.as_string(argument) for argument in arguments[:2]] + arguments[2:]
         if function in STRING_FUNCTIONS and arguments and not is_parsed(function, arguments[0].type):
@@ -255,6 +271,10 @@ class Coercion:
 def is_parsed(function: str, type: SqlType) -> bool:
     """Return whether a function such as PARSE_DATE is applied to a CSV column that is already a date or time."""
     return function in _PARSE_TIMES and type.is_from_text and not type.is_number
+
+
+def _number(value: SqlValue) -> SqlValue:
+    return int(value) if isinstance(value, bool) else value
 
 
 def _string(value: SqlValue) -> str | None:

@@ -209,6 +209,7 @@ class Compiler:
             self._check(node, operand, "BOOLEAN")
             call = "not {}" if operand.type.name == "BOOLEAN" else f"{self.value(opposite)}({{}})"
             return self._made([operand], call.format, BOOLEAN, makes_null=operand.type.name == ANY)
+        operand = self.coercion.as_number(operand)
         self._check_numbers(node, operand.type)
         call = "-{}" if operand.type.name in _NATIVE else f"{self.value(OPERATORS['-'])}(0, {{}})"
         return self._made([operand], call.format, operand.type, makes_null=operand.type.name == ANY)
@@ -264,6 +265,7 @@ class Compiler:
             return self._made(both, call, moving, makes_null=True)
         if sign == "+" and {left.type.name, right.type.name} == {"STRING", ANY}:
             return self._made(both, call, UNKNOWN, makes_null=True)
+        left, right = both = list(map(self.coercion.as_number, both))
         self._check_numbers(node, left.type, right.type)
         type = type_of_arithmetic(sign, left.type, right.type)
         if sign in "+-*" and left.type.name in _NATIVE and right.type.name in _NATIVE:

@@ -28,7 +28,7 @@ from streamlog.sql.columns.vectors import append_by_key, is_known_uniform, maske
 from streamlog.sql.formats.inference import actual_type
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, SqlAggregate
 from streamlog.sql.functions.registry import is_function, unknown_function
-from streamlog.sql.functions.types import BIGINT, BOOLEAN, DOUBLE, STRING, UNKNOWN, SqlType, promoted
+from streamlog.sql.functions.types import BIGINT, DOUBLE, STRING, UNKNOWN, SqlType, promoted
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing import unsupported
 from streamlog.sql.parsing.tree_transforms import (
@@ -509,7 +509,7 @@ class Plan:
             if node.name in ("COUNT_IF", "BOOL_AND", "BOOL_OR") and types[0].name not in ("BOOLEAN", "ANY"):
                 message = f"{node.name} takes a condition, such as ms > 100, not {types[0]}"
                 raise error_at(self.text, argument.at, argument.width, message)
-            if about.takes_numbers and not types[-1].is_number and types[-1] not in (UNKNOWN, BOOLEAN):
+            if about.takes_numbers and not types[-1].is_number and types[-1].name not in ("ANY", "BOOLEAN"):
                 message = f"{node.name} takes numbers, not {types[-1]}"
                 message += "; convert strings with CAST(... AS DOUBLE)" if types[-1] == STRING else ""
                 raise error_at(self.text, argument.at, argument.width, message)

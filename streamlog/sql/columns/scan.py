@@ -111,6 +111,9 @@ class Scan:
 
     def _parts(self, fields: set[str]) -> Iterator[Columns]:
         topic, times = self._topic, self._ranges["timestamp"]
+        if topic.current_rows is not None:
+            yield from topic.current_rows
+            return
         partitions = [
             TopicPartition(topic.name, number)
             for start, end in intersection(self._ranges["partition"], [(0, topic.partitions)])

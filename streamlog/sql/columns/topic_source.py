@@ -4,6 +4,7 @@
     {"level": "INFO", "ms": 4}                                        level, ms
     [Sun Dec 04 04:47:44 2005] [error] mod_jk child workerEnv ...     time, level, message (see `log_lines`)
     data with a registered schema                                     its fields (see `schema_values`)
+    an instance of a declared class                                   its fields (see `described`)
     anything else                                                     value
 
 Every topic also has the pseudo-columns in `OF_RECORDS`. A declared column replaces a pseudo-column of the same
@@ -64,6 +65,7 @@ from streamlog.streams.rows.typedefs import AnyStream
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
+    from streamlog.sql.formats.described import Reading
     from streamlog.sql.formats.schema_sample import SchemaSample
     from streamlog.sql.persistent.catalogue.keys import KeyLayout
     from streamlog.streams.app import Streams
@@ -126,6 +128,7 @@ class TopicSource:
         event_time: EventTime | None = None,
         cluster: Cluster | None = None,
         value_version: int | None = None,
+        reading: Reading | None = None,
     ) -> None:
         """Create a source, sampling the topic if it has no declared schema.
 
@@ -140,7 +143,13 @@ class TopicSource:
             semantics: The rules of a stored query, or None for a new one.
             event_time: The column that replaces the timestamps of the records.
             cluster: The cluster whose schema registry may determine the columns, and that reports added partitions.
+            reading: The topic's description, if it has one and no declared schema.
         """
+        self.reading = reading
+        self.described_keys = None if reading is None else reading.key_layout()
+        """The layout that decodes the pseudo-column `key`, if the description gives it one."""
+        self.current_rows: list[Columns] | None = None
+        """The rows of a described table, if they were read to infer its columns."""
         self.name, self.partitions, self.event_time = topic, partitions, event_time
         self._cluster = cluster
         self.semantics = SEMANTICS if semantics is None else semantics
@@ -157,7 +166,7 @@ class TopicSource:
         """The key and headers of the first sampled row of a database table."""
         self._text_columns: dict[str, str] = {}
         """The field of each hidden column that holds unparsed CSV cells."""
-        self._inference = Inference(remembered, semantics)
+        self._inference = Inference(remembered, semantics, reading is not None)
         self._is_stored = semantics is not None
         self._warnings = SampleWarnings()
         self.registered: SchemaSample | None = None
@@ -193,7 +202,10 @@ class TopicSource:
         if columns_win:
             lower = {name.lower() for name in regular}
             taken |= lower if self.is_declared else lower.intersection(OVERRIDABLE)
-        self._pseudo = {name: type for name, type in OF_RECORDS.items() if name not in taken}
+        pseudo = OF_RECORDS | dict.fromkeys(("value", "rowvalue"), layout.values.entire_type)
+        if self.reading is not None:
+            pseudo |= dict.fromkeys(("key", "rowkey"), self.reading.key_type)
+        self._pseudo = {name: type for name, type in pseudo.items() if name not in taken}
         known = regular | self._pseudo | dict.fromkeys(self._text_columns, STRING)
         self.columns: dict[str, SqlType] = {name: known[name] for name in (*layout.shown, *known)}
         """All columns that a query can refer to, with their types."""
@@ -210,7 +222,7 @@ class TopicSource:
         """Return whether a column was inferred from CSV cells, whose text `text_column` can provide."""
         type, values = self.columns[column], self._layout.values
         is_csv = not self.is_declared and isinstance(values, JsonValues) and values.has_cell_types
-        return type.is_from_text or (is_csv and type.name == "BOOLEAN")
+        return column not in self._pseudo and (type.is_from_text or (is_csv and type.name == "BOOLEAN"))
 
     def text_column(self, field: str) -> str:
         """Add a hidden column with the unparsed CSV cells of a field, and return its name."""
@@ -253,8 +265,12 @@ class TopicSource:
 
     @property
     def has_keys(self) -> bool:
-        """Whether any sampled record has a key."""
-        return self._inference.has_keys
+        """Whether any sampled record has a key, or the topic was declared with a key format."""
+        reading = self.reading
+        is_declared = (
+            reading is not None and reading.description.is_declared and reading.key_format != "bytes"
+        )
+        return self._inference.has_keys or is_declared
 
     @property
     def has_registered_keys(self) -> bool:
@@ -327,9 +343,19 @@ class TopicSource:
         return values.columns if isinstance(values, JsonValues) and not self.is_declared else {}
 
     def _sample(self) -> None:
-        seen = 0
-        for part in self._parts({"key", "value", "headers"}, SAMPLE_RECORDS):
-            self._inference.add(part if self.registered is None else self.registered.add(part))
+        seen, fields = 0, {"key", "value", "headers"}
+        if (
+            self.reading is not None
+            and self.reading.is_table
+            and self.reading.has_plain_rows
+            and not self._is_stored
+        ):
+            # Replaced rows may have columns or types that a migration has since changed.
+            self._use_inferred()
+            self.current_rows = list(self._rows(fields | {"timestamp"}, self._parts))
+        current = [part.between(0, min(len(part), SAMPLE_RECORDS)) for part in self.current_rows or ()]
+        for part in current or self._parts(fields, SAMPLE_RECORDS):
+            self._add(part)
             if self.first_change is None and part.headers and is_change(part.headers[0]):
                 records = zip(part.keys or (), part.values or (), part.headers, strict=True)
                 self.first_change = next(((key, headers) for key, row, headers in records if row), None)
@@ -339,13 +365,20 @@ class TopicSource:
                 break
         self._use_inferred()
 
+    def _add(self, part: Columns) -> None:
+        part = part if self.reading is None else self.reading.as_json(part)
+        self._inference.add(part if self.registered is None else self.registered.add(part))
+
     def _use_inferred(self) -> None:
         values = None if self.registered is None else self.registered.values()
         if self.registered is not None and values is not None and not self.registered.may_lack_fields:
             self.is_sample = False  # the schema has all the columns
-        self._use(
-            TopicLayout(self._inference.values() if values is None else self._inference.of_schema(values))
-        )
+        decoder = self._inference.values() if values is None else self._inference.of_schema(values)
+        if self.reading is None:
+            self._use(TopicLayout(decoder))
+        else:
+            decoder = self.reading.values(decoder) if values is None else decoder
+            self._use(TopicLayout(decoder, is_table=self.reading.is_table, name=self.name))
 
     def widen(self, parts: Iterable[Columns]) -> bool:
         """Infer the schema from more records, and return whether the columns changed.
@@ -354,7 +387,7 @@ class TopicSource:
         """
         before = self.columns, self.shown
         for part in parts:
-            self._inference.add(part if self.registered is None else self.registered.add(part))
+            self._add(part)
         self._use_inferred()
         return (self.columns, self.shown) != before
 
@@ -367,7 +400,7 @@ class TopicSource:
         if not self.is_sample:
             return False
         self.is_sample = False
-        self.widen(self._parts({"key", "value", "headers"}))
+        self.widen(self.current_rows or self._parts({"key", "value", "headers"}))
         return True
 
     # -- reading -----------------------------------------------------------------------------------------
@@ -391,7 +424,8 @@ class TopicSource:
             read: A function that reads the records, if not all of them are needed.
         """
         fields = self._fields(names) - {"offset", "partition"}
-        select = self._rows if self.is_table and not follows else self._timed_parts
+        are_current = read is not None and self.current_rows is not None  # a scan reads those
+        select = self._rows if self.is_table and not (follows or are_current) else self._timed_parts
         for part in select(fields, read or partial(self._parts, follows=follows)):
             yield len(part), self.block(part, names)
         provenance.announce(None)
@@ -425,6 +459,8 @@ class TopicSource:
 
     def captured_table(self) -> str | None:
         """Return the result of `object_keys.selected_table`, if the first keys are objects."""
+        if self.reading is not None:
+            return "" if self.is_table and self.reading.key_format == "row" else None
         keys = self._layout.keys
         if keys is None or not keys.reads_objects or self._layout.values.is_result:
             return None
@@ -531,6 +567,7 @@ class TopicSource:
     def _decode(self, part: Columns, names: Sequence[str], report: Report) -> Block:
         layout = self._layout
         original, part = part, self._self_contained(part)
+        part = part if self.reading is None else self.reading.as_json(part)
         in_values = [name for name in names if name in self._in_values or name in self._renamed]
         block: Block = {}
         if in_values:
@@ -549,6 +586,8 @@ class TopicSource:
                 block[name] = header_column(original, name, *layout.headers[name], report)
             elif _RECORD_FIELDS[name] == "value":
                 block[name] = layout.values.entire(part.values or [], report)
+            elif _RECORD_FIELDS[name] == "key" and self.described_keys is not None:
+                block[name] = self.described_keys.read(part.keys or (), ["key"], report)["key"]
             elif _RECORD_FIELDS[name] == "key" and self.registered is not None and self.registered.has_keys:
                 block[name] = self.registered.keys(part, self._is_stored)
             else:
@@ -600,13 +639,16 @@ class TopicSource:
     def with_keys(self, keys: KeyLayout) -> TopicSource:
         """Return a copy for records whose keys have been converted to another format."""
         converted = copy(self)
-        converted._use(replace(self._layout, keys=keys))
+        if self.described_keys is None:
+            converted._use(replace(self._layout, keys=keys))
+        else:
+            converted.described_keys = keys
         return converted
 
     def rows_as(self, row: type[RowStruct], names: Sequence[str]) -> Format | None:
         """Return a format that decodes the named fields directly into `row`, if the values allow it."""
         values = self._layout.values
-        if not isinstance(values, JsonValues):
+        if type(values) is not JsonValues or (self.reading is not None and self.reading.has_binary_values):
             return None
         if not self.is_declared and any(map(values.uses_cell_types, names)):
             return None

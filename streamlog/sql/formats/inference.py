@@ -14,7 +14,17 @@ from streamlog.files.log_lines import line_of
 from streamlog.files.number_cells import parse_number
 from streamlog.sql.formats.column_decoders import json_values
 from streamlog.sql.formats.value_formats import NATIVE_KINDS, JsonValues, LineValues, ValueDecoder
-from streamlog.sql.functions.types import BIGINT, BYTES, STRING, TEMPORAL, TYPES_BY_KIND, UNKNOWN, SqlType
+from streamlog.sql.functions.types import (
+    BIGINT,
+    BOOLEAN,
+    BYTES,
+    INTEGER_BOOLEAN,
+    STRING,
+    TEMPORAL,
+    TYPES_BY_KIND,
+    UNKNOWN,
+    SqlType,
+)
 from streamlog.sql.semantics import Semantics
 from streamlog.values.inference import KINDS, MIXED, common_kind
 
@@ -35,13 +45,18 @@ Found = str | dict[str, SqlType]
 class Inference:
     """The schema of the records that have been added so far."""
 
-    def __init__(self, remembered: Found | None, semantics: Semantics | None) -> None:
+    def __init__(
+        self, remembered: Found | None, semantics: Semantics | None, is_described: bool = False
+    ) -> None:
         """Start with no records.
 
         Args:
             remembered: The schema that was inferred when a stored query was created.
             semantics: The rules of that query, or None if the query is not stored.
+            is_described: Whether the topic has a description. Its booleans may then be stored as 0 and 1.
         """
+        self._is_described = is_described
+        self._integer_booleans: set[str] = set()
         self._remembered, self._semantics = remembered, semantics
         self.has_keys = False
         self._has_cell_types = False
@@ -84,7 +99,9 @@ class Inference:
         for name, kind in types.types.items():
             if types.is_native:
                 self._declared[name] = NATIVE_KINDS.get(kind, kind)
-                if kind not in NATIVE_KINDS:
+                if kind == "boolean" and self._is_described and type(row.get(name)) is not bool:
+                    self._integer_booleans.add(name)
+                elif kind not in NATIVE_KINDS:
                     continue
             if name in row:
                 row[name] = types.converters[name](row[name])
@@ -130,7 +147,7 @@ class Inference:
             inferred = self._mixed_type(name)
         if name in self._from_text and (inferred.is_number or inferred.name in (*TEMPORAL, "BYTES")):
             return replace(inferred, is_from_text=True)
-        return inferred
+        return INTEGER_BOOLEAN if inferred == BOOLEAN and name in self._integer_booleans else inferred
 
     def _mixed_type(self, name: str) -> SqlType:
         """Return the type of a CSV column that is a string in some records only.

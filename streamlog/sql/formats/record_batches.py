@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.latest import LatestRecords, selected_records, warn_of_missing_keys
+from streamlog.client.cluster.latest import LatestRecords, missing_keys_warning, selected_records
 from streamlog.columns import Columns
 from streamlog.files.change_headers import warn_of_truncation
+from streamlog.sql.execution import warn_by_name
 from streamlog.sql.formats import object_keys
 from streamlog.sql.formats.column_decoders import Report, plain, report_losses, strings
 from streamlog.sql.functions.types import SqlType
@@ -32,7 +33,8 @@ def latest_records(
     for part in parts:
         keyless += (part.keys or []).count(None)
         latest.add(part, part.values or (), part.headers or repeat(None), identities=identify(part))
-    warn_of_missing_keys(topic, keyless)
+    if keyless:
+        warn_by_name(*missing_keys_warning(topic, keyless), topic)
     for partition, entries in latest.by_partition():
         rows = [entry for entry in entries if entry[3] is not None]
         if rows:

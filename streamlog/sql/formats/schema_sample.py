@@ -11,7 +11,8 @@ from streamlog.schemas.decoding import Group, Writer, may_be_registered
 from streamlog.schemas.key_subjects import KeySubjects
 from streamlog.schemas.registry import registry_of
 from streamlog.schemas.tables import TopicSchema, key_shapes, latest_keys, latest_version
-from streamlog.sql.formats.schema_values import SchemaValues, columns_of, decoded_or_text
+from streamlog.sql.formats.schema_values import SchemaValues, decoded_or_text
+from streamlog.sql.formats.shape_types import columns_of
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.shapes import Convert, may_be_versions
 from streamlog.values.spellings import first_held, respelling

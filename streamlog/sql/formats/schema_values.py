@@ -22,13 +22,14 @@ from streamlog.schemas.registry import Registry
 from streamlog.schemas.tables import TopicSchema
 from streamlog.sql.conversions import CHANGED
 from streamlog.sql.formats.column_decoders import Report, conformed, from_json, json_value, strings
+from streamlog.sql.formats.shape_types import type_of_shape
 from streamlog.sql.formats.value_formats import ValueDecoder
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import EPOCH
-from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType, loses_values
+from streamlog.sql.functions.types import ANY, SqlType, loses_values
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.values import shapes, times
-from streamlog.values.shapes import Field, TypeShape
+from streamlog.values.shapes import TypeShape
 from streamlog.values.times import in_utc
 from streamlog.values.versions import numbered_like
 
@@ -36,40 +37,7 @@ if TYPE_CHECKING:
     from streamlog.columns import Columns
     from streamlog.record import Headers
 
-_TYPES: Final = {
-    "boolean": "BOOLEAN", "int": "INTEGER", "long": "BIGINT", "double": "DOUBLE", "string": "STRING",
-    "bytes": "BYTES", "date": "DATE", "time": "TIME", "timestamp": "TIMESTAMP", "array": "ARRAY", "map": "MAP",
-    "decimal": "DECIMAL", "record": "STRUCT",
-}  # fmt: skip
-_KINDS: Final = {name: kind for kind, name in _TYPES.items()}
 _TIMES: Final = ("date", "time", "timestamp", "local")
-_SAME_TYPE: Final = {"uuid": "string", "local": "timestamp"}
-
-
-def type_of_shape(shape: TypeShape) -> SqlType:
-    """Return the SQL type that holds the values of a shape exactly."""
-    if shape.kind == "ulong":
-        return SqlType("DECIMAL", precision=20, scale=0)
-    if shape.kind == "any" or (shape.kind == "record" and not shape.fields):
-        return UNKNOWN
-    element = None if shape.element is None else type_of_shape(shape.element)
-    fields = tuple((field.name, type_of_shape(field.shape)) for field in shape.fields)
-    return SqlType(
-        _TYPES[_SAME_TYPE.get(shape.kind, shape.kind)], element, fields, shape.precision, shape.scale
-    )
-
-
-def shape_of_type(type: SqlType) -> TypeShape:
-    """Return the shape for a SQL type."""
-    element = shape_of_type(type.element or UNKNOWN) if type.name in ("ARRAY", "MAP") else None
-    fields = tuple(Field(name, shape_of_type(field_type)) for name, field_type in type.fields)
-    kind = "any" if type.name == "STRUCT" and not fields else _KINDS.get(type.name, "any")
-    return TypeShape(kind, element, fields, type.precision, type.scale)
-
-
-def columns_of(shape: TypeShape) -> dict[str, SqlType]:
-    """Return a column for each field of a record."""
-    return {field.name: type_of_shape(field.shape) for field in shape.fields}
 
 
 def sql_value(value: SqlValue) -> SqlValue:

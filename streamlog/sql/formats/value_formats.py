@@ -29,7 +29,7 @@ from streamlog.sql.formats.column_decoders import (
 from streamlog.sql.formats.typed_json import typed_columns
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import to_timestamp
-from streamlog.sql.functions.types import BIGINT, NESTED, STRING, TIMESTAMP, SqlType
+from streamlog.sql.functions.types import BIGINT, NESTED, STRING, TIMESTAMP, UNKNOWN, SqlType
 from streamlog.sql.typedefs import Column
 from streamlog.values.times import in_utc
 
@@ -55,6 +55,8 @@ class ValueDecoder:
 
     has_schemas = False
     """Whether the values have registered schemas, whose ids may be in the headers."""
+    entire_type = UNKNOWN
+    """The type of the results of `entire`."""
     is_result = False
     """Whether a query wrote the values. Its quotients can have more digits than their type."""
 

@@ -93,6 +93,8 @@ class SqlType(msgspec.Struct, frozen=True):
 UNKNOWN: Final = SqlType(ANY)
 BOOLEAN, INTEGER, BIGINT, DOUBLE, STRING = map(SqlType, ("BOOLEAN", "INTEGER", "BIGINT", "DOUBLE", "STRING"))
 BYTES, DATE, TIME, TIMESTAMP, DECIMAL = map(SqlType, ("BYTES", "DATE", "TIME", "TIMESTAMP", "DECIMAL"))
+INTEGER_BOOLEAN: Final = SqlType("BOOLEAN", is_from_text=True)
+"""A boolean that its database stores as 0 or 1, as SQLite and MySQL do. It can also be used as a number."""
 INTERVAL: Final = SqlType("INTERVAL")
 """The type of INTERVAL literals and timestamp differences. A column cannot be declared with it."""
 TYPES_BY_KIND: Final = {

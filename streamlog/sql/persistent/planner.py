@@ -7,8 +7,10 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
 from msgspec.structs import replace
 
+from streamlog.client.cluster.descriptions import description_of
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.errors import SqlError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import closest
@@ -18,6 +20,7 @@ from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.rare_fields import find_fractions, find_other_spellings, with_rare_fields
 from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.sql.formats.described import Reading
 from streamlog.sql.functions.registry import user_defined
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
@@ -37,6 +40,7 @@ from streamlog.sql.persistent.common.rules import KSQLDB, STANDARD
 from streamlog.sql.persistent.common.subquery_order import check_subquery_order
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
 from streamlog.sql.persistent.nested.query import NestedQuery
+from streamlog.sql.persistent.readings import reading_of
 from streamlog.sql.persistent.simple.join_plan import JoinPlan
 from streamlog.sql.persistent.simple.joins import JoinedSources
 from streamlog.sql.persistent.simple.query import SimpleQuery
@@ -53,6 +57,21 @@ Continuous = SimpleQuery | NestedQuery
 _KEY_VERSION: Final = " key"
 """The suffix of a topic's name under which `CatalogueEntry.found` has the version of its undeclared keys."""
 _VALUE_VERSION: Final = " value"
+_READING: Final = " reading"
+
+
+class _Use(msgspec.Struct, frozen=True):
+    """The query for which sources are resolved, which determines how a described topic is read."""
+
+    query: syntax.Query | None = None
+    wants_rows: bool = False
+    """Whether it is a pull query or fills a table."""
+    before: CatalogueEntry | None = None
+    """The stored query, or the one that is being replaced."""
+    is_new: bool = True
+    """Whether the query comes from a statement rather than from the catalogue."""
+    has_default_rules: bool = False
+    """Whether that statement lacks the property `semantics`."""
 
 
 class Planner:
@@ -76,15 +95,21 @@ class Planner:
         Raises:
             SqlError: No stream, table or topic has that name.
         """
-        return self._resolve(text, source)[1]
+        return self._resolve(text, source, _Use())[1]
 
-    def table(self, text: str, source: syntax.TableReference) -> tuple[TopicSource, bool]:
+    def table(
+        self, text: str, source: syntax.TableReference, pull_query: syntax.Query | None = None
+    ) -> tuple[TopicSource, bool]:
         """Resolve a source name like `source`, and also return whether it is a table."""
-        known, topic = self._resolve(text, source)
-        return topic, known is not None and known.kind == "TABLE"
+        known, topic = self._resolve(text, source, _Use(pull_query, wants_rows=True))
+        return topic, topic.is_table or (known is not None and known.kind == "TABLE")
 
     def topic(
-        self, name: str, known: Declaration | None = None, before: CatalogueEntry | None = None
+        self,
+        name: str,
+        known: Declaration | None = None,
+        before: CatalogueEntry | None = None,
+        reading: Reading | None = None,
     ) -> TopicSource:
         """Return the source for a topic, given its exact name. `before` is the stored query that reads it."""
         nonce = f"{runtime_of(self._cluster).random.getrandbits(128):032x}"
@@ -103,6 +128,7 @@ class Planner:
             event_time=None if known is None else known.event_time,
             cluster=self._cluster,
             value_version=int(value_version) if isinstance(value_version, str) else None,
+            reading=reading,
         )
         source.has_definition = known is not None
         if before is not None and source.registered is not None:
@@ -110,20 +136,37 @@ class Planner:
             source.registered.key_version = int(version) if isinstance(version, str) else None
         return source
 
+    def _reading(self, topic: str, use: _Use, *, may_be_table: bool) -> Reading | None:
+        """Return how to read a topic. A stored query keeps what it chose, even if that was no description."""
+        if use.before is None or not use.before.query or topic not in self.inputs(use.before):
+            description = description_of(self._cluster, topic) if use.is_new else None
+            if description is None or use.query is None or not may_be_table:
+                return None if description is None else Reading(description)
+            return reading_of(description, topic, use.query, use.wants_rows)
+        stored = use.before.found.get(topic + _READING)
+        if not isinstance(stored, str):
+            return None
+        reading = msgspec.json.decode(stored, type=Reading)
+        if use.is_new and (current := description_of(self._cluster, topic)) and current.columns:
+            # A replacement may use the fields that the class has gained.
+            reading = replace(reading, description=replace(reading.description, value=current.value))
+        return reading if may_be_table else Reading(reading.description)
+
     def _resolve(
-        self, text: str, source: syntax.TableReference, before: CatalogueEntry | None = None
+        self, text: str, source: syntax.TableReference, use: _Use
     ) -> tuple[Declaration | None, TopicSource]:
-        known, statements = None, text
+        known, statements, before = None, text, use.before
         if source.is_topic:
             if source.name not in self._cluster.topics:
                 raise error_at(text, source.at, source.width, f"there is no topic {source.name!r}")
-            topic = self.topic(source.name)
+            topic = self.topic(source.name, reading=self._reading(source.name, use, may_be_table=False))
         elif (entry := self._catalogue.find(source.name)) is not None and entry.create is not None:
             entry.check_version()
             known, statements = entry.declared.bound(self._cluster), text + entry.create
-            topic = self.topic(known.topic, known, before)
+            reading = self._reading(known.topic, use, may_be_table=False) if known.columns is None else None
+            topic = self.topic(known.topic, known, before, reading)
         elif (name := spelled(source.name, self._cluster.topics)) is not None:
-            topic = self.topic(name, before=before)
+            topic = self.topic(name, None, before, self._reading(name, use, may_be_table=True))
         else:
             raise self._unknown(text, source)
         topic.keeps_copies = (
@@ -150,6 +193,8 @@ class Planner:
         before: CatalogueEntry | None = None,
         kind: str | None = None,
         rules: str | None = None,
+        *,
+        fills_table: bool = False,
     ) -> Continuous:
         """Plan and validate a new query that runs continuously.
 
@@ -160,14 +205,21 @@ class Planner:
             before: The catalogue entry that the query replaces. Its inferred schemas are reused.
             kind: "STREAM" or "TABLE", if the query is to fill one.
             rules: The value of the property `semantics`. Without it, the form of the query decides.
+            fills_table: Whether it is the query of CREATE TABLE AS, which reads the current rows of described tables.
 
         Raises:
             SqlError: The query is invalid.
         """
         keeps_standard = before is not None and before.rules == STANDARD
-        persistent = self._plan(
-            text, query, parameters, before, kind, rules or (STANDARD if keeps_standard else None)
-        )
+        chosen = rules or (STANDARD if keeps_standard else None)
+        use = _Use(query, fills_table, before, has_default_rules=rules is None)
+        try:
+            persistent = self._plan(text, query, parameters, use, kind, chosen)
+        except SqlError:
+            if not any(self._has_current_rows(node, use) for node in sources_of(query)):
+                raise
+            # Some queries are possible only over changes. They were accepted before tables had descriptions.
+            persistent = self._plan(text, query, parameters, replace(use, wants_rows=False), kind, chosen)
         # Earlier releases stored queries that these checks reject, and those queries must still run.
         if isinstance(persistent, SimpleQuery):
             persistent.check_volatile_calls(is_stored=kind is not None)
@@ -177,6 +229,15 @@ class Planner:
         if rules != STANDARD and not keeps_standard:
             check_windowed_keys(text, query, self._is_windowed_stream)
         return persistent
+
+    def _has_current_rows(self, node: syntax.TableReference, use: _Use) -> bool:
+        """Return whether a source is read as a table because one of our writers has described it as one."""
+        reading = self._reading(self._topic_of(node.name), use, may_be_table=not node.is_topic)
+        return reading is not None and reading.is_table and not reading.description.is_declared
+
+    def reads_as_table(self, entry: CatalogueEntry, node: syntax.TableReference) -> bool:
+        """Return whether a stored query reads a source as a table without its having been declared as one."""
+        return self._has_current_rows(node, _Use(before=entry, is_new=False))
 
     def _is_windowed_stream(self, source: syntax.TableReference) -> bool:
         entry = self._catalogue.find(source.name) if source.name and source.query is None else None
@@ -188,11 +249,11 @@ class Planner:
         text: str,
         query: syntax.Query,
         parameters: Parameters,
-        before: CatalogueEntry | None,
+        use: _Use,
         kind: str | None,
         rules: str | None,
     ) -> Continuous:
-        if before is not None:
+        if (before := use.before) is not None:
             before.check_version()
         semantics = SEMANTICS if before is None else before.semantics
         if semantics is not query.semantics:
@@ -205,8 +266,10 @@ class Planner:
         names: list[str] = []
         for node in nodes:
             if not is_nested or node.name.upper() not in map(str.upper, names):
-                sides.append(self._side(text, node, query, before))
+                sides.append(self._side(text, node, query, use))
                 names.append(node.name)
+        if rules is None and any(side.has_current_rows for side in sides):
+            rules = STANDARD  # ksqlDB's rules keep emptied groups, and have no MIN or MAX of a table
         sides = with_key_checks(sides, query, is_nested, None if before is None else before.respelled)
         by_name = {
             name.upper(): replace(side, name=name)
@@ -242,22 +305,15 @@ class Planner:
             if before is None or not sum(source.look_at_all() for source in sources):
                 raise
             persistent = plan()
+        if isinstance(persistent, NestedQuery) and sides and sides[0].has_current_rows:
+            persistent.has_simple_layout = use.has_default_rules and not (is_nested or query.joins)
         persistent.respelled = respelled_sources(sides)
-        persistent.found = {
-            side.source.name: as_text(inferred) for side in sides if (inferred := side.source.found)
-        }
-        for source in (side.source for side in sides):
-            if source.registered is not None and source.registered.key_version is not None:
-                persistent.found[source.name + _KEY_VERSION] = str(source.registered.key_version)
-            if source.registered is not None and source.registered.value_version is not None:
-                persistent.found[source.name + _VALUE_VERSION] = str(source.registered.value_version)
+        persistent.found = _found(sources)
         return persistent
 
-    def _side(
-        self, text: str, node: syntax.TableReference, query: syntax.Query, before: CatalogueEntry | None
-    ) -> QuerySource:
+    def _side(self, text: str, node: syntax.TableReference, query: syntax.Query, use: _Use) -> QuerySource:
         side, entry = (
-            side_of(node, *self._resolve(text, node, before), query),
+            side_of(node, *self._resolve(text, node, use), query),
             self._catalogue.find(node.name),
         )
         return side if entry is None else replace(side, grace_ms=entry.grace_ms)
@@ -269,7 +325,14 @@ class Planner:
             SqlError: The query is invalid.
         """
         kind = self._target(entry).kind
-        return self._plan(entry.query or "", query_of(entry), entry.parameters, entry, kind, entry.rules)
+        return self._plan(
+            entry.query or "",
+            query_of(entry),
+            entry.parameters,
+            _Use(before=entry, is_new=False),
+            kind,
+            entry.rules,
+        )
 
     def outdated_rules(self, entry: CatalogueEntry) -> list[str]:
         """Describe how the rules that a stored query keeps from an earlier release can make its result wrong."""
@@ -359,6 +422,21 @@ class Planner:
         for name in names:
             visit(name, ())
         return list(found.values())
+
+
+def _found(sources: Sequence[TopicSource]) -> dict[str, str | dict[str, str]]:
+    """Return what a query has learned about its undeclared sources, for `CatalogueEntry.found`."""
+    found = {source.name: as_text(inferred) for source in sources if (inferred := source.found)}
+    for source in sorted(
+        sources, key=lambda source: source.is_table
+    ):  # TOPIC 'name' must not replace a table
+        if source.registered is not None and source.registered.key_version is not None:
+            found[source.name + _KEY_VERSION] = str(source.registered.key_version)
+        if source.registered is not None and source.registered.value_version is not None:
+            found[source.name + _VALUE_VERSION] = str(source.registered.value_version)
+        if source.reading is not None:
+            found[source.name + _READING] = msgspec.json.encode(source.reading).decode()
+    return found
 
 
 def _as_flat(query: syntax.Query, sides: Sequence[QuerySource], parameters: Parameters) -> syntax.Query:

@@ -1,7 +1,8 @@
 """Warn when a query reads the changes of a table as if they were its current rows.
 
 The changes of a database table have a header that marks updates and deletes. In a compacted topic, and in the
-output of a streams table, a record replaces the earlier one with its key.
+output of a streams table, a record replaces the earlier one with its key. A described table is normally read as
+its current rows instead; see `persistent.readings`.
 """
 
 from __future__ import annotations
@@ -12,27 +13,22 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import readable_config
 from streamlog.client.cluster.flow_registry import components
-from streamlog.client.rows import ResultWarning
 from streamlog.columns import Columns
 from streamlog.errors import StreamlogError
 from streamlog.files.change_headers import replaces_rows
 from streamlog.files.column_types import types_of
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import TopicSource
-from streamlog.sql.execution import warn
+from streamlog.sql.execution import warn_by_name
 from streamlog.sql.formats import object_keys
-from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.entries import quoted
+from streamlog.sql.persistent.readings import HISTORY_WARNING, asks_for_changes
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
-_NAME: Final = "query-reads-history"
-_OF_HISTORY: Final = ("HEADERS", "ROWOFFSET", "ROWTIME", "LATEST_BY_OFFSET", "EARLIEST_BY_OFFSET")
-"""The columns and functions which show that a query is meant to read changes."""
 _KEYS_MAX: Final = 100_000
 """The number of keys whose updates are detected."""
 
@@ -46,10 +42,9 @@ class RowHistory:
         self._topic = topic
         self.fields: set[str] = set()
         """The parts of the records that `inspected` needs. It is empty if there is nothing to check."""
-        if topic.has_definition or source.is_topic or pitfalls.is_ignored(_NAME):
+        if topic.has_definition or topic.is_table or source.is_topic or asks_for_changes(query):
             return
-        names = (part.name for part in parts_of(query) if isinstance(part, (syntax.Name, syntax.Call)))
-        if any(name.upper() in _OF_HISTORY for name in names):
+        if topic.reading is not None and topic.reading.description.is_declared:
             return
         if topic.first_change is not None:
             self.fields = {"headers"}
@@ -89,8 +84,7 @@ class RowHistory:
                 f"for the history, write FROM TOPIC '{name}'"
             )
         message = "rows were updated or deleted, and the query also reads their earlier versions"
-        pitfalls.record(_NAME, subject, message, count=0, remedy=remedy)
-        warn([ResultWarning(pitfalls.describe(_NAME, subject, message, remedy), 0, name)])
+        warn_by_name(HISTORY_WARNING, subject, message, name, remedy)
 
     def _declaration(self) -> str | None:
         """Return the columns and options of CREATE TABLE, if the topic has a single table with a primary key."""

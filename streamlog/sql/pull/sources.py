@@ -266,7 +266,7 @@ class _Statement:
                 context.catch_up([source.name])
                 stored = context.stores.table(source.name)
             self._sources[key] = (
-                context.planner.table(self._text, source) if stored is None else (stored, True)
+                context.planner.table(self._text, source, self._query) if stored is None else (stored, True)
             )
             if isinstance(topic := self._sources[key][0], TopicSource):
                 find_other_spellings(self._text, topic, self._query)

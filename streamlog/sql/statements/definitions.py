@@ -9,10 +9,13 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from streamlog import pitfalls
+from streamlog.client.cluster.declaring import has_default_expiry
 from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics, readable_config
+from streamlog.client.cluster.descriptions import describe_output
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError, TopicAlreadyExistsError, UnknownTopicOrPartitionError
 from streamlog.sql import syntax
+from streamlog.sql.execution import warn_by_name
 from streamlog.sql.functions.types import DIGITS_MAX, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement, parse
@@ -76,6 +79,13 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
         _check_unused(context, text, made, before)
     _check_inferred_time(context, text, made, known)
     _make_topic(context, text, made, known, 1)
+    if (
+        known.kind == "TABLE"
+        and known.retention_ms is None
+        and has_default_expiry(context.cluster, known.topic)
+    ):
+        message = f"its topic {known.topic!r} deletes records after the default of seven days, and their rows with them"
+        warn_by_name("table-topic-expires", f"table {made.name}", message, known.topic)
     entry = CatalogueEntry(written, semantics_version=semantics.version, versions=versions_of(context, known))
     context.catalogue.put(made.name, entry)
     return done(f"created {made.kind.lower()} {made.name} over topic {known.topic}")
@@ -97,7 +107,15 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     (query,) = parse(made.text)  # Parse it on its own, as it will be when loaded from the catalogue.
     assert isinstance(query, syntax.Query)
     rules, others = split_rules(text, made, made.options)
-    persistent = context.planner.persistent_query(made.text, query, values, before, made.kind, rules)
+    persistent = context.planner.persistent_query(
+        made.text,
+        query,
+        values,
+        before,
+        made.kind,
+        rules,
+        fills_table=made.kind == "TABLE" and "null_keys" not in dict(others),
+    )
     _check_kind(text, made, persistent)
     policy, others = split_policy(text, made, others)
     decision, others = split_decision(text, made, others)
@@ -140,8 +158,8 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     copies = isinstance(persistent, SimpleQuery) and persistent.copies_values(known, persistent.names)
     register_schemas(context.cluster, text, made, known, copies)
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
-    for source in parts_of(made.query) if made.kind == "TABLE" else ():
-        if isinstance(source, syntax.TableReference) and source.name and source.query is None:
+    for source in sources_of(made.query) if made.kind == "TABLE" else ():
+        if not context.planner.reads_as_table(entry, source):
             history = RowHistory(context.cluster, context.planner.source(text, source), source, made.query)
             history.inspect_all(made.name)
     return _start(context, made, entry, persistent, replacement)
@@ -427,7 +445,8 @@ def _make_topic(
     Args:
         inputs: The topics that the query reads, if a query fills the topic. It is replicated like them.
     """
-    if known.topic in context.cluster.topics:
+    exists = known.topic in context.cluster.topics
+    if exists:
         _check_topic(context, text, node, known)
     elif inputs:
         # Retention counts from a record's timestamp, so it would delete the results for old events early.
@@ -452,6 +471,8 @@ def _make_topic(
         except TopicAlreadyExistsError:  # another process was faster
             context.cluster.create_topic(known.topic, exist_ok=True)  # waits until the topic is visible
             _check_topic(context, text, node, known)
+    if inputs or not exists:
+        describe_output(context.cluster, known.topic, known.description, is_created=not exists)
 
 
 def _check_topic(context: Context, text: str, node: syntax.Node, known: Declaration) -> None:

@@ -174,7 +174,12 @@ def explain(context: Context, text: str, part: ScriptStatement, parameters: Para
     else:
         rules, _ = split_rules(text, statement, statement.options)
         persistent = context.planner.persistent_query(
-            text, statement.query, parameters, kind=statement.kind, rules=rules
+            text,
+            statement.query,
+            parameters,
+            kind=statement.kind,
+            rules=rules,
+            fills_table=statement.kind == "TABLE",
         )
         kind = "TABLE" if persistent.is_table else "STREAM"
         target = declared_in(create_text(kind, "result", persistent.columns, [], "result"))

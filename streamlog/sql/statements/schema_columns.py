@@ -98,7 +98,7 @@ def _columns(
 ) -> dict[str, SqlType] | None:
     from streamlog.schemas.registry import registry_of
     from streamlog.schemas.tables import TopicSchema
-    from streamlog.sql.formats.schema_values import columns_of, type_of_shape
+    from streamlog.sql.formats.shape_types import columns_of, type_of_shape
 
     sample = (
         context.planner.topic(topic).registered

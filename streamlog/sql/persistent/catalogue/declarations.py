@@ -41,6 +41,8 @@ from streamlog.sql.persistent.catalogue.options import (
 from streamlog.sql.persistent.catalogue.row_encoding import Encode, delimited_encoder, json_encoder
 from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import OptionValues
+from streamlog.values.descriptions import TABLE, Description, Encoding
+from streamlog.values.shapes import TypeShape
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -139,6 +141,20 @@ class Declaration(msgspec.Struct, frozen=True):
             policy = "compact,delete"
         retention = {} if self.retention_ms is None else {"retention.ms": str(self.retention_ms)}
         return {"cleanup.policy": self.cleanup_policy or policy, **retention}
+
+    @property
+    def description(self) -> Description:
+        """The description of the topic, if the statement writes it. Sinks get the columns from the catalogue."""
+        keys, source = self.keys, f"sql:{self.name.upper()}"
+        if self.kind != "TABLE":
+            return Description(source=source)
+        key = None
+        if keys.format in ("PLAIN", EITHER) and not any(type.name == "BYTES" for _, type in keys.columns):
+            key = Encoding("text", window_ms=keys.window_ms, calendar=keys.calendar)
+            if len(keys.columns) == 1 and keys.columns[0][1].name in ("INTEGER", "BIGINT", "DATE"):
+                kind = "date" if keys.columns[0][1].name == "DATE" else "long"
+                key = msgspec.structs.replace(key, shape=TypeShape(kind))
+        return Description(key, None, TABLE, source=source)
 
     def layout(self, semantics: Semantics = SEMANTICS) -> TopicLayout | None:
         """Return the schema for a query with the given rules, or None if the columns are inferred."""

@@ -26,14 +26,8 @@ from streamlog.sql.formats.column_decoders import (
     report_losses,
     strings,
 )
-from streamlog.sql.formats.schema_values import (
-    SchemaValues,
-    at_rows,
-    shape_of_type,
-    sql_value,
-    type_of_shape,
-    without_raw_times,
-)
+from streamlog.sql.formats.schema_values import SchemaValues, at_rows, sql_value, without_raw_times
+from streamlog.sql.formats.shape_types import shape_of_type, type_of_shape
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES

@@ -39,6 +39,7 @@ from streamlog.streams.steps.processor import batches
 if TYPE_CHECKING:
     from streamlog.columns import Columns
     from streamlog.record import Record
+    from streamlog.sql.formats.described import Reading
     from streamlog.sql.persistent.catalogue.declarations import Declaration
     from streamlog.streams.app import Streams
     from streamlog.streams.steps.processor import Batch
@@ -80,6 +81,12 @@ class QuerySource(msgspec.Struct):
     """Whether the keys are compared as bytes, so that another spelling needs a warning."""
 
     @property
+    def has_current_rows(self) -> bool:
+        """Whether it is a described table whose changes update all results, as they would those of a pull query."""
+        reading = self.source.reading
+        return reading is not None and reading.is_table and not reading.is_lookup
+
+    @property
     def is_keyed(self) -> bool:
         """Whether equal values of the key column have equal keys. Tables are rekeyed to ensure this."""
         return self.key is not None and (self.has_plain_key or self.is_table)
@@ -100,7 +107,10 @@ def side_of(
 ) -> QuerySource:
     """Describe a source of a query. `known` is its declaration, if it has one."""
     name, is_table = node.alias or node.name, known is not None and known.kind == "TABLE"
+    if source.reading is not None and not source.has_registered_keys:
+        return _described_side(name, source, source.reading, is_table or source.is_table)
     if known is None or known.columns is None:
+        is_table = is_table or source.is_table
         return QuerySource(
             name,
             source,
@@ -123,6 +133,23 @@ def side_of(
         known.value_format != "NONE",
         event_time_of(known, query, source.semantics),
     )
+
+
+def _described_side(name: str, source: TopicSource, reading: Reading, is_table: bool) -> QuerySource:
+    """Describe a source whose keys have the format that its topic's description states."""
+    side = QuerySource(
+        name, source, is_table, source.key_name, reading.key_type, event_time=source.event_time
+    )
+    keys, names = source.described_keys, reading.description.key_columns
+    if source.is_table and reading.key_format == "row" and names and source.are_fields(names):
+        keys = KeyLayout(tuple((column, SqlType(source.columns[column].name)) for column in names))
+        side.key, side.in_keys = (names[0], ()) if len(names) == 1 else (None, names)
+    elif reading.key_format == "msgpack":  # no layout reads these bytes, so a join cannot use them
+        keys = side.key = None
+    if keys is not None:
+        side.keys, side.key_type = keys, keys.columns[0][1]
+        side.has_plain_key = side.key_type.name in _KEYS and keys.format != "KAFKA"
+    return side
 
 
 def with_key_checks(

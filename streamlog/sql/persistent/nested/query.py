@@ -56,6 +56,9 @@ class NestedQuery:
     rules = STANDARD
     departures: Sequence[str] = ()
 
+    has_simple_layout = False
+    """Whether its records are laid out like those of a simple query, which it would be over an undescribed topic."""
+
     def __init__(
         self,
         cluster: Cluster,
@@ -140,7 +143,7 @@ class NestedQuery:
         """
         names = self.key_columns if is_table == self.is_table else []
         types = [self.columns[name] for name in names]
-        if is_table and len(names) == 1 and not needs_key:
+        if is_table and len(names) == 1 and not (needs_key or self.has_simple_layout):
             return [], names[0] if types[0].name in _EXACT_KEYS and not types[0].may_have_fractions else None
         return names if all(type.name in IN_KEYS for type in types) else [], None
 

@@ -279,7 +279,10 @@ class QueryTranslator:
                 relation = own
                 continue
             clause = query.joins[number - 1]
-            tables = (_table(inputs[0]) if number == 1 else None, _table(rows))
+            tables = (
+                _looked_up(inputs[0], None) if number == 1 else None,
+                _looked_up(rows, clause.source.as_of),
+            )
             scope = ExpressionEvaluator(
                 self._text, dict(table.columns), self._parameters, named=dict(table.named)
             )
@@ -475,6 +478,12 @@ def _scan(source: syntax.TableReference, side: QuerySource) -> NamedRelation:
 
 def _table(rows: NamedRelation) -> Scan | None:
     return rows.relation if isinstance(rows.relation, Scan) and rows.relation.side.is_table else None
+
+
+def _looked_up(rows: NamedRelation, as_of: syntax.Node | None) -> Scan | None:
+    """Return the table if a stream that is joined with it gets each row as it was at the time of its record."""
+    table = _table(rows)
+    return None if table is None or (table.side.has_current_rows and as_of is None) else table
 
 
 def _rowtimes(table: _Sources, aliases: Sequence[str], inputs: Sequence[NamedRelation]) -> list[str]:

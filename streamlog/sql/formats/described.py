@@ -1,0 +1,169 @@
+"""Map the stored description of a topic to SQL's columns, key layouts and decoders."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from streamlog.columns import Columns
+from streamlog.sql.formats.column_decoders import Report, ignore_losses
+from streamlog.sql.formats.shape_types import type_of_shape
+from streamlog.sql.formats.value_formats import JsonValues, UnwrappedValues, ValueDecoder
+from streamlog.sql.functions.types import STRING, TEMPORAL, UNKNOWN, SqlType
+from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout
+from streamlog.sql.typedefs import Column
+from streamlog.values.described_values import BINARY_FORMATS, UNDECODABLE, decoder_of
+from streamlog.values.descriptions import Description, Encoding
+from streamlog.values.shapes import TypeShape, to_json, with_defaults
+
+_KEY_FORMATS: Final = {
+    "text": "PLAIN",
+    "int64": "KAFKA",
+    "json": "JSON",
+    "msgpack": "JSON",
+    "computed": EITHER,
+}
+
+
+class Reading(msgspec.Struct, frozen=True):
+    """The way in which a query reads a described topic. A persistent query stores it, because its state depends on it."""
+
+    description: Description
+    is_table: bool = False
+    """Whether only the latest record of each key is a row."""
+    is_lookup: bool = False
+    """Whether a stream looks up the rows of this table, so that a later change to them changes no result."""
+
+    def _type(self, shape: TypeShape) -> SqlType:
+        type = type_of_shape(shape)
+        # Without a description these were strings, and existing queries may still use them as such.
+        was_string = not self.description.is_declared and type.name in (*TEMPORAL, "DECIMAL", "BYTES")
+        return replace(type, is_from_text=was_string)
+
+    @property
+    def key_type(self) -> SqlType:
+        """The type of the pseudo-column `key`."""
+        key = self.description.key
+        if key is None or key.format not in _KEY_FORMATS or key.window_ms is not None:
+            return UNKNOWN
+        type = type_of_shape(key.shape)
+        if self.description.is_declared:
+            return type
+        # Existing queries compare the key with strings. The key of an imported row stays one.
+        is_typed = (type.is_number or type.name in TEMPORAL) and key.format != "text"
+        return replace(type, is_from_text=True) if is_typed else UNKNOWN
+
+    def key_layout(self) -> KeyLayout | None:
+        """Return the layout that decodes the pseudo-column `key`, or None if its text is its value."""
+        key, type = self.description.key, self.key_type
+        if key is None or key.format not in _KEY_FORMATS or key.window_ms is not None:
+            return None
+        type = STRING if type == UNKNOWN else replace(type, is_from_text=False)
+        return (
+            None
+            if key.format == "text" and type == STRING
+            else KeyLayout((("key", type),), _KEY_FORMATS[key.format])
+        )
+
+    @property
+    def key_format(self) -> str | None:
+        return None if self.description.key is None else self.description.key.format
+
+    @property
+    def has_plain_rows(self) -> bool:
+        """Whether the values are JSON whose columns must be inferred, as those of an import are."""
+        return self.description.value == Encoding("json") and self.key_format != "schema"
+
+    @property
+    def has_binary_values(self) -> bool:
+        """Whether `as_json` converts the values."""
+        return self.description.value is not None and self.description.value.format in BINARY_FORMATS
+
+    def as_json(self, part: Columns) -> Columns:
+        """Convert the keys and values that SQL's decoders cannot read to JSON."""
+        key, value = self.description.key, self.description.value
+        if part.keys and self.key_format == "msgpack":
+            part = replace(part, keys=_rewritten(part.keys, range(len(part)), decoder_of(key)))
+        if part.values and self.has_binary_values:
+            part = replace(part, values=_rewritten(part.values, range(len(part)), decoder_of(value)))
+        return part
+
+    def values(self, inferred: ValueDecoder) -> ValueDecoder:
+        """Return the decoder of the values. Fields that only the records have keep their inferred types."""
+        encoding = self.description.value
+        if encoding is None or encoding.format not in ("json", *BINARY_FORMATS):
+            return inferred
+        others = inferred if isinstance(inferred, JsonValues) else JsonValues({})
+        if columns := {field.name: self._type(field.shape) for field in encoding.shape.fields}:
+            typed = {
+                name: type for name, type in columns.items() if type != UNKNOWN or name not in others.columns
+            }
+            order = (
+                [*columns, *others.columns] if self.description.is_declared else [*others.columns, *columns]
+            )
+            return ClassValues(encoding, typed, others, order)
+        return others if others.columns else ScalarValues(self._type(encoding.shape))
+
+
+def _rewritten(
+    column: list[bytes | None], rows: Iterable[int], decode: Callable[[bytes], Any] | None
+) -> list[bytes | None]:
+    """Decode some items of a column and write them as JSON. Those that fail stay, for the decoder to report."""
+    assert decode is not None
+    column = list(column)
+    for row in rows:
+        if (data := column[row]) is not None:
+            with suppress(*UNDECODABLE):
+                column[row] = to_json(decode(data))
+    return column
+
+
+class ScalarValues(ValueDecoder):
+    """A decoder for JSON values that have no fields, such as counts."""
+
+    def __init__(self, type: SqlType) -> None:
+        super().__init__()
+        self.entire_type, self._decoder = type, UnwrappedValues({"value": type})
+
+    def entire(self, values: list[bytes | None], report: Report) -> Column:
+        return self._decoder.read(Columns("", 0, range(len(values)), values=values), ["value"], report)[0]
+
+
+class ClassValues(JsonValues):
+    """A decoder for the JSON of a class. A record that lacks a field has its default, as the class would read it."""
+
+    def __init__(
+        self, encoding: Encoding, columns: dict[str, SqlType], others: JsonValues, order: list[str]
+    ) -> None:
+        super().__init__({name: columns.get(name) or others.columns[name] for name in order})
+        self.described, self._others = JsonValues(columns, True, others.has_cell_types), others
+        self._decode = decoder_of(replace(encoding, format="json"))
+        fields = [field for shape in (encoding.shape, *encoding.members.values()) for field in shape.fields]
+        self._with_default = {field.name for field in fields if field.default is not None}
+        self._with_nested_defaults = {field.name for field in fields if with_defaults(field.shape)}
+
+    def uses_cell_types(self, name: str) -> bool:
+        return (self.described if name in self.described.columns else self._others).uses_cell_types(name)
+
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
+        described = [name for name in names if name in self.described.columns]
+        others = [name for name in names if name not in self.described.columns]
+        if rows := self._incomplete_rows(part, described):
+            part = replace(part, values=_rewritten(part.values or [], rows, self._decode))
+        block: dict[str, Column] = {}
+        for decoder, some in (self.described, described), (self._others, others):
+            if some:
+                block |= zip(some, decoder.read(part, some, report), strict=True)
+        return [block[name] for name in names]
+
+    def _incomplete_rows(self, part: Columns, names: list[str]) -> Sequence[int]:
+        """Return the records that may lack a field with a default in these columns."""
+        if not self._with_nested_defaults.isdisjoint(names):
+            return range(len(part))
+        names = [name for name in names if name in self._with_default]
+        columns = JsonValues(dict.fromkeys(names, UNKNOWN)).read(part, names, ignore_losses)
+        return [row for row, cells in enumerate(zip(*columns, strict=True)) if None in cells]
