@@ -11,6 +11,7 @@ from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.internals import AsyncCluster, blocking_of
 from streamlog.client.cluster.registry import MEMORY
 from streamlog.client.groups.error_policy import check_on_error
+from streamlog.client.handles import Handle, name_of
 from streamlog.client.suggestions import unknown_argument
 from streamlog.config.durations import Duration, duration_ms, in_unit_of
 from streamlog.errors import ConfigError, IllegalStateError
@@ -19,6 +20,7 @@ from streamlog.runtime import is_main_thread
 from streamlog.streams.hooks import Hooks
 from streamlog.streams.program import Options, Program
 from streamlog.streams.rows.aliases import SuggestsNames
+from streamlog.streams.rows.declared import with_declared
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.topology import StoreSpec
 from streamlog.streams.steps.source import source
@@ -37,6 +39,7 @@ if TYPE_CHECKING:
     from streamlog.streams.steps.joins.global_table import GlobalTable
 
 
+K = TypeVar("K")
 V = TypeVar("V")
 
 
@@ -68,7 +71,7 @@ class Streams(SuggestsNames):
         *,
         exactly_once: bool = True,
         on_error: Any = "raise",
-        dead_letters: str | None = None,
+        dead_letters: str | Handle | None = None,
         commit_interval_ms: Duration = 100,
         commit_records: int = 100_000,
         store: str = "memory",
@@ -135,7 +138,7 @@ class Streams(SuggestsNames):
             exactly_once=exactly_once,
             isolation_level="read_committed" if exactly_once else "read_uncommitted",
             on_error=on_error,
-            dead_letters=dead_letters,
+            dead_letters=name_of(dead_letters),
             commit_interval_ms=in_unit_of("ms", commit_interval_ms),
             commit_records=commit_records,
             on_disk=store == "disk",
@@ -149,7 +152,7 @@ class Streams(SuggestsNames):
         """The application's definition, for internal use."""
         # After `create_task(cluster.run(app))`, a store can be read before that task has started.
         self.program.run.is_started = isinstance(cluster, AsyncCluster)
-        self._sources: dict[tuple[str, str, str], Stream[Any, Any]] = {}
+        self._sources: dict[tuple[str, ...], Stream[Any, Any]] = {}
         self._views: dict[str, StoreView] = {}
         self._blocks: list[ContextRun] = []
 
@@ -165,8 +168,12 @@ class Streams(SuggestsNames):
 
     @overload
     def stream(
+        self, topic: Handle[K, V], *, timestamp: Selector | None = None, max_ahead: object = None
+    ) -> Stream[K, V]: ...
+    @overload
+    def stream(
         self,
-        topic: str,
+        topic: str | Handle,
         *,
         value: type[V],
         key: object = None,
@@ -176,7 +183,7 @@ class Streams(SuggestsNames):
     @overload
     def stream(
         self,
-        topic: str,
+        topic: str | Handle,
         *,
         value: Serde[V],
         key: object = None,
@@ -186,7 +193,7 @@ class Streams(SuggestsNames):
     @overload
     def stream(
         self,
-        topic: str,
+        topic: str | Handle,
         *,
         value: Literal["str"],
         key: object = None,
@@ -196,7 +203,7 @@ class Streams(SuggestsNames):
     @overload
     def stream(
         self,
-        topic: str,
+        topic: str | Handle,
         *,
         value: object = None,
         key: object = None,
@@ -205,7 +212,7 @@ class Streams(SuggestsNames):
     ) -> Stream[Any, Any]: ...
     def stream(
         self,
-        topic: str,
+        topic: str | Handle,
         *,
         key: object = None,
         value: object = None,
@@ -216,7 +223,7 @@ class Streams(SuggestsNames):
         """Read a topic as a stream of records.
 
         Args:
-            topic: The name of the topic.
+            topic: The name of the topic, or a declared topic, which brings its formats.
             key: The format of the keys: `"str"`, `"json"`, `"int64"`, `"msgpack"`, a type such as a
                 `msgspec.Struct` or dataclass, or a `Serde`. Defaults to bytes.
             value: The format of the values, with the same choices.
@@ -235,12 +242,13 @@ class Streams(SuggestsNames):
         if others:
             raise unknown_argument(Streams.stream, others)
         _check_topic(topic)
-        identity = (topic, repr(key), repr(value))
+        identity = (name_of(topic), *map(repr, with_declared(topic, key, value)))
         is_shared = timestamp is None and max_ahead is None
         if is_shared and identity in self._sources:
             return self._sources[identity]
         program = self.program
-        format, key_format = program.format(value, "value", topic), program.format(key, "key", topic)
+        format, key_format = program.input_formats(topic, key, value)
+        topic = name_of(topic)
         column = None if timestamp is None else ColumnFunction(timestamp, "timestamp")
         max_ahead_ms = None if max_ahead is None else duration_ms(max_ahead, "max_ahead")
         node = program.add(source(topic, format, key_format, column, max_ahead_ms))
@@ -250,24 +258,26 @@ class Streams(SuggestsNames):
         return stream
 
     @overload
+    def table(self, topic: Handle[K, V | None], *, store: str | None = None) -> Table[K, V]: ...
+    @overload
     def table(
-        self, topic: str, *, value: type[V], key: object = None, store: str | None = None
+        self, topic: str | Handle, *, value: type[V], key: object = None, store: str | None = None
     ) -> Table[Any, V]: ...
     @overload
     def table(
-        self, topic: str, *, value: Serde[V], key: object = None, store: str | None = None
+        self, topic: str | Handle, *, value: Serde[V], key: object = None, store: str | None = None
     ) -> Table[Any, V]: ...
     @overload
     def table(
-        self, topic: str, *, value: Literal["str"], key: object = None, store: str | None = None
+        self, topic: str | Handle, *, value: Literal["str"], key: object = None, store: str | None = None
     ) -> Table[Any, str]: ...
     @overload
     def table(
-        self, topic: str, *, value: object = None, key: object = None, store: str | None = None
+        self, topic: str | Handle, *, value: object = None, key: object = None, store: str | None = None
     ) -> Table[Any, Any]: ...
     def table(
         self,
-        topic: str,
+        topic: str | Handle,
         *,
         key: object = None,
         value: object = None,
@@ -279,7 +289,7 @@ class Streams(SuggestsNames):
         A record without a value deletes its key.
 
         Args:
-            topic: The name of the topic.
+            topic: The name of the topic, or a declared topic, which brings its formats.
             key: The format of the keys, as for `stream`.
             value: The format of the values, as for `stream`.
             store: The name of the table's store. Defaults to the name of the topic.
@@ -296,14 +306,15 @@ class Streams(SuggestsNames):
             raise unknown_argument(Streams.table, others)
         _check_topic(topic)
         program = self.program
-        format, key_format = program.format(value, "value", topic), program.format(key, "key", topic)
+        format, key_format = program.input_formats(topic, key, value)
+        topic = name_of(topic)
         spec = StoreSpec(store or topic, format, key_format, source_topic=topic, table_topic=topic)
         read = program.add(source(topic, format, key_format, None))
         return program.table(program.add(kept(read, spec, "table")), key_format, format)
 
     def global_table(
         self,
-        topic: str,
+        topic: str | Handle,
         *,
         key: object = None,
         value: object = None,
@@ -315,7 +326,7 @@ class Streams(SuggestsNames):
         Any stream can be joined with a global table, on any field of its values.
 
         Args:
-            topic: The name of the topic.
+            topic: The name of the topic, or a declared topic, which brings its formats.
             key: The format of the keys, as for `stream`.
             value: The format of the values, as for `stream`.
             store: The name of the table's store. Defaults to the name of the topic.
@@ -332,12 +343,9 @@ class Streams(SuggestsNames):
             raise unknown_argument(Streams.global_table, others)
         _check_topic(topic)
         program = self.program
-        spec = StoreSpec(
-            store or topic,
-            program.format(value, "value", topic),
-            program.format(key, "key", topic),
-            source_topic=topic,
-        )
+        format, key_format = program.input_formats(topic, key, value)
+        topic = name_of(topic)
+        spec = StoreSpec(store or topic, format, key_format, source_topic=topic)
         program.check_not_running(f"global_table({topic!r})")
         table = GlobalTable(program, spec)
         program.global_tables.append(table)
@@ -568,7 +576,7 @@ def _check_store(store: object) -> None:
 
 
 def _check_topic(topic: object) -> None:
-    if not isinstance(topic, str):
+    if not isinstance(topic, (str, Handle)):
         raise ConfigError(
             f"invalid topic {topic!r:.80}: expected the name of one topic; to read several as one stream, "
             "use app.stream(one).merge(app.stream(other))",

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from streamlog.client.handles import Handle, name_of
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.async_calls import blocking
@@ -41,7 +42,7 @@ class Grouped(SuggestsNames, Generic[K, V]):
         self._windows = _windows_of_table(of) if of.kind == "table" else None  # type: ignore[arg-type]
         self._late: str | None = None
 
-    def window(self, windows: Windows, late: str | None = None) -> Grouped[K, V]:
+    def window(self, windows: Windows, late: str | Handle | None = None) -> Grouped[K, V]:
         """Aggregate each window of event time separately.
 
         Args:
@@ -68,7 +69,7 @@ class Grouped(SuggestsNames, Generic[K, V]):
                 allowed="no window after table.group_by",
             )
         windowed: Grouped[K, V] = Grouped(self._of, self._key, self._key_format)
-        windowed._windows, windowed._late = windows, late
+        windowed._windows, windowed._late = windows, name_of(late)
         return windowed
 
     def count(self, store: str | None = None) -> Table[K, int]:

@@ -19,9 +19,11 @@ from streamlog.client import serde
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.private import open_private
 from streamlog.client.cluster.registry import MEMORY
+from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.errors import ConfigError
 from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams.grouped import Grouped
+from streamlog.streams.rows.declared import with_declared
 from streamlog.streams.rows.expressions import ColumnFunction, Expression
 from streamlog.streams.rows.formats import Format, computed_keys, format_of, uses_registry
 from streamlog.streams.rows.topology import Node, SourceNode, StoreSpec, Topology, changelog_topic
@@ -39,7 +41,7 @@ from streamlog.streams.table import Table
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
-    from collections.abc import Collection, Iterator
+    from collections.abc import Callable, Collection, Iterator
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.hooks import Hooks
@@ -48,6 +50,7 @@ if TYPE_CHECKING:
     from streamlog.streams.running.main_loop import ThreadedRun
     from streamlog.streams.steps.aggregates import Aggregates
     from streamlog.streams.steps.joins.global_table import GlobalTable
+    from streamlog.values.descriptions import Description, Encoding
 
 
 class Options(Struct, frozen=True, kw_only=True):
@@ -88,10 +91,12 @@ class Program:
             {} if options.dead_letters is None else {options.dead_letters: None}
         )
         """The topics to create if missing, and their partition counts (None: as the widest input)."""
-        self.table_nodes: set[Node] = set()
-        """The steps that emit table updates."""
-        self.table_outputs: set[str] = set()
-        """The topics to which such steps are written unchanged."""
+        self.table_nodes: dict[Node, Windows | None] = {}
+        """The steps that emit table updates, and their windows."""
+        self.result_encodings: dict[Node, Callable[[], Encoding | None]] = {}
+        """For each aggregation, the function that describes its results."""
+        self.table_outputs: dict[str, Description] = {}
+        """The topics to which tables are written unchanged, and what they then hold."""
         self.table_topics: set[str] = set()
         """The inputs that SQL has declared as tables."""
         self.table_inputs: set[str] = set()
@@ -190,7 +195,7 @@ class Program:
     ) -> AnyTable:
         """Wrap the output of a node that emits table updates in a `Table`."""
         key_format.compare()
-        self.table_nodes.add(node)
+        self.table_nodes[node] = windows
         return Table(self, node, key_format, value_format, windows, results)
 
     def grouped(
@@ -211,6 +216,13 @@ class Program:
             return format
         return format_of(given, option, self._nonce)
 
+    def input_formats(self, topic: str | Handle, key: object, value: object) -> tuple[Format, Format]:
+        """Return the formats of an input's values and keys."""
+        name, (key, value) = name_of(topic), with_declared(topic, key, value)
+        format, key_format = self.format(value, "value", name), self.format(key, "key", name)
+        key_format.key_topic, key_format.is_declared = name, formats_of(topic) is not None
+        return format, key_format
+
     def _cluster_of_formats(self) -> Cluster:
         return self._schema_cluster or self.cluster
 
@@ -230,7 +242,9 @@ class Program:
                 value=repr(given),
                 allowed="one function or expression",
             )
-        return computed_keys(self.format("str" if given is None else given, "key"))
+        format = computed_keys(self.format("str" if given is None else given, "key"))
+        format.is_computed = True
+        return format
 
     # -- stores ----------------------------------------------------------------------------------------------
 

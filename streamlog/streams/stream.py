@@ -12,16 +12,20 @@ from itertools import chain, compress, repeat
 from operator import not_
 from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeAlias, TypeVar, overload
 
+from streamlog.client.declared_formats import encoding_of
+from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.suggestions import unknown_argument
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.arguments import Buffering, described
 from streamlog.streams.rows.batch import RowBatch, merged
 from streamlog.streams.rows.copies import copied_column, is_equal
+from streamlog.streams.rows.declared import declared_key_converter, key_encoding, with_declared
 from streamlog.streams.rows.expressions import ColumnFunction, Selector, col, of_key_and_value
 from streamlog.streams.rows.formats import Format, uses_registry, written_keys
 from streamlog.streams.rows.inspection import may_change_arguments
 from streamlog.streams.rows.key_numbers import KeyNumbers
+from streamlog.streams.rows.key_quotes import KeyQuotes
 from streamlog.streams.rows.topology import ALL, EACH, VALUES, Node, Operate, looks_at
 from streamlog.streams.steps.concurrent_calls import ConcurrentCalls, check_concurrency
 from streamlog.streams.steps.evaluation import computed, elements_of
@@ -33,6 +37,7 @@ from streamlog.streams.steps.joins.join_keys import (
     merged_format,
     with_new_keys,
 )
+from streamlog.values.descriptions import TABLE, Description
 
 if TYPE_CHECKING:
     from streamlog.streams.grouped import Grouped
@@ -251,6 +256,8 @@ class Stream(SuggestsNames, Generic[K, V]):
             overlapping = ConcurrentCalls(column.given, concurrency, returns_iterable=kind == "flat_map")
 
         def open(task: Task) -> Operate:
+            quotes = None if key_format is None else KeyQuotes(self.program, key_format)
+
             def operate(rows: RowBatch) -> RowBatch:
                 # Copies that are not passed on are made for each call, which is faster than all in advance.
                 on_copies = not keeps and node in task.ownership.copying
@@ -269,7 +276,7 @@ class Stream(SuggestsNames, Generic[K, V]):
                     rows = rows.with_values([value for _, value in rows.shown], rows.encoded)
                 if originals is not values:
                     rows = _with_changes(rows, values, originals, self.value_format)
-                return change(rows, results)
+                return change(rows, results if quotes is None else quotes.applied(results))
 
             return operate
 
@@ -365,7 +372,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         return self.program.stream(node, key_format, self.value_format if is_same else None, is_moved)
 
     def split(
-        self, branches: Mapping[str, Callable[[V], object]], otherwise: str | None = None
+        self, branches: Mapping[Any, Callable[[V], object]], otherwise: str | Handle | None = None
     ) -> Mapping[str, Stream[K, V]]:
         """Write each record to the first topic whose condition it satisfies.
 
@@ -405,21 +412,22 @@ class Stream(SuggestsNames, Generic[K, V]):
                 "split",
                 [self.node],
                 open,
-                detail=list(branches),
+                detail=[name_of(topic) for topic in branches],
                 arguments=described(conditions=columns),
                 asks=looks_at(*columns),
                 passes=ALL,
                 is_by_row=True,
             )
         )
-        names = [*branches, *([] if otherwise is None else [otherwise])]
+        topics = [*branches, *([] if otherwise is None else [otherwise])]
         streams: dict[str, Stream[K, V]] = {}
-        for number, name in enumerate(names):
+        for number, topic in enumerate(topics):
+            name = name_of(topic)
             branch = self.program.add(
                 Node("branch", [node], _nth(number), detail=repr(name), passes=ALL, is_by_row=True)
             )
             streams[name] = self.program.stream(branch, self.key_format, self.value_format, self.is_moved)
-            streams[name].to(name)
+            streams[name].to(topic)
         return streams
 
     def join(
@@ -613,7 +621,7 @@ class Stream(SuggestsNames, Generic[K, V]):
 
     def to(
         self,
-        topic: str | Selector,
+        topic: str | Handle | Selector,
         *,
         key: object = None,
         value: object = None,
@@ -624,7 +632,8 @@ class Stream(SuggestsNames, Generic[K, V]):
 
         Args:
             topic: The name of the topic, or a function or expression that computes it from each value. A
-                record for which it returns None is not written.
+                record for which it returns None is not written. Keys and values are converted to the formats of a
+                declared topic.
             key: A serde of the schema registry to convert the keys to. Other formats have no effect: keys are
                 written as they were read, or as `rekey` encoded them.
             value: The format of the values, as in `Streams.stream`. By default they keep the format in which
@@ -637,20 +646,46 @@ class Stream(SuggestsNames, Generic[K, V]):
 
         if others:
             raise unknown_argument(Stream.to, others)
+        convert_key = None
+        if declared := formats_of(topic):
+            key, wanted = with_declared(topic, key, value)
+            own = None if self.value_format is None else self.value_format.name
+            if own not in ("bytes", declared.value.name) and wanted != "bytes":
+                value = wanted
+            convert_key = (
+                None if uses_registry(key) else declared_key_converter(self.key_format, declared.key)
+            )
+        topic = name_of(topic)
         format = self.value_format if value is None else self.program.format(value, "value")
         keys = self.program.format(key, "key") if uses_registry(key) else None
         if any(map(uses_registry, (format, key, self.key_format))):
             from streamlog.streams.steps.schema_sink import schema_sink
 
-            node = schema_sink(self.node, topic, format, value is not None, self.key_format, keys)
+            node = schema_sink(
+                self.node, topic, format, value is not None, self.key_format, keys, convert_key
+            )
         else:
-            node = sink(self.node, topic, format, converts=value is not None)
+            node = sink(self.node, topic, format, value is not None, convert_key)
+        if declared and convert_key:
+            keys = self.program.format(declared.key, "key")
         node.format, node.key_format = format, keys or self.key_format
         self.program.add(node)
         if isinstance(topic, str):
+            is_shared = topic in self.program.outputs
             self.program.outputs.setdefault(topic, partitions)
-            if self.node in self.program.table_nodes:
-                self.program.table_outputs.add(topic)
+            if is_shared and (topic in self.program.table_outputs or self.node in self.program.table_nodes):
+                self.program.table_outputs[topic] = Description()  # the keys of two writers may collide
+            elif self.node in self.program.table_nodes:
+                self.program.table_outputs[topic] = self._as_table(node.key_format, format, value is not None)
+
+    def _as_table(self, key_format: Format, format: Format | None, is_converted: bool) -> Description:
+        """Describe the topic that these changes of a table are written to."""
+        values, node = None if format is None else encoding_of(format.codec), self.node
+        while node.kind in ("final", "filter"):
+            node = node.parents[0]
+        if node in self.program.result_encodings and not is_converted:
+            values = self.program.result_encodings[node]() or values
+        return Description(key_encoding(key_format, self.program.table_nodes[self.node]), values, TABLE)
 
     def to_table(self, store: str | None = None, value: object = None) -> Table[K, V]:
         """Keep the latest value of each key. A record whose value is None deletes its key.

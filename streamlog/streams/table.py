@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeVar, overload
 
+from streamlog.client.handles import Handle
 from streamlog.config.durations import Duration, duration_ms
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
@@ -191,7 +192,7 @@ class Table(SuggestsNames, Generic[K, V]):
 
     def to(
         self,
-        topic: str | Selector,
+        topic: str | Handle | Selector,
         *,
         key: object = None,
         value: object = None,

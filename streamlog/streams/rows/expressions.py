@@ -209,6 +209,12 @@ Selector: TypeAlias = Function | Expression
 """A function of the value, or an expression."""
 
 
+def fields_in(expression: Expression) -> tuple[tuple[str, ...], bool]:
+    """Return the fields that an expression names, and whether it only selects them, as `col.user.country` does."""
+    fields = expression._fields
+    return fields, expression._template == "{r}" + "".join(f"{{f{number}}}" for number in range(len(fields)))
+
+
 class ColumnFunction:
     """A function or expression that is applied to a whole column of values."""
 

@@ -39,7 +39,14 @@ from streamlog.errors.schemas import is_fault_of_record
 from streamlog.streams.rows.batch import RowBatch, has_none, types_in
 from streamlog.streams.rows.type_tags import SUPPORTED, Tagger
 from streamlog.streams.rows.typedefs import Value
-from streamlog.values.foreign_types import encode_hook, is_pydantic, pydantic_adapter, storing_defaults
+from streamlog.values.dataclass_unions import tags_of
+from streamlog.values.foreign_types import (
+    encode_hook,
+    is_pydantic,
+    pydantic_adapter,
+    storing_defaults,
+    union_members,
+)
 from streamlog.values.keys import KEY_ENCODER, value_of, written_key
 
 if TYPE_CHECKING:
@@ -73,6 +80,12 @@ class Format:
     """Whether the application specified this format."""
     is_binary = False
     """Whether its keys are known to differ from their plain form (see `values.keys`)."""
+    is_computed = False
+    """Whether `rekey` or `group_by` computes keys of this format."""
+    key_topic: str | None = None
+    """The input whose keys have this format."""
+    is_declared = False
+    """Whether that input was given as a declared topic."""
     is_compared = False
     """Whether a step groups or joins by keys of this format."""
     merged: tuple[Format, ...] = ()
@@ -94,6 +107,8 @@ class Format:
         self.name, self.codec = name, codec
         self.base: Format = self
         """The format that the application gave, if this one reads computed keys in its place."""
+        self.partners: list[Format] = []
+        """The formats of the keys that joins compare keys of this format with."""
         self.is_binary |= name in ("int64", "msgpack")
         self.decode_one: Callable[[bytes], Value] = codec.deserialize
         self.encode_one: Callable[[Value], bytes | None] = codec.serialize
@@ -198,6 +213,7 @@ class _Json(Format):
         self._type, self._nonce = of_type, nonce
         self._separator = b',"' + nonce.encode() + b'",'
         self._adapter = pydantic_adapter(of_type) if is_pydantic(of_type) else None
+        self._is_tagged = bool(tags_of(union_members(of_type)))
         self._decode_array: Callable[[bytes], list[Any]] | None = None
         if self._adapter is None:
             literal: Any = Literal
@@ -237,7 +253,7 @@ class _Json(Format):
         if self._adapter is not None:
             validate = self._adapter.validate_python  # converts a dict, and returns an instance as it is
             return super().encode([None if value is None else validate(value) for value in column])
-        if has_none(column):
+        if self._is_tagged or has_none(column):
             return super().encode(column)
         return json_column(column)
 

@@ -10,8 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import COMPACTED, EVENT_TIME, DerivedTopics
+from streamlog.client.cluster.descriptions import describe_output
 from streamlog.errors import TopologyChangedError
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
@@ -25,6 +28,7 @@ from streamlog.streams.rows.topology import (
     repartition_topic,
     stores_topic,
 )
+from streamlog.values.descriptions import Description
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -132,6 +136,9 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
         )
     for topic, (_, config) in internal.items():
         topics.check(topic, config)
+    for topic in outputs if program.hooks.kind == "application" else ():  # SQL describes its own
+        description = replace(program.table_outputs.get(topic, Description()), source=program.subject)
+        describe_output(cluster, topic, description, is_created=topic in missing)
 
 
 def widen_repartition(program: Program, cluster: Cluster, topic: str) -> bool:

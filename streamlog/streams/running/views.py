@@ -25,7 +25,7 @@ from streamlog.streams.steps.sessions import KeyWindows, span_key
 from streamlog.streams.tasks.key_window_store import KeyWindowStore
 from streamlog.streams.tasks.store import Store, windowed_key
 from streamlog.streams.tasks.store_signatures import stored_entries
-from streamlog.values.keys import written_key
+from streamlog.values.keys import plain_forms, written_key
 from streamlog.values.times import timestamp_of
 from streamlog.values.zones import to_utc
 
@@ -184,14 +184,18 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         A key that was read from a topic is in that topic's format, and one that a step computed is not.
         """
         format = self._spec.key_format.base
-        if self._has_plain_keys or (isinstance(key, bytes) and not uses_registry(format)):
+        if isinstance(key, bytes) and not uses_registry(format):
             return (written_key(key),)
+        if self._has_plain_keys:
+            return plain_forms(key)
         found: dict[bytes | None, None] = {}
         for encode in (self._encode_key if uses_registry(format) else format.encode_one, written_key):
             try:
                 found[encode(key)] = None
             except Exception:
                 continue  # the key has no such encoding, and a custom serde may raise any error for it
+        if isinstance(key, str) and not format.is_binary:
+            found |= dict.fromkeys(plain_forms(key))
         return tuple(stored for stored in found if stored is not None) or (written_key(key),)
 
     def _pairs(self, start: object = None, end: object = None) -> Iterator[tuple[Any, Any]]:

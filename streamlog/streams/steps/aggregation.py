@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.key_numbers import KeyNumbers
+from streamlog.streams.rows.key_quotes import KeyQuotes
 from streamlog.streams.rows.topology import (
     EACH,
     OLDS,
@@ -20,6 +21,7 @@ from streamlog.streams.rows.topology import (
 )
 from streamlog.streams.rows.typedefs import AnyTable, StreamOrTable
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows, Windows
+from streamlog.streams.steps.aggregates.result_shapes import result_encoding
 from streamlog.streams.steps.global_aggregate import AggregationSpec, GlobalAggregate, needs_each
 from streamlog.streams.steps.key_window_operators import aggregate_by_key
 from streamlog.streams.steps.local_aggregate import LocalAggregate, LocalTableAggregate
@@ -74,7 +76,9 @@ def add_aggregation(
         is_here = not isinstance(parent, RepartitionNode) or parent.is_inline
         store = task.store(spec.store) if is_here else None
         kind = LocalTableAggregate if is_table else LocalAggregate
-        return kind(spec, task, first, store, needs_each(program.topology.nodes, last))
+        step = kind(spec, task, first, store, needs_each(program.topology.nodes, last))
+        step.quotes = KeyQuotes(program, key_format)
+        return step
 
     def open_last(task: Task) -> Operate:
         emits_each = needs_each(program.topology.nodes, last)
@@ -96,6 +100,7 @@ def add_aggregation(
             arguments=", ".join(filter(None, [aggregates.arguments, described(counter=counter)])),
         )
     )
+    program.result_encodings[last] = partial(result_encoding, aggregates, of.value_format)
     return program.table(last, key_format, aggregates.state_format, windows, aggregates.results)
 
 

@@ -37,6 +37,7 @@ from streamlog.streams.tasks.store import Store, split_key
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
 
 if TYPE_CHECKING:
+    from streamlog.streams.rows.key_quotes import KeyQuotes
     from streamlog.streams.tasks.task import Task
 
 BUFFERED_ROWS_MAX: Final = 32_768
@@ -97,6 +98,8 @@ class WindowRows:
 
 class LocalAggregate:
     """The first half of an aggregation over a stream."""
+
+    quotes: KeyQuotes
 
     def __init__(
         self, spec: AggregationSpec, task: Task, node: Node, store: Store | None, emits_each: bool
@@ -221,6 +224,7 @@ class LocalAggregate:
             keys, numbers = results.pop(0), self._spec.key_numbers
             if numbers is not None:
                 numbers.check(keys)
+            keys = self.quotes.applied(keys)
             keys = written_keys(keys) if numbers is not None and numbers.needs_encoding else _countable(keys)
         if keys is not rows.shown and has_none(keys):
             there = [key is not None for key in keys]

@@ -106,7 +106,7 @@ class _Processor:
         keys, timestamps, order = rows.keys, rows.timestamps, rows.order
         all_headers = rows.headers or [()] * len(rows)
         decodable: list[Any] = self._key_format.decodable(rows)
-        is_binary = self._key_format.base.is_binary
+        keeps_bytes = self._key_format.base.is_binary or self._key_format.is_declared
         try:
             origins: RecordLocations | list[Any] = task.origin.records(order)
         except KeyError:  # a timer or a watermark produced the rows, in a batch without records
@@ -125,7 +125,7 @@ class _Processor:
             outputs = (
                 [] if result is None else _outputs(resolved(result), key, timestamp, order[index], headers)
             )
-            if is_binary and key is not None and outputs:  # an unchanged key keeps its bytes
+            if keeps_bytes and key is not None and outputs:  # an unchanged key keeps its bytes
                 plain = written_key(shown_key)
                 return [(key, *output[1:]) if output[0] == plain else output for output in outputs]
             return outputs

@@ -16,6 +16,7 @@ from streamlog.streams.steps.sink import converted, sink_node
 from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
+    from streamlog.streams.steps.sink import ConvertKey
     from streamlog.streams.tasks.task import Task
 
 
@@ -26,6 +27,7 @@ def schema_sink(
     converts: bool,
     read_key: Format,
     written_key: Format | None,
+    convert_key: ConvertKey | None = None,
 ) -> Node:
     """Create a sink node, like `sink.sink`.
 
@@ -54,6 +56,9 @@ def schema_sink(
             (keys, values), rows = converted(task, convert, read_key.decodable(rows), rows, node, values)
             headers = rows.headers and [frames.without_header(own, frames.KEY_HEADER) for own in rows.headers]
             keys, headers = written_key.with_id_headers(keys, headers)
+        elif convert_key is not None:
+            (keys, values), rows = converted(task, convert_key, read_key.decodable(rows), rows, node, values)
+            headers = rows.headers and [frames.without_header(own, frames.KEY_HEADER) for own in rows.headers]
         elif isinstance(registered := read_key.base, SchemaFormat):
             if isinstance(read_key, SchemaFormat):
                 headers = read_key.with_key_headers(rows)

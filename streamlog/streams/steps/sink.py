@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from streamlog.client.handles import name_of
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
@@ -17,14 +18,24 @@ from streamlog.streams.tasks.task import OutputRecords, written
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
+    ConvertKey = Callable[[bytes], bytes | None]
     Write = Callable[[Task, str, RowBatch], None]
 
 
-def sink(parent: Node, topic: str | Selector, format: Format | None, converts: bool) -> Node:
+def sink(
+    parent: Node,
+    topic: str | Selector,
+    format: Format | None,
+    converts: bool,
+    convert_key: ConvertKey | None = None,
+) -> Node:
     """Create a sink node. If `converts` is true, the values are always serialized again."""
     encode = (format or written_format()).encode
 
     def write(task: Task, name: str, rows: RowBatch) -> None:
+        if convert_key is not None:
+            (keys,), rows = converted(task, convert_key, rows.keys, rows, node)
+            rows = rows.with_keys(keys)
         if rows.changes is not None and not converts and isinstance(topic, str):
             task.sends += written(rows.changes, name)
             return
@@ -51,7 +62,7 @@ def sink_node(parent: Node, topic: str | Selector, write: Write, converts: bool,
             topics, rows = computed(task, chosen, task.owned(node, rows), node)
             for name in dict.fromkeys(topics):
                 if name is not None:
-                    write(task, str(name), rows.where([topic == name for topic in topics]))
+                    write(task, str(name_of(name)), rows.where([topic == name for topic in topics]))
 
         return partial(write, task, topic) if isinstance(topic, str) else write_each
 

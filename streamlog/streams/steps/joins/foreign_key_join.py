@@ -28,6 +28,7 @@ from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import UNNAMED, Bytes, Format
 from streamlog.streams.rows.key_numbers import KeyNumbers
+from streamlog.streams.rows.key_quotes import KeyQuotes
 from streamlog.streams.rows.topology import (
     EACH,
     OLDS,
@@ -46,6 +47,7 @@ from streamlog.streams.steps.materialize import materialized
 from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
+    from streamlog.streams.program import Program
     from streamlog.streams.tasks.task import Task
 
 Output = list[tuple["bytes | None", Value, int, int]]
@@ -87,7 +89,7 @@ def join_foreign(
         "subscribe",
         [left.node],
         lambda task: SubscriptionSender(
-            task, subscribe, foreign_key, not SIDES[word][1], right.key_format, numbers
+            task, subscribe, foreign_key, not SIDES[word][1], right.key_format, numbers, program
         ),
         detail=foreign_key,
         asks=[VALUES, OLDS, EACH],
@@ -138,11 +140,13 @@ class SubscriptionSender:
         is_left_join: bool,
         format: Format,
         numbers: KeyNumbers,
+        program: Program,
     ) -> None:
         assert node.store is not None
         self._task, self._node, self._foreign_key, self._is_left_join = task, node, foreign_key, is_left_join
         self._versions, self._encode_key = task.store(node.store), KeyEncoder(format)
         self._numbers = None if format.is_binary else numbers
+        self._quotes = KeyQuotes(program, format)
 
     def __call__(self, rows: RowBatch) -> RowBatch | None:
         output: Output = []
@@ -174,7 +178,7 @@ class SubscriptionSender:
             if self._numbers is not None:
                 self._numbers.check(results)
             valid: list[Any] = remaining.keys
-            for index, key in zip(valid, self._encode_key.column(results), strict=True):
+            for index, key in zip(valid, self._encode_key.column(self._quotes.applied(results)), strict=True):
                 found[index] = key
         return found
 

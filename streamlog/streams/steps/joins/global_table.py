@@ -19,6 +19,7 @@ from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.formats import written_keys
 from streamlog.streams.rows.key_numbers import KeyNumbers
+from streamlog.streams.rows.key_quotes import KeyQuotes
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
 from streamlog.streams.rows.typedefs import AnyStream
 from streamlog.streams.steps.evaluation import computed
@@ -135,7 +136,7 @@ def join_global(
 
     def open(task: Task) -> Operate:
         store, key_format = task.globals[table.topic], table.spec.key_format
-        entries, encode = store.entries, KeyEncoder(key_format)
+        entries, encode, quotes = store.entries, KeyEncoder(key_format), KeyQuotes(program, key_format)
         check = SpellingCheck(node, [stream.key_format if chosen is None else key_format, key_format])
 
         def operate(rows: RowBatch) -> RowBatch:
@@ -146,7 +147,11 @@ def join_global(
             if chosen is not None:
                 results, rows = computed(task, chosen, rows, node)
                 numbers.check(() if key_format.is_binary else results)
-                keys = list(map(encode, results)) if key_format.is_binary else written_keys(results)
+                keys = (
+                    list(map(encode, results))
+                    if key_format.is_binary
+                    else written_keys(quotes.applied(results))
+                )
             if not check.is_done:
                 check.add(0, keys)
                 check.add(1, stored_keys(store))

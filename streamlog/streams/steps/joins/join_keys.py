@@ -62,7 +62,9 @@ class KeyEncoder:
 def _encoding(format: Format) -> str | None:
     if format.is_binary:
         return "registered" if uses_registry(format) else format.name
-    is_plain = isinstance(format, ComputedKeys) or format.name == "str" or format.name.startswith("json")
+    is_plain = (
+        isinstance(format, ComputedKeys) or format.name == "str" or format.name.startswith(("json", "text("))
+    )
     return "plain" if is_plain else None
 
 
@@ -99,6 +101,8 @@ def in_format(side: Any, format: Format) -> Any:
     for own, other in (side.key_format, format), (format, side.key_format):
         if format.is_compared and own.name == "bytes" != other.name and _encoding(other) != "plain":
             own.joined = other
+    side.key_format.partners.append(format)
+    format.partners.append(side.key_format)
     encodings = {_encoding(side.key_format), _encoding(format)}
     if None in encodings or len(encodings) == 1:
         return side

@@ -1,0 +1,66 @@
+"""The formats of declared topics as those of streams, and the description of a table that a stream writes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
+
+from streamlog.client import serde
+from streamlog.client.declared_formats import encoding_of
+from streamlog.client.handles import formats_of
+from streamlog.streams.rows.formats import Format
+from streamlog.values.descriptions import Encoding
+from streamlog.values.instances import has_fields
+from streamlog.values.keys import text_of, value_of, written_key
+
+if TYPE_CHECKING:
+    from streamlog.streams.rows.windows import Windows
+
+_NAMES: Final = ("bytes", "str", "int64", "json", "msgpack")
+
+
+def with_declared(topic: object, key: object, value: object) -> tuple[object, object]:
+    """Return the `key` and `value` arguments of a step. A handle supplies those that were not given."""
+    if (formats := formats_of(topic)) is None:
+        return key, value
+    return _argument(formats.key) if key is None else key, _argument(
+        formats.value
+    ) if value is None else value
+
+
+def _argument(codec: serde.Serde[Any]) -> object:
+    """Return the name or class that selects a serde, since those have formats that convert whole columns."""
+    if codec.name in _NAMES and encoding_of(codec).format != "custom":
+        return codec.name
+    if isinstance(codec, serde.TypedSerde) and codec.format == "json" and has_fields(codec.of_type):
+        return codec.of_type
+    return codec
+
+
+def declared_key_converter(read: Format, codec: serde.Serde[Any]) -> Callable[[bytes], bytes | None] | None:
+    """Return the function that writes a stream's keys as a declared topic has them, or None if they already are."""
+    if codec is serde.BYTES or read.name == "bytes" or (read.name == codec.name and not read.is_computed):
+        return None
+    encode, is_text = codec.serialize_key or codec.serialize, encoding_of(codec).format == "text"
+
+    def convert(key: bytes) -> bytes | None:
+        plain = key if read.is_computed else written_key(read.decode_one(key))
+        if is_text:
+            return encode(codec.deserialize(text_of(plain)))
+        if codec.name.startswith("json("):
+            return encode(codec.deserialize(serde.json().serialize(value_of(plain)) or b""))
+        return encode(value_of(plain) if read.is_computed else read.decode_one(key))
+
+    return convert
+
+
+def key_encoding(format: Format, windows: Windows | None) -> Encoding | None:
+    """Describe the keys of a table, or return None if their format is unknown."""
+    encoding = Encoding("computed") if format.is_computed else encoding_of(format.codec)
+    if windows is None:
+        return None if encoding.format in ("bytes", "custom") else encoding
+    return replace(
+        encoding, window_ms=getattr(windows, "advance_ms", 0) and windows.size_ms, calendar=windows.calendar
+    )
