@@ -10,10 +10,9 @@ from __future__ import annotations
 import argparse
 import os
 from collections.abc import Callable
-from functools import partial
 from typing import Any, Final
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from streamlog.cli.arguments import (
     Commands,
@@ -120,8 +119,8 @@ def add_parser(commands: Commands) -> None:
     parser.add_argument(
         "--no-decode",
         action="store_true",
-        help="print keys and values that have a registered schema as stored, instead of as JSON (implied by "
-        "--format raw)",
+        help="print keys and values that have a registered schema or a declared binary format as stored, "
+        "instead of as JSON (implied by --format raw)",
     )
     parser.add_argument(
         "--null",
@@ -180,12 +179,27 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
                 consumer, topics, output, duplicates, arguments, ends, interrupts, terminal
             )
             if not arguments.no_decode and arguments.format != "raw":
-                consumption.decode = partial(_decoded, cluster)
+                consumption.decode = _decoder(cluster, arguments.topics)
             if arguments.follow and not (arguments.group or arguments.partition):
                 consumption.added_partitions = AddedPartitions(cluster, consumer)
             consumption.run(progress.advance)
     output.report(terminal, consumption.records)
     return interrupts.exit_code
+
+
+def _decoder(cluster: Any, topics: list[str]) -> Callable[[list[Record]], list[Record]]:
+    """Return the function that converts registered data, and the binary formats of declared topics, to JSON."""
+    from streamlog.client.cluster.descriptions import declaration_of  # too slow to import for every command
+    from streamlog.values.described_values import readable
+
+    declared = {topic: holds for topic in topics if (holds := declaration_of(cluster, topic))}
+
+    def as_text(record: Record) -> Record:
+        if (holds := declared.get(record.topic)) is None:
+            return record
+        return replace(record, key=readable(record.key, holds.key), value=readable(record.value, holds.value))
+
+    return lambda records: _decoded(cluster, list(map(as_text, records)) if declared else records)
 
 
 def _decoded(cluster: Any, records: list[Record]) -> list[Record]:

@@ -202,11 +202,14 @@ def _summary(cluster: Any, topic: Topic, arguments: argparse.Namespace) -> dict[
 
 
 def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    from streamlog.client.cluster.descriptions import description_of  # too slow to import for every command
+
     with reading(arguments) as cluster:
 
         def describe(topic: Topic) -> dict[str, Any]:
             with backend_of(cluster).together():
-                return _description(topic, arguments)
+                holds = description_of(cluster, topic.name, waits=False)
+                return _description(topic, arguments) | ({"holds": holds.summary()} if holds else {})
 
         if arguments.topics:
             found = [describe(topic_of(cluster, name, arguments.dir)) for name in arguments.topics]
@@ -225,6 +228,10 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
             f"{topic['topic']}: {plural(len(topic['partitions']), 'partition')}, replication factor "
             f"{factor}, id {topic['topic_id']}"
         )
+        if holds := topic.get("holds"):
+            terminal.line(f"kind: {holds['kind']}, keys: {holds['key']}, values: {holds['value']}")
+            if holds["columns"]:
+                terminal.line("columns: " + ", ".join(map(" ".join, holds["columns"].items())))
         if arguments.all_config:
             terminal.table(("option", "value"), topic["config"].items())
             terminal.line()

@@ -1,4 +1,4 @@
-"""Read schema files, and convert the JSON input of `produce --schema` to registered data."""
+"""Read schema files, and convert the input of `produce` to registered data or to the formats of a declared topic."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import argparse
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -16,6 +16,10 @@ from streamlog.files import content_of
 from streamlog.files.column_types import types_of
 from streamlog.files.json_records import BadLine
 from streamlog.record import Headers
+
+if TYPE_CHECKING:
+    from streamlog.values.descriptions import Encoding
+    from streamlog.values.shapes import TypeShape
 
 TYPES: Final = ("AVRO", "PROTOBUF", "JSON")
 _AVRO_TYPES: Final = ("record", "enum", "fixed", "map", "int", "long", "float", "double", "bytes")
@@ -84,10 +88,17 @@ def _type_of(path: str, text: str) -> str:
 
 
 def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode | None:
-    """Return the function that converts a key or value, or None if its option is absent. It raises BadLine."""
+    """Return the function that converts a key or value, as an option or a declaration asks. It raises BadLine."""
     given = arguments.key_schema if is_key else arguments.schema
     if given is None:
-        return None
+        from streamlog.client.cluster.descriptions import (
+            declaration_of,
+        )  # too slow to import for every command
+
+        holds = None if arguments.raw else declaration_of(cluster, arguments.topic)
+        encoding = None if holds is None else holds.key if is_key else holds.value
+        if encoding is None or encoding.format != "schema":
+            return None if encoding is None else _declared_encoder(encoding, is_key)
     subject, version = f"{arguments.topic}-{'key' if is_key else 'value'}", "latest"
     if given and (Path(given).is_file() or given.endswith((".avsc", ".json"))):
         try:
@@ -101,14 +112,12 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
     message = None if is_key else arguments.message
     encode = cluster.schemas.json_encoder(subject, version, message=message)
     shape = cluster.schemas.writer(cluster.schemas.get(subject, version), message).codec.shape
-    strings = {field.name for field in shape.fields if field.shape.kind in ("string", "uuid", "bytes")}
-    exact = {field.name for field in shape.fields if field.shape.kind == "decimal"}
 
     def convert(data: bytes, row_headers: Headers) -> bytes:
         if is_key and shape.kind in ("string", "uuid") and not data.startswith(b'"'):
             data = msgspec.json.encode(data.decode(errors="replace"))
         elif not is_key and (types := types_of(row_headers)) and not types.is_native:
-            data = _typed_cells(msgspec.json.decode(data), types.specs, strings, exact)
+            data = _typed_cells(msgspec.json.decode(data), types.specs, shape)
         try:
             encoded: bytes = encode(data)
         except SerializationError as error:
@@ -120,11 +129,28 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
     return convert
 
 
-def _typed_cells(row: dict[str, Any], specs: dict[str, str], strings: set[str], exact: set[str]) -> bytes:
+def _declared_encoder(encoding: Encoding, is_key: bool) -> Encode | None:
+    """Return the function that writes a key or value as the program that declared the topic would."""
+    from streamlog.values.described_values import BINARY_FORMATS, from_text
+
+    def convert(data: bytes, row_headers: Headers) -> bytes:
+        if (types := types_of(row_headers)) and not types.is_native:
+            data = _typed_cells(msgspec.json.decode(data), types.specs, encoding.shape)
+        try:
+            return from_text(data, encoding, is_key=is_key)
+        except ValueError as error:
+            raise BadLine(str(error)) from None
+
+    return convert if is_key or encoding.shape.fields or encoding.format in BINARY_FORMATS else None
+
+
+def _typed_cells(row: dict[str, Any], specs: dict[str, str], shape: TypeShape) -> bytes:
     """Convert the cells of a CSV row to their inferred types, unless the schema wants their text or digits."""
     from streamlog.files.column_types import converter
     from streamlog.values.shapes import to_json
 
+    strings = {field.name for field in shape.fields if field.shape.kind in ("string", "uuid", "bytes")}
+    exact = {field.name for field in shape.fields if field.shape.kind == "decimal"}
     for name in (row.keys() & specs.keys()) - strings:
         row[name] = converter(specs[name].replace("double", "decimal") if name in exact else specs[name])(
             row[name]

@@ -19,6 +19,8 @@ from streamlog import Cancellation, Columns, Consumer, Record, TopicPartition
 from streamlog.client.cluster.staleness import expect_deleted_records, reject_recreated_topics
 from streamlog.client.events.reading import has_key_index, records_between
 from streamlog.errors import OffsetOutOfRangeError, QueryCancelledError, SqlError, StreamlogError
+from streamlog.ui.browsing.descriptions import recent_description
+from streamlog.values.described_values import BINARY_FORMATS, readable
 
 if TYPE_CHECKING:
     from streamlog import Cluster
@@ -269,7 +271,13 @@ class Scanner:
         if not self._filter.text:
             return range(len(part))
         keys, values, headers = part.keys or [], part.values or [], part.headers or ()
-        has_headers = any(headers)
+        has_headers, description = any(headers), recent_description(self._cluster, self._topic)
+        keys, values = (
+            [readable(data, encoding) for data in column]
+            if encoding and encoding.format in BINARY_FORMATS
+            else column
+            for column, encoding in ((keys, description.key), (values, description.value))
+        )
         if has_headers or min(filter(None, (*keys, *values)), default=b"\2") < b"\2":
             keys, values = self._decoded(keys, values, headers)
         columns = [keys, values]

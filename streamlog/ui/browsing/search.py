@@ -16,10 +16,12 @@ import msgspec
 from streamlog import Record
 from streamlog.files.column_types import types_of
 from streamlog.runtime import Runtime
+from streamlog.ui.browsing.descriptions import recent_description
 from streamlog.ui.browsing.scanning import Filter, Matches, Ranges, Scanner
 from streamlog.ui.browsing.values import Cell, cell, decode, preview
 from streamlog.ui.formatting import visible
 from streamlog.ui.jobs import Job
+from streamlog.values.descriptions import type_name
 
 if TYPE_CHECKING:
     from streamlog import Cluster
@@ -31,6 +33,8 @@ SLICE_MAX: Final = 1_000_000
 """The number of offsets in one slice, over all partitions. It bounds the memory that matches can take."""
 GROWTH: Final = 5
 FIELDS_MAX: Final = 100
+_CELL_KINDS: Final = {"decimal": "number", **dict.fromkeys(("date", "time", "timestamp"), "time")}
+"""The types of a class that JSON has as strings."""
 
 Position = tuple[int, int, int]
 """The timestamp, partition and offset of a match."""
@@ -48,7 +52,7 @@ class RecordPreview(msgspec.Struct, frozen=True):
     size_bytes: int | None
     fields: dict[str, Cell] | None
     types: dict[str, str] = {}
-    """The column types that a CSV file or a database has given the fields."""
+    """The column types that a CSV file, a database or a class has given the fields."""
 
 
 class Found(msgspec.Struct, frozen=True):
@@ -75,6 +79,10 @@ def entry_of(cluster: Cluster, record: Record) -> RecordPreview:
     value, declared = decode(cluster, record), types_of(record.headers)
     fields = value.parsed if isinstance(value.parsed, dict) else {}
     cells, types = _cells(fields), {}
+    for column in recent_description(cluster, record.topic).columns:
+        label, kind = visible(column.name, 80), _CELL_KINDS.get(column.shape.kind)
+        if kind is not None and label in cells and cells[label].kind == "string":
+            cells[label], types[label] = Cell(cells[label].text, kind), type_name(column.shape)
     for name in islice(fields, FIELDS_MAX):
         if declared is not None and name in declared.types:
             label, converted = visible(name, 80), declared.converters[name](fields[name])

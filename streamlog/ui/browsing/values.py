@@ -12,7 +12,9 @@ import msgspec
 
 from streamlog import Record
 from streamlog.errors import StreamlogError
+from streamlog.ui.browsing.descriptions import recent_description
 from streamlog.ui.formatting import size, visible
+from streamlog.values.described_values import readable
 from streamlog.values.numbers import with_finite_numbers
 
 if TYPE_CHECKING:
@@ -22,6 +24,7 @@ PARSED_BYTES_MAX: Final = 2_000_000
 TEXT_CHARACTERS_MAX: Final = 20_000
 HEX_BYTES_MAX: Final = 2_048
 CELL_CHARACTERS_MAX: Final = 200
+DESCRIBED_FORMATS: Final = {"int64": "Int64", "msgpack": "MessagePack"}
 SCHEMA_FORMATS: Final = {"AVRO": "Avro", "PROTOBUF": "Protobuf", "JSON": "JSON Schema"}
 
 _parse: Final = msgspec.json.Decoder(float_hook=Decimal).decode
@@ -34,7 +37,7 @@ class Value(msgspec.Struct, frozen=True):
     """A key or value, and what is known about its format."""
 
     format: str
-    """"Null", "Empty", "JSON", "Text", "Binary", or one of `SCHEMA_FORMATS`."""
+    """"Null", "Empty", "JSON", "Text", "Binary", or one of `SCHEMA_FORMATS` and `DESCRIBED_FORMATS`."""
     raw: bytes | None
     json: bytes | None = None
     parsed: Any = None
@@ -53,8 +56,17 @@ class Cell(msgspec.Struct, frozen=True, gc=False):
 
 
 def decode(cluster: Cluster, record: Record, *, is_key: bool = False) -> Value:
-    """Decode a record's value or key with its registered schema, or else as `decode_plain` does."""
+    """Decode a record's value or key with its registered schema or described format, or else as `decode_plain` does."""
     raw = record.key if is_key else record.value
+    description = recent_description(cluster, record.topic)
+    encoding = description.key if is_key else description.value
+    if (
+        raw
+        and encoding
+        and len(raw) <= PARSED_BYTES_MAX
+        and (text := readable(raw, encoding) or raw) is not raw
+    ):
+        return Value(DESCRIBED_FORMATS[encoding.format], raw, text, _parse(text))
     if raw is None or not (raw[:1] in (b"\0", b"\1", b"") or record.headers) or len(raw) > PARSED_BYTES_MAX:
         return decode_plain(raw)
     try:

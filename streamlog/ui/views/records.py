@@ -13,6 +13,7 @@ from werkzeug.exceptions import BadRequest, NotFound
 from streamlog import Cluster, Record
 from streamlog.errors import OffsetOutOfRangeError, StreamlogError
 from streamlog.ui.browsing import values
+from streamlog.ui.browsing.descriptions import recent_description
 from streamlog.ui.browsing.values import Value, decode, decode_plain, preview
 from streamlog.ui.formatting import size, visible
 from streamlog.ui.sampling.contents import traceback_of
@@ -31,6 +32,7 @@ from streamlog.ui.views.pages import (
 )
 from streamlog.ui.views.topics import check_online, find_topic, heading
 from streamlog.values.branches import TAG, without_tags
+from streamlog.values.described_values import from_text
 
 HEADERS_MAX: Final = 100
 EDITED_BYTES_MAX: Final = 1_000_000
@@ -146,7 +148,9 @@ def _editable(value: Value, position: str) -> tuple[str, str]:
     if value.schema_id is not None and value.json is not None:
         return msgspec.json.format(value.json, indent=2).decode(), f"{OWN_SCHEMA}{position}"
     if (
-        value.format == "Binary" or value.schema_id is not None or b"\r" in value.raw
+        value.format in ("Binary", *values.DESCRIBED_FORMATS.values())
+        or value.schema_id is not None
+        or b"\r" in value.raw
     ):  # forms change line endings
         return value.raw.hex(" "), "hex"
     return value.raw.decode(), "json" if value.format == "JSON" else "text"
@@ -232,11 +236,19 @@ def _encoded(cluster: Cluster, topic: str, part: str) -> bytes | None:
     try:
         if kind == "json":
             msgspec.json.decode(text, type=msgspec.Raw)
-        return bytes.fromhex(text) if kind == "hex" else text.encode()
+        if kind == "hex":
+            return bytes.fromhex(text)
     except (ValueError, RecursionError) as error:
         raise BadRequest(
             f"The {part} is not valid {'hexadecimal' if kind == 'hex' else 'JSON'}: {error}"
         ) from None
+    encoding = getattr(recent_description(cluster, topic), part)
+    if encoding is None or encoding.format not in values.DESCRIBED_FORMATS:
+        return text.encode()
+    try:
+        return from_text(text.encode(), encoding, is_key=part == "key")
+    except ValueError as error:
+        raise BadRequest(f"The {part} is not valid: {error}") from None
 
 
 def _header(line: str) -> tuple[str, bytes | None]:

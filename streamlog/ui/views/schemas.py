@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from flask import Blueprint, Response, request
 
+from streamlog.client.cluster.descriptions import description_of
 from streamlog.errors import InvalidSchemaError, SchemaNotFoundError
 from streamlog.ui.browsing.values import SCHEMA_FORMATS, highlighted
 from streamlog.ui.formatting import visible
@@ -123,8 +124,10 @@ def of_topic(name: str) -> Response:
     topic, registry = find_topic(name), current_site().cluster.schemas
     subjects = set(registry.subjects())
     found = [registry.get(subject) for subject in (f"{name}-value", f"{name}-key") if subject in subjects]
+    holds = description_of(current_site().cluster, name, waits=False)
     data = {
         "topic": heading(topic),
+        "holds": None if holds is None else holds.summary(),
         "schemas": [{**_described(schema), "text": schema.schema} for schema in found],
     }
     return render("topic_schema.html", data, is_live=False, pieces=[_pieces(schema) for schema in found])
