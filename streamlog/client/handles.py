@@ -25,6 +25,13 @@ class Formats(NamedTuple):
     is_table: bool
 
 
+class UnlessDeclared(str):
+    """A default format. A declared topic's own format replaces it, but not the same name from the caller."""
+
+
+DEFAULT_JSON, DEFAULT_BYTES = UnlessDeclared("json"), UnlessDeclared("bytes")
+
+
 class Handle(Generic[K_co, V_co]):
     """The base class of `streamlog.Topic` and `streamlog.aio.Topic`."""
 

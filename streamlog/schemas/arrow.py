@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import warnings
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
+from streamlog.client.cluster.arrow_shapes import applied, arrow_type, with_json_text
 from streamlog.schemas import frames
 from streamlog.schemas.decoding import Group, Writer, may_be_registered
 from streamlog.schemas.key_subjects import KeySubjects
@@ -34,14 +35,6 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
 
-_ALIASES: Final = {
-    "boolean": "bool", "int": "int32", "long": "int64", "ulong": "uint64", "double": "double", "bytes": "binary",
-    "date": "date32", "time": "time64[us]", "local": "timestamp[us]",
-}  # fmt: skip
-_DIGITS_MAX: Final = 76
-_ANY_SCALE: Final = 38
-"""The scale of decimals whose schema does not limit them."""
-
 
 class RegisteredColumns:
     """The conversion of one topic's registered data."""
@@ -63,7 +56,7 @@ class RegisteredColumns:
     def empty(self) -> Any:
         """Return an empty array of the subject's type, or None if there is no subject."""
         schema = TopicSchema(self._registry, self._topic)
-        return None if schema.type is None else self._arrow.array([], self._type(schema.shape))
+        return None if schema.type is None else self._arrow.array([], arrow_type(self._arrow, schema.shape))
 
     def keys(self, part: Columns, is_identity: bool = False) -> list[bytes | None]:
         """Return the keys, with the registered ones as the text of their latest version."""
@@ -73,7 +66,7 @@ class RegisteredColumns:
                 shape, convert = self._key_conversion(writer)
                 if is_identity and writer.schema.type == "JSON" and writer.codec.shape.contains("timestamp"):
                     values = [with_times(value, writer.codec.shape, time_in_style) for value in values]
-                values = _applied(convert, values)
+                values = applied(convert, values)
                 is_uuid = shape.kind == "uuid"  # an older version has it as a string
                 for row, value in zip(rows, values, strict=True):
                     keys[row] = value.encode() if isinstance(value, str) and not is_uuid else encode(value)
@@ -117,32 +110,32 @@ class RegisteredColumns:
                 values = [_without_raw_times(value, writer.codec.shape, self._topic) for value in values]
             values = self._as_shape(values, writer.codec.shape, shape)
             if writer.schema.type == "JSON":
-                values = _applied(with_defaults(shape), values)
+                values = applied(with_defaults(shape), values)
                 if writer.codec.shape != shape:  # a string may have gained a format
-                    values = _applied(from_json(shape, is_lenient=True), values)
+                    values = applied(from_json(shape, is_lenient=True), values)
             converted.update(zip(rows, values, strict=True))
         if len(converted) < len(column):
             others = [
                 (row, data) for row, data in enumerate(column) if data is not None and row not in converted
             ]
             converted.update((row, self._plain(data, shape)) for row, data in others)
-        values = _applied(_with_json_text(shape), list(map(converted.get, range(len(column)))))
+        values = applied(with_json_text(shape), list(map(converted.get, range(len(column)))))
         try:
             with suppress(TypeError):  # JSON Schema leaves a time that it cannot parse as a string
-                return self._arrow.array(values, self._type(shape))
+                return self._arrow.array(values, arrow_type(self._arrow, shape))
             values = [_without_raw_times(value, shape, self._topic) for value in values]
-            return self._arrow.array(values, self._type(shape))
+            return self._arrow.array(values, arrow_type(self._arrow, shape))
         except (TypeError, OverflowError) as error:
             raise ValueError(str(error)) from None
 
     def _as_shape(self, values: list[Any], source: TypeShape, shape: TypeShape) -> list[Any]:
         """Convert values to the topic's shape, and warn if that changes a number."""
-        converted = _applied(conversion(source, shape), values)
+        converted = applied(conversion(source, shape), values)
         if shape.contains("double", "boolean") and may_lose_data(source, shape):
             exact = shape.mapped(
                 lambda part: TypeShape("long") if part.kind in ("double", "boolean") else part
             )
-            if converted != _applied(conversion(source, exact), values):
+            if converted != applied(conversion(source, exact), values):
                 warnings.warn(
                     f"Arrow rounds integers of {self._topic}, because another version of the schema has a "
                     "double or a boolean for their field; a consumer reads them exactly",
@@ -154,40 +147,11 @@ class RegisteredColumns:
         """Decode JSON that was written without the registry."""
         if frame := frames.frame_of(data):
             raise ValueError(f"the registry has no schema with the id {frames.identifier(frame)}")
-        return _applied(from_json(shape), [decode_exactly(data)])[0]
-
-    def _type(self, shape: TypeShape) -> Any:
-        arrow = self._arrow
-        if shape.kind == "record":
-            return arrow.struct([(field.name, self._type(field.shape)) for field in shape.fields])
-        if shape.element is not None:
-            element = self._type(shape.element)
-            return arrow.list_(element) if shape.kind == "array" else arrow.map_(arrow.string(), element)
-        if shape.kind == "decimal":
-            precision, scale = _decimal_digits(shape)
-            return (arrow.decimal128 if precision <= 38 else arrow.decimal256)(precision, scale)
-        if shape.kind == "timestamp":
-            return arrow.timestamp("us", "UTC")
-        return arrow.type_for_alias(_ALIASES.get(shape.kind, "string"))
-
-
-def _decimal_digits(shape: TypeShape) -> tuple[int, int]:
-    """Return a precision and scale within Arrow's limit. Excess digits come first from a scale above 38."""
-    if not shape.precision:
-        return _DIGITS_MAX, _ANY_SCALE
-    scale, excess = shape.scale or 0, max(shape.precision - _DIGITS_MAX, 0)
-    return shape.precision - excess, max(scale - excess, min(scale, _ANY_SCALE))
+        return applied(from_json(shape), [decode_exactly(data)])[0]
 
 
 def _identity(key: Any) -> bytes:
     return written_key(str(key) if isinstance(key, UUID) else trimmed(key))
-
-
-def _applied(convert: Convert | None, values: list[Any]) -> list[Any]:
-    try:
-        return values if convert is None else [None if value is None else convert(value) for value in values]
-    except (AttributeError, TypeError) as error:
-        raise ValueError(f"the value does not have the shape of its topic's schema: {error}") from None
 
 
 def _without_raw_times(value: Any, shape: TypeShape, path: str) -> Any:
@@ -205,19 +169,3 @@ def _without_raw_times(value: Any, shape: TypeShape, path: str) -> Any:
         name: _without_raw_times(item, shapes.get(name) or shape.element or ANY, f"{path}.{name}")
         for name, item in value.items()
     }
-
-
-def _with_json_text(shape: TypeShape) -> Convert | None:
-    """Return the function that replaces the parts of a value whose kind is `any` with their JSON."""
-    if shape.kind == "any":
-        return lambda value: to_json(value).decode()
-    if shape.element is not None and (convert := _with_json_text(shape.element)) is not None:
-        if shape.kind == "array":
-            return lambda value: _applied(convert, value)
-        return lambda value: dict(zip(value, _applied(convert, list(value.values())), strict=True))
-    fields = [(field.name, found) for field in shape.fields if (found := _with_json_text(field.shape))]
-    if not fields:
-        return None
-    return lambda value: (
-        value | {name: convert(value[name]) for name, convert in fields if value.get(name) is not None}
-    )

@@ -8,7 +8,8 @@ Invariants:
     a malformed value cannot shift the rows after it.
  2. Strings remain strings, unless the record was read from CSV and has column types (see `arrow_csv`). By
     default, Arrow would parse "2024-01-01" as a timestamp.
- 3. Values that have a registered schema get its types (see `schemas.arrow`).
+ 3. Values that have a registered schema get its types (see `schemas.arrow`), and those of a declared
+    topic's handle get the types of its class (see `arrow_declared`).
  4. A field whose values have no common kind (see `values.inference`) becomes text, with a warning. Such fields
     are searched for only after a conversion has failed.
  5. A conversion error reports the offset of the first record that cannot be converted.
@@ -28,17 +29,26 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.client.cluster.arrow_csv import CsvColumns
+from streamlog.client.cluster.arrow_declared import DeclaredColumn
+from streamlog.client.cluster.arrow_shapes import applied
+from streamlog.client.cluster.descriptions import description_of
 from streamlog.client.cluster.latest import LatestRecords, at_offsets
 from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.cluster.staleness import check_topics, reject_recreated_topics, topic_ids
+from streamlog.client.declared_formats import encoding_of
+from streamlog.client.handles import Formats, UnlessDeclared
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import invalid_argument
 from streamlog.files.change_headers import is_truncation, warn_of_truncation
 from streamlog.record import Headers, TopicPartition
+from streamlog.values.described_values import decoder_of
+from streamlog.values.descriptions import Description
 from streamlog.values.inference import MIXED, Path, common_kind, kinds_of, nested_columns
+from streamlog.values.keys import written_key
 from streamlog.values.numbers import DECODER, ENCODER, paired_scalars
+from streamlog.values.shapes import with_floats
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -72,6 +82,7 @@ class TopicView:
         latest: bool,
         *,
         cluster: Cluster | None = None,
+        formats: Formats | None = None,
     ) -> None:
         """Validate the arguments and resolve the offset ranges. `count` is the number of partitions."""
         self._arrow, self._json = _pyarrow()
@@ -84,6 +95,9 @@ class TopicView:
                     option, given, f"one of {', '.join(map(repr, allowed))}", allowed=allowed, brief=True
                 )
         self._value, self._key = value, key
+        self._declared: dict[str, DeclaredColumn] = {}
+        if cluster is not None and formats is not None:
+            self._declare(formats, description_of(cluster, name) or Description())
         self._make_consumer = make_consumer
         self._cluster, self._topic_ids = cluster, topic_ids(cluster, [name]) if cluster is not None else {}
         self._latest, self._partitions = latest, count
@@ -95,7 +109,8 @@ class TopicView:
             self._registered = import_module("streamlog.schemas.arrow").RegisteredColumns(
                 self._arrow, cluster, name
             )
-        self._schema = self._block(Columns(name, 0, [], [], [], [], [])).schema
+        self._no_records = Columns(name, 0, [], [], [], [], [])
+        self._schema = self._block(self._no_records).schema
         with make_consumer() as consumer:
             self._ranges = _ranges(
                 consumer, [TopicPartition(name, number) for number in range(count)], start, end
@@ -105,6 +120,21 @@ class TopicView:
         )
         if empty is not None:
             self._schema = self._schema.set(len(RECORD_COLUMNS), self._arrow.field("value", empty.type))
+
+    def _declare(self, formats: Formats, stored: Description) -> None:
+        """Use a handle's formats where the caller has given none. Other versions of its class add columns."""
+        chosen = {"key": self._key, "value": self._value}
+        for side in [side for side, given in chosen.items() if isinstance(given, UnlessDeclared)]:
+            own, merged = encoding_of(getattr(formats, side)), getattr(stored, side)
+            if decoder_of(own) is not None:
+                self._declared[side] = DeclaredColumn(
+                    self._arrow, merged if merged and merged.format == own.format else own
+                )
+            elif own.format != "schema":
+                chosen[side] = "bytes"
+            elif side == "key":
+                chosen[side] = "str"
+        self._key, self._value = chosen.values()
 
     def table(self) -> Any:
         """Return all selected records as one table."""
@@ -130,9 +160,15 @@ class TopicView:
         return self._arrow.RecordBatchReader.from_batches(schema, self._batches(newest))
 
     def _find_schemas(self, parts: Iterable[Columns]) -> None:
-        """Find all registered schemas first, because a late one may add or widen columns."""
-        for part in parts if self._registered else ():
-            self._registered.observe(part)
+        """Find all registered schemas and declared types first, because a late record may add or widen columns."""
+        needs_records = any(column.needs_records for column in self._declared.values())
+        for part in parts if self._registered or needs_records else ():
+            if self._registered:
+                self._registered.observe(part)
+            for side, column in self._declared.items():
+                column.observe((part.keys if side == "key" else part.values) or [])
+        if needs_records:
+            self._schema = self._block(self._no_records).schema
 
     def _newest(self, parts: Iterable[Columns]) -> Newest:
         latest = LatestRecords(self._partitions)
@@ -255,17 +291,29 @@ class TopicView:
         if self._value != "json":
             values = self._string_or_binary(part.values, self._value)
         elif registered is None or (values := registered.values(part)) is None:
-            values = self._parsed(part.values or [])
+            values = self._values(part.values or [])
         return arrow.table(
             {
                 "offset": arrow.array(part.offsets, arrow.int64()),
                 "partition": arrow.repeat(arrow.scalar(part.partition, arrow.int32()), count),
                 "timestamp": arrow.array(part.timestamps, arrow.timestamp("ms", "UTC")),
-                "key": self._string_or_binary(keys, self._key),
+                "key": self._keys(keys or []),
                 "headers": arrow.array(headers, arrow.list_(header)),
                 "value": values,
             }
         )
+
+    def _keys(self, keys: list[bytes | None]) -> Any:
+        declared = self._declared.get("key")
+        if declared is None:
+            return self._string_or_binary(keys, self._key)
+        if declared.is_typed:
+            return declared.array(keys)
+        return self._string_or_binary(applied(written_key, with_floats(declared.decoded(keys))), "str")
+
+    def _values(self, values: list[bytes | None]) -> Any:
+        declared = self._declared.get("value")
+        return declared.array(values) if declared and declared.is_typed else self._parsed(values)
 
     def _string_or_binary(self, column: list[bytes | None] | None, kind: str) -> Any:
         array = self._arrow.array(column, self._arrow.binary())
@@ -275,7 +323,9 @@ class TopicView:
         if not values:
             return self._arrow.nulls(0)
         documents = [b"null" if value is None else value for value in values]
-        if types is None:
+        if declared := self._declared.get("value"):  # it may be MessagePack
+            documents = list(map(ENCODER.encode, declared.decoded(values)))
+        elif types is None:
             deque(map(_check_json, documents), maxlen=0)
         if self._mixed:
             documents = [

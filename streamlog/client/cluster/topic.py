@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from streamlog.broker.partitions.reading import corrupt_at, settled_view_of, view_of
 from streamlog.client.cluster.options import topic_overrides
 from streamlog.client.consuming.offsets import checked_count
-from streamlog.client.handles import Formats, Handle, K, V
+from streamlog.client.handles import DEFAULT_BYTES, DEFAULT_JSON, Formats, Handle, K, V
 from streamlog.client.retrying import FAILING_OVER, retried, through_failover
 from streamlog.client.suggestions import check_topic_options
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC, PartitionImage, TopicImage
@@ -518,9 +518,9 @@ class Topic(TopicInfo[K, V]):
 
     def to_arrow(
         self,
-        value: str = "json",
+        value: str = DEFAULT_JSON,
         *,
-        key: str = "bytes",
+        key: str = DEFAULT_BYTES,
         start: int | datetime | None = None,
         end: int | datetime | None = None,
         latest: bool = False,
@@ -530,6 +530,9 @@ class Topic(TopicInfo[K, V]):
         The table has the columns `offset`, `partition`, `timestamp`, `key` and `headers`, followed by the
         value columns. Records that were read from CSV get their inferred column types. A field of mixed types
         becomes text, with a warning. This method requires the `arrow` extra.
+
+        The handle of a declared topic gives the key and the columns their declared types, unless `key` or `value`
+        is passed.
 
         Args:
             value: The format of the values. `"json"` creates a column for each field of the JSON objects.
@@ -552,9 +555,9 @@ class Topic(TopicInfo[K, V]):
 
     def arrow_batches(
         self,
-        value: str = "json",
+        value: str = DEFAULT_JSON,
         *,
-        key: str = "bytes",
+        key: str = DEFAULT_BYTES,
         start: int | datetime | None = None,
         end: int | datetime | None = None,
         latest: bool = False,
@@ -582,7 +585,9 @@ class Topic(TopicInfo[K, V]):
         from streamlog.client.cluster.arrow import TopicView
 
         make_consumer = partial(self._make_consumer, **_VIEW_CONSUMER_OPTIONS)
-        return TopicView(self.name, make_consumer, len(self), *arguments, cluster=self._cluster)
+        return TopicView(
+            self.name, make_consumer, len(self), *arguments, cluster=self._cluster, formats=self._formats
+        )
 
     def delete(self) -> None:
         """Delete the topic and all its records.

@@ -12,14 +12,14 @@ from streamlog.connectors.databases.column_values import NUMBER, as_integer
 from streamlog.connectors.databases.postgres_changes import NEW_KEY, TABLE, TRUNCATED
 from streamlog.connectors.databases.postgres_rows import UNAVAILABLE
 from streamlog.connectors.running.schema_headers import (
-    KEY_INTEGERS,
     SCHEMA_HEADERS,
+    key_schema,
     key_spellings,
     key_versions,
     value_schema,
 )
 from streamlog.files.column_types import types_of
-from streamlog.files.json_numbers import quote_non_finite
+from streamlog.files.json_numbers import LOSSLESS, quote_non_finite
 from streamlog.record import Record
 from streamlog.values.numbers import DECODER
 
@@ -53,6 +53,8 @@ class RowEntry(msgspec.Struct, gc=False):
     def typed_fields(self) -> Fields:
         """The fields whose types come from a header, as keys."""
         types = types_of(self.record.headers)
+        if (schema := value_schema(self.record)) and schema.described:
+            return dict.fromkeys(schema.described)
         return self.cells or (types.types if types else {})
 
     def key_in(self, columns: list[str]) -> Fields | str | None:
@@ -68,11 +70,16 @@ class RowEntry(msgspec.Struct, gc=False):
             return [self.key] if isinstance(self.key, dict) else []
         return [DECODER.decode(spelling) for spelling in reversed(versions.spellings)]
 
-    def has_integer_key(self, column: str) -> bool:
-        """Return whether the key's schema gives this key column an integer. A transform may have replaced it."""
+    def key_type(self, column: str) -> str:
+        """Return the kind that the key's schema gives this key column. A transform may have replaced the key."""
         name, value = (column, self.key.get(column)) if isinstance(self.key, dict) else ("", self.key)
-        names = DECODER.decode(dict(self.record.headers).get(KEY_INTEGERS) or b"[]")
-        return name in names and type(as_integer(value)) is int
+        kind = key_schema(self.record).types.get(name, "text")
+        return "text" if kind == "integer" and type(as_integer(value)) is not int else kind
+
+    @property
+    def is_event(self) -> bool:
+        """Whether the entry has a key, but its topic's description says that it replaces no other."""
+        return self.fields is not None and key_schema(self.record).is_of_event
 
     @property
     def truncates(self) -> bool:
@@ -101,9 +108,9 @@ def fields_of(record: Record, decoder: Any) -> Fields:
     headers = {
         name: _decoded(content, record) for name, content in record.headers if name not in SCHEMA_HEADERS
     }
-    if record.value and record.value[:1] == b'"' and value_schema(record):
+    if record.value and (schema := value_schema(record)) and (schema.described or record.value[:1] == b'"'):
         with suppress(msgspec.DecodeError):  # a transform may have replaced the JSON
-            return {**headers, "value": DECODER.decode(record.value)}
+            return {**headers, "value": (decoder if decoder is DECODER else LOSSLESS).decode(record.value)}
     return {**headers, "value": text}
 
 

@@ -30,21 +30,29 @@ def inferred_kinds(
     """
     kinds: dict[str, set[str]] = {}
     nulls: dict[str, str] = {}
+    described: dict[str, None] = {}
     for entry in entries:
-        if entry.fields is not None and (schema := value_schema(entry.record)):
+        schema = value_schema(entry.record)
+        if entry.fields is not None and schema:
+            described |= dict.fromkeys(schema.described)
             for name, shape in schema.shapes.items():
                 if name not in nulls and (name in entry.fields or name in schema.omitted):
                     other = "object" if shape.kind in ("record", "array", "map") else "string"
                     nulls[name] = SCHEMA_TYPES.get(shape.kind, other).partition(":")[0]
+                    if schema.described and shape.kind == "bytes":
+                        nulls[name] = "binary"
+            for name in schema.omitted:
+                kinds.setdefault(name, set())
         declared = types_of(entry.record.headers)
         for name, value in (entry.fields or {}).items():
             seen = kinds.setdefault(name, set())
             if declared and name in declared.types and (kind := _declared_kind(declared, name, value)):
-                seen.add(kind)
+                # A class does not limit the digits of a decimal, so it needs a type that holds any.
+                seen.add("decimal" if kind == "decimal:" and name in described else kind)
             elif value is not None:
                 seen.add(_kind_of(value))
     columns: dict[str, tuple[str, set[str]]] = {}
-    for name in {**nulls, **kinds}:
+    for name in {**described, **nulls, **kinds}:
         seen = kinds.get(name) or ({nulls[name]} if name in nulls else set())
         columns.setdefault(spelling(name), (name, set()))[1].update(seen)
     return {name: _column_kind(seen, holds_nan) for name, seen in columns.values()}

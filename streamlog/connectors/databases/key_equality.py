@@ -48,7 +48,9 @@ class KeyEquality:
                 column, value = (
                     operand.op("::")(self.casts[name]).self_group() for operand in (column, value)
                 )
-            conditions.append((sa.collate(column, collation) if collation else column) == value)
+            if collation:  # SQLAlchemy has no COLLATE for dates
+                column = sa.collate(sa.type_coerce(column, sa.types.NullType()), collation)
+            conditions.append(column == value)
         return conditions
 
     def keys_of(self, rows: list[Fields]) -> list[object | None]:

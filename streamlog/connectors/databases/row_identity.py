@@ -204,7 +204,8 @@ class RowIdentity:
     def _check_keys(self, target: Target, entries: list[RowEntry]) -> None:
         """Report keys that the table cannot tell apart."""
         table, keys = target.table.fullname, set(target.keys)
-        if not keys and any(entry.key not in (None, {}) for entry in entries):
+        keyed = (entry for entry in entries if entry.key not in (None, {}))
+        if not keys and not all(entry.is_event for entry in keyed):
             unique = [name for index in target.unique_indexes for name in index if name and len(index) == 1]
             remedy = f"Set key={unique[0]!r}" if unique else "Add a primary key"
             self._unkeyed.add(table)

@@ -61,6 +61,7 @@ from streamlog.connectors.databases.table_definitions import TableDefinitions
 from streamlog.connectors.databases.table_names import NameSource, TableName, resolve, split
 from streamlog.connectors.databases.tables import ColumnTypeError, Target, has_marker
 from streamlog.connectors.running.refusals import Refusal, Refused
+from streamlog.connectors.running.schema_headers import WINDOW
 from streamlog.connectors.running.sink import Batches, Sink
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConfigError, ConnectorError
@@ -136,6 +137,10 @@ class SqlSink(Sink):
             .where(offsets.c.place == sa.bindparam("name"), offsets.c.next_offset == sa.bindparam("old"))
             .values(next_offset=sa.bindparam("new"))
         )
+
+    def evolve_own_tables(self) -> None:
+        """Apply `auto_evolve` to the tables that a sink has created."""
+        self._definitions.evolves_own_tables = True
 
     def close(self) -> None:
         self._moved_keys = MovedKeys()
@@ -473,6 +478,9 @@ class SqlSink(Sink):
         name, *others = {self._table or table_of(record) or record.topic for record in records}
         target = None if others else self._existing(name, records[0])
         if target is None or target.decoder is None:
+            return False
+        needs_keys = target.event_key or not target.types.keys().isdisjoint(WINDOW)
+        if needs_keys and any(record.key is not None for record in records):
             return False
         declared = {types_of(record.headers) for record in records} if target.untyped else ()
         if any(types and not target.untyped.isdisjoint(types.types) for types in declared):

@@ -14,6 +14,7 @@ from streamlog.connectors.databases.row_identity import key_fields
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.connectors.databases.tables import Target
+from streamlog.connectors.running.schema_headers import WINDOW
 from streamlog.errors import ConnectorError
 
 KEYS_MAX: Final = 200
@@ -40,7 +41,7 @@ class ErasedColumns:
     ) -> None:
         """Check a batch. `history` returns its entries and the earlier ones, and is only called before a warning."""
         is_first = target.name not in self._known
-        known = self._known.setdefault(target.name, {*ORIGIN})
+        known = self._known.setdefault(target.name, {*ORIGIN, *(WINDOW if target.is_inferred else ())})
         columns = target.converters.keys() - target.defaulted - target.computed
         if (
             columns <= known or not target.keys or target.constraints.triggers

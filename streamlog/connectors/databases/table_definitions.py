@@ -9,11 +9,12 @@ first values.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from decimal import Decimal
 from functools import partial
 from typing import Any
 
 from streamlog import pitfalls
-from streamlog.connectors.databases.column_values import to_bytes, warn_of_text
+from streamlog.connectors.databases.column_values import to_bytes, to_text, warn_of_text
 from streamlog.connectors.databases.databases import Database, execute_raw
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, RowEntry, hides_key
 from streamlog.connectors.databases.inference import UNTYPED, inferred_kinds
@@ -21,6 +22,7 @@ from streamlog.connectors.databases.row_identity import key_fields
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.connectors.databases.tables import INFERRED, Target, read_target, split_key
+from streamlog.connectors.running.schema_headers import WINDOW, key_schema, value_schema
 from streamlog.errors import ConnectorError
 
 
@@ -31,6 +33,8 @@ class TableDefinitions:
         self._database = database
         self._key = key
         self._auto_evolve = auto_evolve
+        self.evolves_own_tables = False
+        """Whether the tables that a sink has created evolve even without `auto_evolve`."""
         self._failures: dict[str, str] = {}
         """For each column that the last call of `widened` could not widen, the database's error."""
 
@@ -59,14 +63,21 @@ class TableDefinitions:
             self._alter(target, f"ADD COLUMN {self._database.quoted(column)} {self._compiled(kind)}")
             for column, kind in missing.items()
         ]
-        if not self._auto_evolve:
+        if not self._may_evolve(target):
             raise ConnectorError(
                 f"table {target.table.fullname!r} has no column {next(iter(missing))!r}. "
                 f"Add it, or set auto_evolve=True: {'; '.join(statements)}"
             )
+        self._database.begin(connection)
         for statement in statements:
             self._define(connection, partial(execute_raw, statement))
-        return read_target(self._database, connection, name, self._key, {})
+        target = read_target(self._database, connection, name, self._key, {})
+        if target.is_inferred:
+            _fill_defaults(connection, target, missing, entries)
+        return target
+
+    def _may_evolve(self, target: Target) -> bool:
+        return self._auto_evolve or (self.evolves_own_tables and target.is_inferred)
 
     def invalid_name(self, entry: RowEntry, target: Target | None) -> ValueError | None:
         """Return an error if an entry needs a new column that the database would reject or rename."""
@@ -116,7 +127,7 @@ class TableDefinitions:
         for name, values in self._misfits(target, entries).items():
             follows = target.is_inferred and name in typed and target.converters[name] is not to_bytes
             is_float = target.is_inferred and isinstance(target.types[name], sa.Float)
-            allowed = self._auto_evolve or follows or is_float
+            allowed = self._may_evolve(target) or follows or is_float
             for kind in self._best_types(target, name, values, follows) if allowed else ():
                 needs_change = self._database.alters_types or isinstance(kind, sa.String)
                 if not needs_change or self._retype(target, name, kind):
@@ -147,11 +158,19 @@ class TableDefinitions:
         self, connection: Any, name: TableName, types: dict[str, Any], entries: list[RowEntry]
     ) -> None:
         keys = self._primary_key(entries) if self._key is None else split_key(self._key, types)
-        spellings = {self._spelling(key): key for key in keys}
+        keyed = [entry for entry in entries if entry.key is not None]
+        key_columns = keys
+        if self._key is None and any(entry.is_event for entry in keyed):
+            keys, key_columns = [], [self._key_column(keyed)]
+        if any(key_schema(entry.record).windowed for entry in keyed):
+            missing = [column for column in WINDOW if column not in map(str.lower, types)]
+            types = types | dict.fromkeys(missing, self._database.column_type("timestamptz"))
+        spellings = {self._spelling(key): key for key in key_columns}
         types = {spellings.get(self._spelling(column), column): kind for column, kind in types.items()}
-        for key in keys:
-            are_integers = {entry.has_integer_key(key) for entry in entries if entry.key}
-            types[key] = types.get(key) or (sa.BigInteger() if are_integers == {True} else sa.Text())
+        for key in key_columns:
+            kinds = {entry.key_type(key) for entry in keyed if entry.key}
+            kind = self._database.column_type(kinds.pop() if len(kinds) == 1 else "text")
+            types = {key: types.pop(key, None) or kind, **types}
         parts = [
             sa.Column(
                 key, self._database.key_type(types[key], len(keys)), primary_key=True, autoincrement=False
@@ -184,14 +203,19 @@ class TableDefinitions:
             complete = [key for key in first.all_keys() if None not in key.values()]
             widest = max(complete or [first.key], key=len)
             return list(widest)
-        keyed = [
-            ({self._spelling(name): value for name, value in (entry.fields or {}).items()}, entry.key)
-            for entry in entries
-            if isinstance(entry.key, str)
-        ]
-        if not keyed:
-            return []
-        return [ALTERNATE_KEY if any(hides_key(fields, key) for fields, key in keyed) else KEY]
+        keyed = [entry for entry in entries if isinstance(entry.key, str)]
+        return [self._key_column(keyed)] if keyed else []
+
+    def _key_column(self, keyed: list[RowEntry]) -> str:
+        """Return the name of a column for whole record keys."""
+        for entry in keyed:
+            fields = {self._spelling(name): value for name, value in (entry.fields or {}).items()}
+            schema = value_schema(entry.record)
+            if hides_key(fields, to_text(entry.key)) or (
+                schema and schema.described and KEY in schema.omitted
+            ):
+                return ALTERNATE_KEY
+        return KEY
 
     def _inferred_types(self, entries: Iterable[RowEntry]) -> dict[str, Any]:
         """Return the type of each column, or `None` for one that has only nulls."""
@@ -274,6 +298,25 @@ class TableDefinitions:
                 self._database.define(connection, execute)
         except ValueError as error:
             raise ConnectorError(str(error)) from None
+
+
+def _fill_defaults(connection: Any, target: Target, added: Iterable[str], entries: list[RowEntry]) -> None:
+    """Give the existing rows the defaults that a class has for new columns, as if they were written now."""
+    schemas = {
+        name: schema
+        for entry in entries
+        if (schema := value_schema(entry.record))
+        for name in schema.defaults
+    }
+    for name in schemas.keys() & added:
+        tag = target.table.columns.get(schemas[name].tag)
+        for member, default in schemas[name].defaults[name].items():
+            value = Decimal(default) if schemas[name].shapes[name].kind == "decimal" else default
+            update = sa.update(target.table).values(target.converted({name: value}))
+            if not member:
+                connection.execute(update)
+            elif tag is not None:
+                connection.execute(update.where(tag == target.converters[tag.name](member)))
 
 
 def _fits(convert: Any, value: Any) -> bool:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from streamlog.connectors.databases.column_values import Converter, json_text, with_precision
+from streamlog.connectors.databases.column_values import Converter, json_text, to_text, with_precision
 from streamlog.connectors.databases.databases import (
     UNTYPED_COLUMN,
     Constraints,
@@ -18,11 +18,12 @@ from streamlog.connectors.databases.databases import (
     Spellings,
     identity_columns,
 )
-from streamlog.connectors.databases.entries import ORIGIN, Fields, RowEntry
+from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, Fields, RowEntry, hides_key
 from streamlog.connectors.databases.key_equality import KeyEquality
 from streamlog.connectors.databases.row_decoder import ExactRowDecoder, decoder_for
 from streamlog.connectors.databases.sql_types import is_parsed_type, sa
 from streamlog.connectors.databases.table_names import TableName
+from streamlog.connectors.running.schema_headers import key_schema, value_schema
 
 INFERRED: Final = "streamlog_inferred_types"
 """The marker of a table that the sink created: its comment, or the name of a constraint on SQLite."""
@@ -108,10 +109,10 @@ class Target(msgspec.Struct, frozen=True, eq=False, kw_only=True):
         return f"the rows of table {self.table.fullname!r}"
 
     def has_columns_for(self, entries: Iterable[RowEntry]) -> bool:
-        """Return whether the table has a column for every non-null field."""
+        """Return whether the table has a column for every field that is not null, or whose default is not."""
         known = self.types.keys()
         return all(
-            value is None or self.has_column(name)
+            self.has_column(name) or (value is None and not (self.is_inferred and _has_default(entry, name)))
             for entry in entries
             if entry.fields and not entry.fields.keys() <= known
             for name, value in self.by_column(entry.fields).items()
@@ -164,10 +165,34 @@ class Target(msgspec.Struct, frozen=True, eq=False, kw_only=True):
         for name in self.generated:
             if row.get(name, True) is None:
                 del row[name]
+        if self.is_inferred and entry.key is not None and entry.fields is not None and entry.record.headers:
+            row = self._columns_of_key(entry) | row
         if self.origin:
             numbers = (entry.record.partition, entry.record.offset, entry.record.timestamp)
             row = {**{name: numbers[index] for name, index in self.origin}, **row}
         return row
+
+    @property
+    def event_key(self) -> str | None:
+        """The column for the record key, if the sink has created the table with a row for each event."""
+        names = (ALTERNATE_KEY, KEY) if self.is_inferred and not self.keys else ()
+        return next((name for name in names if name in self.types), None)
+
+    def _columns_of_key(self, entry: RowEntry) -> Fields:
+        """Return the window or the event's key, for the columns that the sink has created for them."""
+        fields: Fields = key_schema(entry.record).window(entry.record.key, entry.fields or ())
+        if (name := self.event_key) and entry.is_event:
+            fields[name] = key = to_text(entry.key)
+            if name == KEY and hides_key(entry.fields or {}, key):
+                raise ValueError(
+                    f"the column {KEY!r} is for the record key; rename the field with transform="
+                )
+        return self.converted(fields)
+
+
+def _has_default(entry: RowEntry, name: str) -> bool:
+    schema = value_schema(entry.record)
+    return schema is not None and name in schema.defaults
 
 
 def read_target(

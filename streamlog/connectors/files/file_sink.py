@@ -33,6 +33,7 @@ from streamlog.connectors.files.output_formats import (
 from streamlog.connectors.files.parquet_sink import ParquetFormat
 from streamlog.connectors.files.stores import PLACES, S3, store_at
 from streamlog.connectors.running.refusals import Refusal, Refused
+from streamlog.connectors.running.schema_headers import value_schema
 from streamlog.connectors.running.sink import Sink
 from streamlog.errors import ConfigError
 from streamlog.errors.redacting import without_passwords
@@ -233,7 +234,8 @@ def _csv_rows(
     records = [record for record in records if record.value is not None or not is_change(record.headers)]
     cells_of = [_cells(record) for record in records]
     if not columns and records:
-        columns = list(dict.fromkeys(name for cells in cells_of for name in cells))
+        described = [map(csv_cell, schema.described) for schema in map(value_schema, records) if schema]
+        columns = list(dict.fromkeys(name for cells in (*described, *cells_of) for name in cells))
         if not columns:  # all objects are empty, so the columns are not known yet
             return b"", []
         rows.append(csv_row(columns, end, delimiter).encode())

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import date, datetime, timezone
 from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
@@ -47,11 +47,11 @@ from streamlog.connectors.files.parquet_columns import (
 from streamlog.connectors.files.stores import store_at
 from streamlog.connectors.running.extras import library
 from streamlog.connectors.running.refusals import Refused
-from streamlog.connectors.running.schema_headers import ValueSchema, key_versions, value_schema
+from streamlog.connectors.running.schema_headers import ValueSchema, key_schema, key_versions, value_schema
 from streamlog.connectors.running.sink import BatchLimits
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath
-from streamlog.files.column_types import ColumnTypes, types_of
+from streamlog.files.column_types import ColumnTypes, converter, types_of
 from streamlog.files.json_numbers import LOSSLESS, may_be_inexact
 from streamlog.record import NO_TIMESTAMP, Record
 from streamlog.values.keys import unquoted
@@ -166,7 +166,8 @@ class ParquetFormat:
             cells = [row.get(name) for row in rows]
             declared = [schema.shapes[name] for schema in schemas.values() if name in schema.shapes]
             known = None if kinds.get(name) == UNTYPED else kinds.get(name)
-            column = self._column(name, cells, typed, declared, known, name in fixed, refused)
+            is_described = any(name in schema.described for schema in schemas.values())
+            column = self._column(name, cells, typed, declared, known, name in fixed, is_described, refused)
             if column is not None:
                 kinds[name], arrays[name] = column
             elif name in kinds or _is_field(name, records, rows):
@@ -223,7 +224,10 @@ class ParquetFormat:
         if name == ALTERNATE_KEY:
             hidden = [at for at, row in enumerate(rows) if name in row]
         refused.update({index: _reserved(name) for index in hidden})
-        for row, key in zip(rows, keys, strict=True):
+        for record, row, key in zip(records, rows, keys, strict=True):
+            if key is not None and (schema := key_schema(record)).is_described:
+                key = converter(schema.types.get("", "string"))(key)
+                row |= schema.window(record.key, row)
             row.setdefault(name, key)
         return rows
 
@@ -257,7 +261,7 @@ class ParquetFormat:
         for name, value in parts.items():
             if isinstance(value, (dict, list)):
                 raise ValueError(f"{name!r} is {value!r:.80}, which cannot be a directory name")
-            text = value if isinstance(value, str) else json_text(value)
+            text = str(value) if isinstance(value, (str, date)) else json_text(value)
             folder = f"{quote(name, safe='')}={MISSING if value in (None, '') else quote(text, safe='')}"
             if len(folder) > FOLDER_BYTES_MAX:
                 raise ValueError(f"{name!r} is {text!r:.80}, which is too long for a directory name")
@@ -272,6 +276,7 @@ class ParquetFormat:
         shapes: list[TypeShape],
         known: str | None,
         is_fixed: bool,
+        is_described: bool,
         refused: dict[int, ValueError],
     ) -> tuple[str, Any] | None:
         """Return a column's type and array, or `None` if it has only ever been null.
@@ -293,7 +298,7 @@ class ParquetFormat:
             kind = declared
         if kind is None:
             return None
-        if values is not cells and kind != STRING:
+        if (values is not cells or is_described) and kind != STRING:
             rescaled = None if is_fixed else rescaled_type(known or kind, declared or inferred_type(values))
             for candidate in filter(None, (kind, rescaled)):
                 with suppress(ValueError):

@@ -17,6 +17,7 @@ from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed
 from streamlog.connectors.mirror.mirror_state import stream_formats
 from streamlog.connectors.mirror.mirror_topics import Wanted, select_names
 from streamlog.connectors.running.sink_positions import moved_metadata
+from streamlog.connectors.running.sink_readings import copy_readings
 from streamlog.errors import CommitFailedError, NonEmptyGroupError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 
@@ -59,6 +60,9 @@ class GroupOffsets:
                 for place, commit in committed.items()
                 if _is_newer(translated := self._translated(name, place, commit), present.get(place.tp))
             }
+            if name.startswith(SINK_PREFIX):
+                topics = {tp.topic: place.tp.topic for tp, place in places.items() if place in committed}
+                copy_readings(self._source, self._target, name.removeprefix(SINK_PREFIX), topics)
             try:
                 if ahead:
                     moved[name] = self._commit(name, ahead)

@@ -23,8 +23,9 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.connectors.running.schema_headers import (
-    KEY_INTEGERS,
+    KEY_SCHEMA,
     VALUE_SCHEMA,
+    KeySchema,
     KeyVersions,
     ValueSchema,
     with_key_versions,
@@ -149,7 +150,8 @@ def _integer_headers(shapes: list[TypeShape]) -> Headers:
     kinds = [(field.name, field.shape.kind) for shape in shapes for field in shape.fields]
     kinds += [("", shape.kind) for shape in shapes]
     names = {name for name, _ in kinds} - {name for name, kind in kinds if kind not in ("int", "long")}
-    return ((KEY_INTEGERS, msgspec.json.encode(sorted(names))),) if names else ()
+    schema = KeySchema(dict.fromkeys(sorted(names), "integer"), is_described=False)
+    return ((KEY_SCHEMA, msgspec.json.encode(schema)),) if names else ()
 
 
 def _bare(key: str | bytes) -> str:

@@ -13,8 +13,10 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import readable_config
+from streamlog.client.cluster.descriptions import description_of
 from streamlog.client.cluster.flow_registry import components
 from streamlog.errors import StreamlogError
+from streamlog.values.descriptions import TABLE
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -74,8 +76,10 @@ def _is_row_change(record: Record) -> bool:
 
 
 def _holds_updates(cluster: Cluster, topic: str) -> bool:
-    """Return whether a topic is compacted, or is written by something whose keys may identify rows."""
+    """Return whether a topic is a table, is compacted, or is written by something whose keys may identify rows."""
     with suppress(StreamlogError):  # if that cannot be determined, do not warn
+        if (description := description_of(cluster, topic)) and description.kind:
+            return description.kind == TABLE
         writers = [writer for writer in components(cluster).values() if topic in writer.outputs]
         return any(
             "compact" in readable_config(cluster, name).get("cleanup.policy", "")

@@ -1,23 +1,29 @@
-"""The headers in which `registered_records` describes a record's schemas to a sink. They are never stored."""
+"""The headers in which `registered_records` and `described_records` give types to a sink. They are never stored."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from datetime import datetime, timedelta
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from streamlog.files.column_types import NATIVE_HEADER
 from streamlog.record import Record
+from streamlog.values.described_values import split_window
+from streamlog.values.descriptions import Encoding
 from streamlog.values.keys import unquoted
 from streamlog.values.shapes import TypeShape
+from streamlog.values.times import EPOCH
 
 VALUE_SCHEMA: Final = "streamlog.value-schema"
 KEY_VERSIONS: Final = "streamlog.key-versions"
-KEY_INTEGERS: Final = "streamlog.key-integers"
-"""A JSON array of the key's fields that are integers in all versions. An empty name is the key itself."""
-SCHEMA_HEADERS: Final = (VALUE_SCHEMA, KEY_VERSIONS, KEY_INTEGERS, NATIVE_HEADER)
+KEY_SCHEMA: Final = "streamlog.key-schema"
+SCHEMA_HEADERS: Final = (VALUE_SCHEMA, KEY_VERSIONS, KEY_SCHEMA, NATIVE_HEADER)
 """The headers that describe types, and so never become columns."""
+WINDOW: Final = ("window_start", "window_end")
+"""The columns for the window of a key."""
 
 
 class ValueSchema(msgspec.Struct, frozen=True):
@@ -28,6 +34,40 @@ class ValueSchema(msgspec.Struct, frozen=True):
     may_have_decimals: bool
     omitted: tuple[str, ...] = ()
     """The optional JSON properties that this value lacks."""
+    described: tuple[str, ...] = ()
+    """The columns that come from the topic's description. `shapes` lacks those whose type is still open."""
+    tag: str = ""
+    """The field that names the class in a union."""
+    defaults: dict[str, dict[str, Any]] = {}
+    """The default of each described field, by the class's tag. Without a union, that tag is empty."""
+
+
+class KeySchema(msgspec.Struct, frozen=True):
+    """The type and the meaning of a key."""
+
+    types: dict[str, str] = {}
+    """The column type of each field that is an integer or a date. An empty name is the key itself."""
+    is_of_event: bool = False
+    """Whether the record is an event, and so does not replace the earlier ones with its key."""
+    windowed: Encoding | None = None
+    """The key's encoding, if it ends with a window."""
+    is_described: bool = True
+    """Whether this comes from the topic's description, and not from a registered schema."""
+
+    def window(self, key: bytes, fields: Iterable[str]) -> dict[str, datetime]:
+        """Return the `WINDOW` columns of a key, if it has a window, except those that the value has as fields."""
+        if self.windowed is None:
+            return {}
+        _, *bounds = split_window(key, self.windowed)
+        taken = set(map(str.lower, fields))
+        return {
+            name: EPOCH + timedelta(milliseconds=ms)
+            for name, ms in zip(WINDOW, bounds, strict=True)
+            if name not in taken
+        }
+
+
+PLAIN_KEYS: Final = KeySchema(is_described=False)
 
 
 class KeyVersions(msgspec.Struct, frozen=True):
@@ -50,6 +90,21 @@ def value_schema(record: Record) -> ValueSchema | None:
         if name == VALUE_SCHEMA and content:
             return _value_schema(content)
     return None
+
+
+@lru_cache(256)
+def _key_schema(header: bytes) -> KeySchema:
+    return msgspec.json.decode(header, type=KeySchema)
+
+
+def key_schema(record: Record) -> KeySchema:
+    """Return the schema of a record's key, or `PLAIN_KEYS` if it has none."""
+    schema = PLAIN_KEYS
+    for name, content in record.headers:
+        if name == KEY_SCHEMA and content:  # registered types come before the topic's description
+            found = _key_schema(content)
+            schema = msgspec.structs.replace(found, types=schema.types) if schema.types else found
+    return schema
 
 
 def key_versions(record: Record) -> KeyVersions | None:

@@ -18,13 +18,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, closing, suppress
-from functools import cached_property
-from operator import attrgetter, is_not
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cancellation import Cancellation
 from streamlog.client.cluster.offset_history import OffsetHistory
-from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.cluster.sql import SqlExport, sql_export
 from streamlog.client.cluster.timelines import Timelines
 from streamlog.client.consuming.consumer import engine_of
@@ -32,14 +30,16 @@ from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
+from streamlog.client.handles import Handle, name_of
 from streamlog.connectors.running.appended_rows import AppendedRows
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
-from streamlog.connectors.running.key_layouts import KeyLayouts
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
 from streamlog.connectors.running.replaced_rows import ReplacedRows, row_id
 from streamlog.connectors.running.sink import BatchLimits, CustomSink, Sink
+from streamlog.connectors.running.sink_conversion import SinkConversion
 from streamlog.connectors.running.sink_history import POLL_SECONDS, SinkHistory
 from streamlog.connectors.running.sink_positions import SinkPositions
+from streamlog.connectors.running.sink_readings import SinkReadings
 from streamlog.errors import CommitFailedError, IllegalStateError
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import WARNING
@@ -50,7 +50,6 @@ if TYPE_CHECKING:
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.producing.producer import Producer
     from streamlog.client.producing.producer_batch import SendFuture
-    from streamlog.connectors.running.key_scales import KeyScales
     from streamlog.connectors.running.options import Options
 
 CONVERSION: Final = "VALUE_CONVERTER"
@@ -78,7 +77,10 @@ class SinkConnector(Connector):
 
     kind = "sink"
 
-    def __init__(self, cluster: Cluster, name: str, options: Options, sink: Any, topics: list[str]) -> None:
+    def __init__(
+        self, cluster: Cluster, name: str, options: Options, sink: Any, given: list[str | Handle]
+    ) -> None:
+        topics = [name_of(topic) for topic in given]
         super().__init__(cluster, name, options, sink, topics)
         self._sink = sink if isinstance(sink, Sink) else CustomSink(sink)
         self._consumer: Consumer | None = None
@@ -93,6 +95,8 @@ class SinkConnector(Connector):
         self._positions = SinkPositions(cluster, name, self._sink, self._timelines)
         self._replaced_rows = ReplacedRows(cluster, topics, self._sink)
         self._records = SinkHistory(self, self._positions.stored_offset, self._prepared)
+        readings = SinkReadings(cluster, name, self._has_started)
+        self._conversion = SinkConversion(cluster, self._sink, given, self.refusals, readings)
         self._has_checked_start = False
         self._awaited = [topic for topic in topics if topic not in cluster.topics]
         """The topics that a source of the same worker has yet to create."""
@@ -133,6 +137,11 @@ class SinkConnector(Connector):
     def _group(self) -> ConsumerGroup:
         return self.cluster.consumer_group(self._group_id, self.topics)
 
+    def _has_started(self, topic: str) -> bool:
+        if self._sink.keeps_positions:
+            return self._positions.has_started(topic)
+        return any(tp.topic == topic for tp in self._group().offsets())
+
     def _origins(self, records: list[Record]) -> list[str]:
         """Return the `places` argument of `write_from`.
 
@@ -165,6 +174,7 @@ class SinkConnector(Connector):
                 self._history.check(self.topics)
                 stack.callback(self._history.save)
                 self._records.check_start(self._group().offsets().__contains__)
+                self._conversion.start(self.topics)
             letters = None
             if self._options.errors_deadletterqueue_topic_name is not None:
                 letters = stack.enter_context(self.cluster.producer(max_request_size=LETTER_BYTES_MAX))
@@ -340,21 +350,11 @@ class SinkConnector(Connector):
 
     def _write(self, records: list[Record], letters: Producer | None, may_wait: bool = False) -> bool:
         """Pass a batch to the sink. Return False if `may_wait` is set and the sink needs more records."""
-        refused: list[Refusal] = []
-        made: list[Record] = []
-        originals: list[Record] = []  # a list of pairs would trigger full garbage collections
-        undecodable: list[Refusal] = []
         own = records_for(self._group_id, records)
         self._own_count = len(own)
-        decoded, undecoded = self._decoded(own, undecodable)
+        made, originals, undecodable, failed = self._conversion.converted(own, self._sql)
         self._refuse(letters, undecodable, CONVERSION)
-        for result, original in self.refusals.changed(decoded, refused):
-            made.append(result)
-            originals.append(original)
-        if undecoded:
-            originals = [undecoded[id(record)] for record in originals]
-            refused = [(undecoded[id(record)], error) for record, error in refused]
-        self._refuse(letters, refused, TRANSFORMATION)
+        self._refuse(letters, failed, TRANSFORMATION)
         if self._sink.keeps_positions:
             return self._write_with_positions(records, made, originals, letters, may_wait)
         if made:
@@ -367,34 +367,6 @@ class SinkConnector(Connector):
             else:
                 self._replaced_rows.on_written(made)
         return True
-
-    @cached_property
-    def _key_layouts(self) -> KeyLayouts:
-        return KeyLayouts(self.cluster)
-
-    @cached_property
-    def _key_scales(self) -> KeyScales:
-        from streamlog.connectors.running.key_scales import KeyScales
-
-        return KeyScales(self.cluster)
-
-    def _decoded(
-        self, records: list[Record], refused: list[Refusal]
-    ) -> tuple[list[Record], dict[int, Record]]:
-        """Convert registered data if the sink reads fields. Also map the `id` of each result to its original."""
-        reads = self._sink.reads
-        decoded = originals = records
-        if reads in ("json", "columns") and may_have_schemas(self.cluster):
-            from streamlog.connectors.running.registered_records import decoded_records
-
-            decoded, originals = decoded_records(self.cluster, records, reads, refused, self._key_scales)
-        if reads == "columns" and self._sql is not None:
-            decoded = self._sql.with_types(decoded)
-        if self._sink.stores_keys_as_text:
-            decoded = self._key_layouts.aligned(decoded)
-        if decoded is originals or not any(map(is_not, decoded, originals)):
-            return decoded, {}
-        return decoded, dict(zip(map(id, decoded), originals, strict=True))
 
     def _write_with_positions(
         self,
@@ -502,6 +474,7 @@ class SinkConnector(Connector):
         self._discard_buffered(partitions)
         self._sink.prepare(self.name, self._records.batches)
         self._positions.load()
+        self._conversion.start(self.topics)
         self._sink.check_written_records(self.name, self._records.batches())
         commits = committed_with_metadata(self._group(), partitions)
         if partitions and not self._has_checked_start:
@@ -515,8 +488,7 @@ class SinkConnector(Connector):
 
     def _prepared(self, polled: list[Record]) -> list[Record]:
         """Return records as the sink receives them, without reporting the rejected ones."""
-        decoded, _ = self._decoded(records_for(self._group_id, polled), [])
-        return [made for made, _ in self.refusals.changed(decoded, [])]
+        return self._conversion.converted(records_for(self._group_id, polled), self._sql).records
 
     def _is_at_end(self, consumer: Consumer) -> bool:
         partitions = list(consumer.assignment)

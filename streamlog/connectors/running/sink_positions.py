@@ -132,6 +132,12 @@ class SinkPositions:
         stored = self._stored.get(self._place(tp))
         return 0 if stored is None else stored.offset
 
+    def has_started(self, topic: str) -> bool:
+        """Return whether the target had a position in a topic of this name at the last `load`, or has one now."""
+        return any(
+            place.rpartition(" ")[0].rpartition("-")[0] == f"{self._name} {topic}" for place in self._stored
+        )
+
     def keys(self, offsets: Mapping[TopicPartition, int]) -> dict[str, int]:
         """Return offsets by position key. Each partition must have a commit with a mark, or have been reset."""
         places = {tp: self._place(tp) for tp in offsets}

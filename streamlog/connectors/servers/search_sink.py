@@ -35,7 +35,12 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.connectors.running.refusals import Refusal, Refused
-from streamlog.connectors.running.schema_headers import SCHEMA_HEADERS, key_spellings
+from streamlog.connectors.running.schema_headers import (
+    SCHEMA_HEADERS,
+    key_schema,
+    key_spellings,
+    value_schema,
+)
 from streamlog.connectors.servers.http_client import AwayError, HttpClient, HttpSink
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import types_of
@@ -148,7 +153,8 @@ def search(
             `logs-%Y.%m.%d`, and defaults to the topic name. After a path prefix, write that default as
             `{topic}`. A query string such as `?pipeline=NAME` is passed to the server.
         key_ignore: Whether to write one document per record even if it has a key. Data streams require this
-            for records with keys. The default is like `False`, but warns if events replace each other.
+            for records with keys. The default is `True` for event stores and declared topics of events.
+            For other topics it is like `False`, but warns if events replace each other.
         timestamp: Whether to add the record's timestamp to documents that have no `@timestamp`.
         compression: Whether to compress requests with gzip, which helps with distant servers.
         headers: Extra request headers, such as `{"Authorization": "ApiKey ..."}`.
@@ -207,14 +213,22 @@ class SearchSink(HttpSink):
             raise Refused(refused)
 
     def row_fields(self, record: Record) -> list[str] | None:
-        return None if record.key is None or self._key_ignore or "%" in self._index else []
+        return None if self._ignores_key(record) or "%" in self._index else []
 
-    def remedy_for_replacing(self, record: Record) -> str:
+    def remedy_for_replacing(self, record: Record) -> str | None:
+        if self._ignores_key(record):
+            return None
         return (
             "To keep every record, set key_ignore=True. If one document per key is intended, set it to False"
         )
 
     # -- documents -------------------------------------------------------------------------------------------
+
+    def _ignores_key(self, record: Record) -> bool:
+        """Return whether a record gets a document of its own."""
+        if record.key is None or self._key_ignore:
+            return True
+        return self._key_ignore is None and record.value is not None and key_schema(record).is_of_event
 
     def _line(self, record: Record, place: str) -> bytes:
         """Return the bulk action line and the document for a record."""
@@ -223,7 +237,11 @@ class SearchSink(HttpSink):
         if second != self._second or place != self._place or record.topic != self._topic:
             self._cache_fragments(second, place, record.topic)
         ms = MILLISECONDS[timestamp % 1000]
-        if record.headers and (types := types_of(record.headers)) and not types.is_native:
+        if (
+            record.headers
+            and (types := types_of(record.headers))
+            and (not types.is_native or value_schema(record))
+        ):
             with suppress(msgspec.DecodeError, RecursionError):  # a transform may have replaced the value
                 value = value and _encode_typed(types.convert(_decode_object(value)))
         if key is None and self._timestamp and value and value[:2] == b'{"' and value.find(b"\n") < 0:
@@ -233,10 +251,12 @@ class SearchSink(HttpSink):
             except (msgspec.DecodeError, RecursionError):
                 pass
         fields, has_time = self._fields(record, value)
+        if key is not None and self._key_ignore is None and self._ignores_key(record):
+            fields = _with_key(fields, key_spellings(record)[0])
         time = b"{" if has_time or not self._timestamp else self._time + ms
         if fields == NO_FIELDS:
             time = time.rstrip(b",")
-        if key is None or self._key_ignore:
+        if self._ignores_key(record):
             return b'%b%d"}}\n%b%b\n' % (self._create, record.offset, time, fields)
         if not 0 < len(key) <= ID_BYTES_MAX:
             raise ValueError(f"the key has {len(key)} bytes, but a document ID must have 1 to {ID_BYTES_MAX}")
@@ -363,7 +383,7 @@ class SearchSink(HttpSink):
 
     def _other_ids(self, record: Record) -> int:
         """Return the number of other spellings of a record's key, whose documents are deleted."""
-        return 0 if record.key is None or self._key_ignore else len(key_spellings(record)) - 1
+        return 0 if self._ignores_key(record) else len(key_spellings(record)) - 1
 
     def _is_document_error(self, verb: str, status: int, error: _Error, has_pipeline: bool) -> bool:
         """Return whether an item's error is caused by the document.
@@ -391,6 +411,12 @@ class SearchSink(HttpSink):
         if status != 400 or error.type not in DOCUMENT_ERRORS:
             raise ConnectorError(message)
         return True
+
+
+def _with_key(fields: bytes, key: str) -> bytes:
+    """Add an event's key to the fields of its document, whose ID does not have it."""
+    document = msgspec.json.decode(b"{" + fields, type=dict[str, msgspec.Raw])
+    return msgspec.json.encode({"_key" if "key" in document else "key": key, **document})[1:]
 
 
 def _text(content: bytes | None) -> str | None:

@@ -1,0 +1,94 @@
+"""The description by which a sink reads each of its topics.
+
+A description changes the keys that a sink writes, as from eight bytes to `42`. A sink that adopted one later would
+store each key twice. So it chooses before its first record, and keeps that choice through resets. The topic of
+`flow_registry` has the choice, unless it was to use no description, as earlier releases did:
+
+    reading:CONNECTOR:TOPIC    the description as JSON
+
+The parts that were known then follow the topic's later descriptions, such as a class's new fields.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from streamlog import pitfalls
+from streamlog.client.cluster.descriptions import TIMEOUT_MS, description_of
+from streamlog.client.cluster.flow_registry import latest_values, write_values
+from streamlog.core.cluster.cluster_image import FLOW_TOPIC
+from streamlog.errors import AuthorizationError
+from streamlog.values.descriptions import Description
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+
+class SinkReadings:
+    """The choices of one sink connector."""
+
+    def __init__(self, cluster: Cluster, connector: str, has_started: Callable[[str], bool]) -> None:
+        """Create the readings. `has_started` returns whether the sink has a position in a topic."""
+        self._cluster, self._connector, self._has_started = cluster, connector, has_started
+        self._chosen: dict[str, Description | None] = {}
+        self._flow_end = -1
+
+    def start(self, topics: Iterable[str]) -> None:
+        """Choose for the described topics. A source may still describe the others before their first record."""
+        self._chosen = {topic: chosen for topic in topics if (chosen := self._choose(topic))}
+
+    def current(self, topics: Iterable[str]) -> dict[str, Description]:
+        """Return the descriptions for a batch that has just been polled from these topics."""
+        self._chosen |= {topic: self._choose(topic) for topic in topics if topic not in self._chosen}
+        described = {topic: chosen for topic, chosen in self._chosen.items() if chosen}
+        if described and (end := self._cluster.topic(FLOW_TOPIC)[0].high_watermark) != self._flow_end:
+            described = {topic: self._updated(topic, chosen) for topic, chosen in described.items()}
+            self._chosen |= described
+            self._flow_end = end
+        return described
+
+    def _choose(self, topic: str) -> Description | None:
+        self._flow_end = -1
+        has_started = self._has_started(topic)  # first, as another worker stores its choice before a position
+        key = _key(self._connector, topic)
+        if stored := _stored(self._cluster).get(key):
+            return msgspec.json.decode(stored, type=Description)
+        if has_started or (description := description_of(self._cluster, topic)) is None:
+            return None
+        try:
+            write_values(self._cluster, {key: msgspec.json.encode(description)}, TIMEOUT_MS)
+        except AuthorizationError as error:
+            message = (
+                f"connector {self._connector!r} cannot store its description, so it infers the types: {error}"
+            )
+            pitfalls.warn("description-unavailable", f"topic {topic!r}", message, count=0)
+            return None
+        return description
+
+    def _updated(self, topic: str, chosen: Description) -> Description:
+        latest = description_of(self._cluster, topic) or Description()
+        # Keys keep their form even if the topic's writers no longer agree on it.
+        key = chosen.key and (latest.key or chosen.key)
+        return msgspec.structs.replace(chosen, key=key, value=chosen.value and latest.value)
+
+
+def copy_readings(source: Cluster, target: Cluster, connector: str, topics: Mapping[str, str]) -> None:
+    """Give a sink its choices on a mirror's target. `topics` has the name of each topic's copy."""
+    stored, present = _stored(source), _stored(target)
+    copies = {_key(connector, copy): stored.get(_key(connector, topic)) for topic, copy in topics.items()}
+    if missing := {key: value for key, value in copies.items() if value and key not in present}:
+        write_values(target, missing, TIMEOUT_MS)
+
+
+def _stored(cluster: Cluster) -> dict[bytes | None, bytes | None]:
+    with suppress(AuthorizationError):
+        return latest_values(cluster)
+    return {}
+
+
+def _key(connector: str, topic: str) -> bytes:
+    return f"reading:{connector}:{topic}".encode()

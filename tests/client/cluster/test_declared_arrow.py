@@ -1,0 +1,79 @@
+"""`to_arrow` of a declared topic's handle."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass, field
+from datetime import date, datetime, timezone
+from decimal import Decimal
+from uuid import UUID
+
+import pytest
+
+import streamlog
+from streamlog.errors import DeserializationError
+
+arrow = pytest.importorskip("pyarrow")
+
+
+@dataclass
+class Old:
+    id: int
+
+
+@dataclass
+class Order:
+    id: int
+    total: Decimal = Decimal("0.5")
+    placed: datetime | None = None
+    paid: datetime | None = None
+    prices: list[Decimal] = field(default_factory=list)
+    logo: bytes = b"\xff"
+
+
+@pytest.fixture
+def cluster():
+    with streamlog.open(":memory:") as cluster:
+        yield cluster
+
+
+def test_columns_have_the_declared_types(cluster) -> None:
+    cluster.declare_topic("t", key=int, value=Old, partitions=2).write(Old(1), key=1, partition=0)
+    topic = cluster.declare_topic("t", key=int, value=Order)
+    noon, total = datetime(2026, 3, 1, 12), Decimal("12345678901234567890.123456789")
+    order = asdict(Order(2, total, noon, noon.replace(tzinfo=timezone.utc), [Decimal("1.25")]))
+    topic.write(Order(**order), key=2, partition=1)
+    for table in (topic.to_arrow(), topic.arrow_batches().read_all()):
+        old, new = table.sort_by("key").select(list(order)).to_pylist()
+        assert (old["total"], old["logo"], new) == (Decimal("0.5"), b"\xff", order)
+        assert table["total"].type == arrow.decimal128(38, 9)
+    assert topic.to_arrow(end=0)["id"].type == arrow.int64()
+    for table in (cluster.topic("t").to_arrow(), topic.to_arrow("json", key="bytes")):
+        assert (table["key"].type, table["total"].type) == (arrow.binary(), arrow.string())
+
+
+@pytest.mark.parametrize(
+    ("format", "value"),
+    [
+        ("int64", 42),
+        (date, date(2026, 3, 1)),
+        (str, "a"),
+        (UUID, UUID(int=1)),
+        (bytes, b"\xff"),
+        ("msgpack", "a"),
+    ],
+)
+def test_plain_keys_and_values(cluster, format, value) -> None:
+    topic = cluster.declare_topic("t", key=format, value=format, partitions=2)
+    topic.write(value, key=value)
+    [row] = topic.to_arrow(latest=True).to_pylist()
+    assert row["key"] == row["value"] == (str(value) if format is UUID else value)
+
+
+@pytest.mark.parametrize("value", [b'{"id":1.5}', b'{"total":"much"}', b"[]", b"text"])
+def test_record_of_another_type_is_reported(cluster, value: bytes) -> None:
+    topic = cluster.declare_topic("t", value=Order)
+    topic.write(Order(1))
+    with cluster.producer() as producer:
+        producer.send("t", value)
+    with pytest.raises(DeserializationError, match="record 1 of t-0"):
+        topic.to_arrow()
