@@ -82,6 +82,7 @@ nav:
       - Erase a user: how-to/erase-a-user.md
       - Move to Apache Kafka: how-to/move-to-kafka.md
   - Topics:
+      - topics.md
       - Producing and consuming: guide.md
       - Transactions and exactly-once: transactions.md
       - Testing, Testcontainers and fault injection: testing.md

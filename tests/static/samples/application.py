@@ -165,3 +165,42 @@ async def event_stores(cluster: streamlog.Cluster, asynchronous: streamlog.aio.C
     assert_type(orders.append("alice", [Order("alice", 1)], expected=history.version), int)
     untyped = await asynchronous.event_store("orders", key="int64", value="json")
     assert_type(await untyped.read(7), streamlog.History[int, Any])
+
+
+def declared_topics(cluster: streamlog.Cluster) -> None:
+    orders = cluster.declare_topic("orders", key=str, value=Order, partitions=4, retention_ms="30d")
+    invoices = cluster.declare_topic("invoices", key="str", value=INVOICE)
+    totals = cluster.declare_topic("totals", key=int, value=Invoice, table=True)
+    assert_type(orders, streamlog.Topic[str, Order])
+    assert_type(invoices, streamlog.Topic[str, Invoice])
+    assert_type(totals, streamlog.Topic[int, Invoice | None])
+    assert_type(cluster.declare_topic("raw"), streamlog.Topic[bytes, bytes])
+    assert_type(cluster.declare_topic("any", key=int, value="json"), streamlog.Topic[int, Any])
+    assert_type(next(orders.read()), Record[str, Order])
+    totals.write(None, key=1)
+    cluster.producer().send(orders, Order("a", 1), key="a")
+    group = cluster.consumer_group("billing", [orders])
+    assert_type(group, ConsumerGroup[str, Order])
+    assert_type(
+        cluster.consumer_group("billing", orders, value_deserializer=INVOICE).consumer().poll()[0].value,
+        Invoice,
+    )
+    cluster.consumer_group("audit", [orders, invoices, "raw"]).run(print, dead_letters=cluster.topic("dead"))
+    cluster.process(group, bill, to=invoices)
+    assert_type(cluster.share_group("mailers", [orders]).consumer().poll()[0], Job[str, Order])
+    app = streamlog.Streams(cluster, "app")
+    app.stream(orders).map(lambda order: Invoice(order.cents)).to(invoices)
+
+
+def unions(cluster: streamlog.Cluster) -> None:
+    events = cluster.declare_topic("events", key=str, value=Order | Invoice)
+    assert_type(events, streamlog.Topic[str, Order | Invoice])
+    store = cluster.event_store("events", key="str", value=serde.json(Order | Invoice))
+    assert_type(store.read("a")[0], Record[str, Order | Invoice])
+
+
+async def declared_with_asyncio(cluster: streamlog.aio.Cluster) -> None:
+    orders = await cluster.declare_topic("orders", key=str, value=Order)
+    await orders.write(Order("a", 1), key="a")
+    async for record in cluster.consumer_group("billing", [orders]).consumer():
+        assert_type(record, Record[str, Order])

@@ -67,3 +67,17 @@ async def in_event_loop(cluster: streamlog.aio.Cluster) -> None:
     await group.run(refund)  # wrong
     await group.run(bill_later, stop_at_ends=True)  # wrong
     await cluster.process(group, bill_later, to="invoices", value_serializer=ORDER)  # wrong
+
+
+def declared_topics(cluster: streamlog.Cluster) -> None:
+    orders = cluster.declare_topic("orders", key=str, value=Order)
+    orders.write(Invoice(1))  # wrong
+    orders.write(None, key="a")  # wrong
+    orders.write(Order("a", 1), key=1)  # wrong
+    cluster.producer().send(orders, Invoice(1))  # wrong
+    cluster.consumer_group("billing", [orders]).run(refund)  # wrong
+    cluster.share_group("mailers", orders).run(remind)  # wrong
+    cluster.declare_topic("orders", retention="30d")  # wrong
+    for row in cluster.declare_topic("rows", key=str, value=Order, table=True).read():
+        print(row.value.cents)  # wrong
+    streamlog.Streams(cluster, "app").stream(orders).map(lambda order: order.cent)  # wrong
