@@ -7,7 +7,7 @@ import pytest
 import streamlog.aio
 from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.testing import aio, assert_records, records, wait_until
-from tests.testing.test_settling_members import abandon_record, send
+from tests.testing.orders import abandon_record, send
 
 
 def in_loop(function):

@@ -15,6 +15,7 @@ from streamlog.core.group.consumer_protocol import (
 )
 from streamlog.errors import CommitFailedError, CoordinatorLoadInProgressError
 from streamlog.testing import Faults, NotSettledError, settle, settling
+from tests.testing.orders import abandon_record, send
 from tests.waiting import until
 from tests.wire.consumer_group import WireGroup
 from tests.wire.wire_client import WireClient, fetch
@@ -27,11 +28,6 @@ JOIN = {
     "protocol_type": "consumer",
     "protocols": [{"name": "range", "metadata": encode_subscription(Subscription(("orders",)))}],
 }
-
-
-def send(cluster, partition=1):
-    with cluster.producer() as producer:
-        producer.send("orders", b"order", partition=partition)
 
 
 def is_settled(cluster):
@@ -206,12 +202,6 @@ def test_own_consumer_is_awaited_from_its_first_poll(cluster):
         settle(cluster, 0)
         consumer.poll(0)
         assert not is_settled(cluster)
-
-
-def abandon_record(cluster):
-    send(cluster)
-    with cluster.consumer_group("billing", "orders", enable_auto_commit=False).consumer() as consumer:
-        until(lambda: consumer.poll(0.01))
 
 
 @pytest.mark.parametrize("kind", ["embedded", "shared", "kafka"])
