@@ -20,7 +20,8 @@ from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX
 from streamlog.client.cluster.topic import Topic, committed_reader
 from streamlog.client.handles import Handle
 from streamlog.client.serde import resolve_serializer
-from streamlog.connectors.files.file_source import FileSource, files
+from streamlog.connectors import files
+from streamlog.connectors.files.file_source import FileSource
 from streamlog.connectors.worker import Worker
 from streamlog.errors import BenchmarkError, ConfigError, SerializationError
 from streamlog.errors.redacting import describe_error
