@@ -101,9 +101,12 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 @pytest.fixture(scope="module", autouse=True)
-def collect_garbage_after_module() -> Generator[None]:
-    """Run a module's finalizers before the next module starts, and freeze the surviving objects."""
-    yield
+def collect_garbage_before_module() -> None:
+    """Run the previous module's finalizers, and freeze the surviving objects.
+
+    That module's teardown is too early, because pytest still holds the fixtures of its last test. Their clusters
+    would never be freed, and each cluster slows down `runtime.holds_lock`.
+    """
     gc.collect()
     gc.freeze()
 

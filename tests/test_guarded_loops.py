@@ -109,8 +109,10 @@ def unguarded(source: str, path: str) -> list[str]:
     """Return the loops whose backward jump is covered by fewer handlers than their head."""
     found = []
     for code in codes_in(compile(source, path, "exec")):
+        if not code.co_exceptiontable:
+            continue
         handlers, line = Handlers(code), code.co_firstlineno
-        for step in handlers.steps if handlers.entries else ():
+        for step in handlers.steps:
             line = (step.positions.lineno if step.positions else None) or line
             if "JUMP_BACKWARD" not in step.opname or "NO_INTERRUPT" in step.opname:
                 continue

@@ -15,6 +15,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.usefixtures("without_gc")  # It would traverse the syntax trees again and again.
+
 ROOT = Path(__file__).resolve().parent.parent
 FUNCTION_LINES_MAX = 70
 
@@ -80,9 +82,14 @@ def parsed(source: str) -> ast.Module:
 
 
 @cache
+def nodes_of(tree: ast.Module) -> list[ast.AST]:
+    return list(ast.walk(tree))
+
+
+@cache
 def imports(path: str, tree: ast.Module) -> list[tuple[str, int, bool, bool]]:
     """Return each import as (dotted target, line, is at module level, is for type checking only)."""
-    nodes = list(ast.walk(tree))
+    nodes = nodes_of(tree)
     typing_only = {
         id(inner)
         for node in nodes
@@ -128,10 +135,14 @@ def banned_imports(path: str, tree: ast.Module, source: str) -> Iterator[str]:
 
 
 def banned_calls(path: str, tree: ast.Module, source: str) -> Iterator[str]:
-    for node in ast.walk(tree):
+    for node in nodes_of(tree):
         if isinstance(node, ast.ExceptHandler) and node.type is None:
             yield f"{path}:{node.lineno}: bare except"
-        if isinstance(node, ast.Attribute) and ast.unparse(node.value) == "random" and node.attr != "Random":
+        if (
+            isinstance(node, ast.Attribute)
+            and getattr(node.value, "id", "") == "random"
+            and node.attr != "Random"
+        ):
             yield f"{path}:{node.lineno}: random.{node.attr}: pass a random.Random in"
         if not isinstance(node, ast.Call):
             continue
@@ -149,7 +160,7 @@ def no_leftovers(path: str, tree: ast.Module, source: str) -> Iterator[str]:
 
 
 def sizes(path: str, tree: ast.Module, source: str) -> Iterator[str]:
-    for node in ast.walk(tree):
+    for node in nodes_of(tree):
         if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
             lines = (node.end_lineno or node.lineno) - node.lineno + 1
             if (
@@ -169,7 +180,7 @@ def documented(path: str, tree: ast.Module, source: str) -> Iterator[str]:
 def private_names(tree: ast.Module) -> tuple[frozenset[str], list[tuple[int, str]]]:
     """Return the private names that a module defines, and the private attributes that it accesses."""
     named, used = set(), []
-    for node in ast.walk(tree):
+    for node in nodes_of(tree):
         if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
             named.add(node.name)
         elif isinstance(node, ast.Attribute):
