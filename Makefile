@@ -1,12 +1,17 @@
-# `make check` is what must be green before a commit. Tools: pip install -e '.[dev]'
+# Run `make quick` before a commit. CONTRIBUTING.md describes each target. Tools: pip install -e '.[dev]'
 
-.PHONY: speedups sanitized check lint test races guests storm long sim mutations clients browser bench docs format ci
+.PHONY: speedups sanitized quick check lint test races guests storm long sim mutations clients browser bench docs format ci
 
 speedups:
 	python hatch_build.py
 
 sanitized:
 	python -m tests.sanitized
+
+SINCE ?= main
+
+quick: lint
+	pytest -q tests --changed-since=$(SINCE)
 
 check: lint test
 

@@ -26,6 +26,8 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
+pytest_plugins = ["tests.selection.plugin"]
+
 # Property tests have no deadline, because the machine may be busy. They generate the same examples in every run unless
 # `--hypothesis-profile=random` is given, as `make long` does.
 settings.register_profile("random", deadline=None, derandomize=False)
