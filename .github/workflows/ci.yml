@@ -22,9 +22,9 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - run: .ci/run
+      - run: .ci/run --no-suite
 
-  suite:
+  readme:
     if: github.event_name != 'schedule'
     strategy:
       fail-fast: false
@@ -32,7 +32,7 @@ jobs:
         os: [ubuntu-latest, macos-latest, windows-latest]
         python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
     runs-on: ${{ matrix.os }}
-    timeout-minutes: 60
+    timeout-minutes: 30
     defaults:
       run:
         shell: bash
@@ -42,12 +42,26 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
           allow-prereleases: true
-      - run: pip install -e '.[cli,test]'
-      - name: The README's test command
-        run: pytest
-      - name: The tests of the internals, many of which use POSIX features
-        if: runner.os != 'Windows'
-        run: pip install -e '.[check]' && pytest tests
+      - run: pip install '.[cli,test]' && pytest
+
+  suite:
+    if: github.event_name != 'schedule'
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-latest, macos-latest]  # Many tests of the internals use POSIX features.
+        python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
+        shard: [1/3, 2/3, 3/3]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+          allow-prereleases: true
+      - run: pip install -e '.[cli,test,check]'
+      - run: pytest tests --shard=${{ matrix.shard }}
 
   full:
     if: github.workflow == 'CI' && (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch')

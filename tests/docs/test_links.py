@@ -138,7 +138,7 @@ def test_installation_page_lists_every_extra() -> None:
 
 
 def test_readme_has_the_demo_and_test_commands() -> None:
-    """Check that the demo command is unchanged and that CI runs the test command."""
+    """Check that the commands are the first two bash blocks, which `.ci/readme` runs."""
     readme = (ROOT / "README.md").read_text()
     blocks = re.findall(r"^```bash\n(.*?)^```$", readme, re.MULTILINE | re.DOTALL)
     assert (
@@ -146,6 +146,4 @@ def test_readme_has_the_demo_and_test_commands() -> None:
         == "python -m venv .venv && . .venv/bin/activate && pip install '.[cli]' && streamlog demo\n"
     )
     assert blocks[1] == "pip install '.[cli,test]' && pytest\n"
-    ci = (ROOT / ".ci" / "run").read_text()
-    assert re.search(r"^pip install .*'\.\[cli,test\]'$", ci, re.MULTILINE)
-    assert re.search(r"^bounded \d+ pytest$", ci, re.MULTILINE)
+    assert re.search(r"^\.ci/readme ", (ROOT / ".ci" / "run").read_text(), re.MULTILINE)
