@@ -114,3 +114,17 @@ def test_benchmark_of_a_handler(cluster, sales, kind):
         **options,
     )
     assert seen == [(7, {"total": 5} if kind == "explicit" else Sale(5))] * 12
+
+
+@pytest.mark.parametrize("key", [int, "int64"])
+def test_application_that_is_defined_with_handles(cluster, sales, key):
+    counts = cluster.declare_topic("counts", key=key, value=int, table=True)
+    app = Streams(cluster, "app")
+    app.stream(sales).group_by(lambda sale: sale.total).count("n").to(counts)
+    with TopologyDriver(app, {sales: 2}) as driver:
+        driver.send(sales, Sale(5), key=7)
+        assert driver.read(counts) == [(5, 1)]
+        driver.send("sales", Sale(5), key=7)
+        assert driver.read("counts") == [(5, 2)]
+    assert measure(app, [(7, Sale(5))], topic=sales).records_per_second > 0
+    assert read_records(cluster, counts) == []
