@@ -35,6 +35,13 @@ _MAPS: Final = (dict, abc.Mapping, abc.MutableMapping)
 
 def encoding_of_type(format: str, annotation: Any) -> Encoding:
     """Return the description of keys or values of a type that are written in a format."""
+    try:
+        return _encoding(format, annotation)
+    except (NameError, TypeError):  # only pydantic may be able to resolve the annotations of a nested class
+        return Encoding(format)
+
+
+def _encoding(format: str, annotation: Any) -> Encoding:
     classes = union_members(annotation)
     tag, names = _tags(classes)
     if not tag:

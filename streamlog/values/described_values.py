@@ -29,7 +29,7 @@ def decoder_of(encoding: Encoding | None) -> Callable[[bytes], Any] | None:
     """
     if encoding is None or encoding.format not in _DECODERS:
         return None
-    if encoding.format == "text" and encoding.shape.kind == "long":
+    if encoding.format in ("text", "computed") and encoding.shape.kind == "long":
         return int
     decode, complete = _DECODERS[encoding.format], defaults_of(encoding)
     return decode if complete is None else lambda data: complete(decode(data))

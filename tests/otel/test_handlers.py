@@ -242,3 +242,13 @@ def test_trace_continues_from_and_to_a_kafka_client(traces, cluster):
     assert traces.paths()[-1] == "client send > process in > create out"
     origin = trace.get_current_span(propagate.extract(received)).get_span_context()
     assert origin.span_id == traces.named("create out")[0].context.span_id
+
+
+def test_write_and_a_send_with_a_handle_are_traced(traces, tmp_path):
+    with cluster_of_kind("owner", tmp_path) as cluster, cluster.producer() as producer:
+        orders, out = (cluster.declare_topic(name, value=str, partitions=2) for name in ("in", "out"))
+        orders.write("order")
+        cluster.consumer_group("g", orders).run(
+            lambda record: producer.send(out, record.value), stop_at_end=True
+        )
+    assert traces.paths() == ["send in", "send in > process in", "send in > process in > send out"]

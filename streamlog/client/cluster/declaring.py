@@ -12,8 +12,9 @@ from streamlog.client.cluster.descriptions import declare
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.handles import Formats
+from streamlog.client.serde import SchemaSerde
 from streamlog.core.cluster.topic_changes import validate_topic_name
-from streamlog.errors import TopicAlreadyExistsError
+from streamlog.errors import ReadOnlyError, TopicAlreadyExistsError
 from streamlog.errors.wording import invalid_argument
 from streamlog.values.descriptions import EVENTS, TABLE, Description
 
@@ -51,6 +52,10 @@ def declare_topic(
     # The defaults are not compared, because the program has not asked for them.
     cluster.create_topic(name, partitions, replication_factor, overrides, exist_ok=True)
     declare(cluster, name, description, replace=replace)
+    for codec, is_key in (formats.key, True), (formats.value, False):
+        if isinstance(codec, SchemaSerde) and codec.model is not None and codec.auto_register:
+            with suppress(ReadOnlyError):  # the schema is the description of such a topic
+                codec.bind(cluster, name, key=is_key).prepare()
     if RETENTION not in overrides and has_default_expiry(cluster, name):
         message = "it already existed, and deletes its records after the default of seven days"
         pitfalls.warn("declared-topic-expires", f"topic {name!r}", message, count=0)

@@ -54,7 +54,7 @@ class Reading(msgspec.Struct, frozen=True):
         if self.description.is_declared:
             return type
         # Existing queries compare the key with strings. The key of an imported row stays one.
-        is_typed = (type.is_number or type.name in TEMPORAL) and key.format != "text"
+        is_typed = (type.is_number or type.name in TEMPORAL) and not self.description.key_columns
         return replace(type, is_from_text=True) if is_typed else UNKNOWN
 
     def key_layout(self) -> KeyLayout | None:

@@ -59,6 +59,8 @@ def declared_key_converter(read: Format, codec: serde.Serde[Any]) -> Callable[[b
 def key_encoding(format: Format, windows: Windows | None) -> Encoding | None:
     """Describe the keys of a table, or return None if their format is unknown."""
     encoding = Encoding("computed") if format.is_computed else encoding_of(format.codec)
+    if format.key_shape is not None:
+        encoding = replace(encoding, shape=format.key_shape())
     if windows is None:
         return None if encoding.format in ("bytes", "custom") else encoding
     return replace(

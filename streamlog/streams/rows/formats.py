@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from streamlog.columns import Columns
     from streamlog.record import Headers
     from streamlog.streams.rows.key_numbers import KeyNumbers
+    from streamlog.values.shapes import TypeShape
 
 Bytes = list[bytes | None]
 UNNAMED: Final = object()
@@ -82,6 +83,8 @@ class Format:
     """Whether its keys are known to differ from their plain form (see `values.keys`)."""
     is_computed = False
     """Whether `rekey` or `group_by` computes keys of this format."""
+    key_shape: Callable[[], TypeShape] | None = None
+    """Returns the type of the keys that `group_by` computes."""
     key_topic: str | None = None
     """The input whose keys have this format."""
     is_declared = False

@@ -21,7 +21,7 @@ from streamlog.streams.rows.topology import (
 )
 from streamlog.streams.rows.typedefs import AnyTable, StreamOrTable
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows, Windows
-from streamlog.streams.steps.aggregates.result_shapes import result_encoding
+from streamlog.streams.steps.aggregates.result_shapes import key_shape, result_encoding
 from streamlog.streams.steps.global_aggregate import AggregationSpec, GlobalAggregate, needs_each
 from streamlog.streams.steps.key_window_operators import aggregate_by_key
 from streamlog.streams.steps.local_aggregate import LocalAggregate, LocalTableAggregate
@@ -62,7 +62,7 @@ def add_aggregation(
     format = aggregates.store_format(program.format("json", "value"))
     numbers = of.key_format.numbers if key is None else KeyNumbers(f"the aggregation {name!r}", program)
     if key is not None:
-        key_format.numbers = numbers
+        key_format.numbers, key_format.key_shape = numbers, partial(key_shape, key, of.value_format)
     spec = AggregationSpec(
         aggregates, key, windows, late, StoreSpec(name, format, key_format, windows), start, counter, numbers
     )

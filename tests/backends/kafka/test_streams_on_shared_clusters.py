@@ -18,7 +18,7 @@ from confluent_kafka.admin import (
 )
 
 import streamlog
-from streamlog import Streams, col
+from streamlog import Streams, col, pitfalls
 from streamlog.client.cluster.internals import producers_of
 from streamlog.errors import TopicAuthorizationError
 from streamlog.streams.running.copartitioning import Copartitioning
@@ -138,3 +138,15 @@ def test_processes_that_start_together_agree_although_their_samples_differ(serve
     Copartitioning(second, second.cluster)
     assert first.topology.move_names == second.topology.move_names
     assert len(first.topology.move_names) == moves
+
+
+def test_denied_description_gives_a_warning_and_the_handle_still_works(served):
+    served.create_topic("out", 2, retention_ms=-1)
+    pitfalls.take()
+    with least_privileges(served, [], ["out"]) as cluster:
+        cluster.declare_topic("out", key=int, value=str).write("a", 1)
+    assert [message.rpartition(" ")[2] for message in pitfalls.take()] == ["[description-unavailable]"]
+    with least_privileges(served, ["_streamlog_flow"], ["out", "_streamlog_flow"]) as cluster:
+        served.declare_topic("other")
+        cluster.declare_topic("out", key=int, value=str)
+    assert (tuple(served.sql("SELECT * FROM out")[0]), pitfalls.take()) == ((1, "a"), [])

@@ -6,6 +6,7 @@ runs the same examples in process.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -53,3 +54,14 @@ def test_readme_example_runs_over_the_kafka_protocol(elsewhere: str, name: str, 
     text = text.replace('"orders"', f'"{name}"').replace('"billing"', f'"{name}"')
     run_section(program._replace(blocks=[first._replace(text=text)]), tmp_path)
     assert not (tmp_path / "place" / "streamlog-data").exists(), "it ran in process"
+
+
+def test_tutorial_runs_with_only_its_url_changed(another_url: str, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("tests.docs.snippets.close_all", lambda: None)
+    another_url = another_url.replace("127.0.0.1", "localhost")  # the runner replaces the ports of 127.0.0.1
+    text = (ROOT / "docs/tutorial.md").read_text()
+    assert text.count('"streamlog-data"') == 1
+    text = text.replace('"streamlog-data"', f'"{another_url}"')
+    text = re.sub(r"(?m)^\$ streamlog .*", rf"\g<0> --dir {another_url}", text)
+    (section,) = sections("tutorial.md", text)
+    run_section(section, tmp_path)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.declared_formats import encoding_of
-from streamlog.streams.rows.expressions import Expression, fields_in
+from streamlog.streams.rows.expressions import ColumnFunction, Expression, fields_in
 from streamlog.values.descriptions import Encoding
 from streamlog.values.shapes import ANY, Field, TypeShape
 
@@ -27,6 +27,15 @@ def result_encoding(aggregates: Aggregates, input_format: Format | None) -> Enco
         return Encoding("json", TypeShape("record", fields=tuple(map(Field, aggregates.names, shapes))))
     is_json = aggregates.parts[0].name in _SUMS or shapes[0].kind not in ("any", "string", "bytes")
     return Encoding("json", shapes[0]) if is_json else None
+
+
+def key_shape(key: ColumnFunction, input_format: Format | None) -> TypeShape:
+    """Return the type of a grouping key that is an integer or date field. Other keys are read as their text."""
+    if input_format is None or not isinstance(key.given, Expression):
+        return ANY
+    names, is_path = fields_in(key.given)
+    shape = _field(encoding_of(input_format.codec).shape, names)
+    return shape if is_path and shape.kind in ("long", "date") else ANY
 
 
 def _shape(part: Aggregate, row: TypeShape) -> TypeShape:

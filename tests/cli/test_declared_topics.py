@@ -1,0 +1,52 @@
+"""`produce`, `consume` and `topics describe` use the description of a declared topic."""
+
+from dataclasses import dataclass
+from decimal import Decimal
+
+import pytest
+
+import streamlog
+from streamlog import serde
+
+
+@dataclass
+class Order:
+    code: str
+    count: int
+    total: Decimal
+
+
+def declared_records(store, **formats):
+    with streamlog.open(store) as cluster:
+        return [(record.key, record.value) for record in cluster.declare_topic("orders", **formats).read()]
+
+
+@pytest.mark.parametrize(
+    ("key", "value"), [(int, Order), ("int64", serde.msgpack(Order)), (int, serde.avro(Order))]
+)
+def test_text_is_converted_from_and_to_the_declared_formats(cli, store, key, value):
+    declared_records(store, key=key, value=value)
+    assert (
+        cli(
+            "produce", "orders", "--format", "csv", "--key", "042", stdin=b"code,count,total\n7,2,9.50\n"
+        ).code
+        == 0
+    )
+    printed = cli("consume", "orders", "--format", "json")
+    assert printed.json["key"] == "42"
+    assert cli("produce", "orders", "--format", "json", stdin=printed.out).code == 0
+    assert declared_records(store, key=key, value=value) == [(42, Order("7", 2, Decimal("9.50")))] * 2
+
+
+def test_key_that_cannot_be_converted_is_rejected(cli, store):
+    declared_records(store, key="int64")
+    result = cli("produce", "orders", "--key", "8letters", stdin=b"x\n")
+    assert result.code == 1 and "keys are int64" in result.err
+
+
+def test_event_store_is_described_but_printed_as_stored(cli, store):
+    with streamlog.open(store) as cluster:
+        cluster.event_store("orders", key="int64", value="json").append(42, [{}])
+    assert cli("consume", "orders", "--format", "key").out == b"\0\0\0\0\0\0\0*\n"
+    holds = cli("topics", "describe", "orders", "--json").json[0]["holds"]
+    assert holds == {"kind": "events", "key": "int64", "value": "json", "columns": {}}
