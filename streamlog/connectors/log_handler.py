@@ -30,6 +30,7 @@ import msgspec
 from streamlog import pitfalls
 from streamlog.client.cluster.internals import before_closing, is_shared, runtime_of
 from streamlog.client.cluster.worker_exit import worker_exit
+from streamlog.client.handles import Handle, name_of
 from streamlog.connectors.running.connector import TOPICS_READ
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Service
@@ -66,9 +67,14 @@ class LogHandler(logging.Handler):
     """
 
     def __init__(
-        self, cluster: Cluster, topic: str, level: int | str = logging.NOTSET, buffer_memory: int = 1 << 25
+        self,
+        cluster: Cluster,
+        topic: str | Handle,
+        level: int | str = logging.NOTSET,
+        buffer_memory: int = 1 << 25,
     ) -> None:
         super().__init__(level)
+        topic = name_of(topic)
         if topic not in cluster.topics:
             cluster.create_topic(topic, exist_ok=True)
         self._topic = topic

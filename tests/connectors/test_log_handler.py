@@ -242,3 +242,13 @@ def test_handler_that_logging_has_closed_warns_of_dropped_records() -> None:
         with pytest.warns(RuntimeWarning, match="is closed and drops all records"):
             handler.handle(logging.makeLogRecord({"name": "shop", "msg": "late"}))
         assert handler.dropped == 1
+
+
+def test_topic_may_be_a_handle(logger: logging.Logger) -> None:
+    with streamlog.open(":memory:") as cluster:
+        logger.addHandler(
+            handler := connectors.LogHandler(cluster, cluster.declare_topic("lines", value="json"))
+        )
+        logger.error("late")
+        handler.flush()
+        assert [line["message"] for line in lines(cluster)] == ["late"]
