@@ -425,6 +425,12 @@ class Logger:
     def __init__(self, name: str = "streamlog") -> None:
         self._name = name
 
+    def level_check(self) -> Callable[[int], bool]:
+        """Return a function that tests whether a level is enabled, and is fast enough to call for each record."""
+        import logging
+
+        return logging.getLogger(self._name).isEnabledFor
+
     def log(
         self, level: int, message: str, *arguments: object, exc_info: BaseException | None = None
     ) -> None:

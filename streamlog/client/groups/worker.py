@@ -104,7 +104,7 @@ class Run:
             handler,
             policy,
         )
-        self.workers = workers
+        self.workers, self.metrics = workers, group._backend.metrics
         self.letters: DeadLetters | None = None
         self.is_stopping = self.is_cancelled = False
         self.recorder = HandlerRecorder(group_id, clock, self.has_output)

@@ -21,12 +21,9 @@ class JobMetrics:
     """Records the attempts of a run. The timers belong to the group, so that they outlast the run."""
 
     def __init__(self, run: Run) -> None:
-        import logging
-
-        self._group_id, self._is_logged = run.group_id, logging.getLogger(LOGGER).isEnabledFor
-        registry = run.group._backend.metrics
+        self._group_id, self._is_logged = run.group_id, Logger(LOGGER).level_check()
         self._timers = {
-            outcome: registry.timer(MBEAN, group=run.group_id, outcome=name)
+            outcome: run.metrics.timer(MBEAN, group=run.group_id, outcome=name)
             for outcome, name in OUTCOMES.items()
         }
 
