@@ -11,10 +11,10 @@ import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 from streamlog.cli.failures import INTERRUPTED, TERMINATED, Terminated
-from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime import ThreadedRuntime, Waiter
 
 SLICE_SECONDS: Final = 0.1
 """The longest time that a loop may block before it checks `requested` again."""
@@ -22,11 +22,11 @@ WAIT_MS_MAX: Final = 1_000
 """The longest wait of the main thread. A signal that arrives just before it blocks is handled only afterwards."""
 
 
-def wait_for_signal() -> NoReturn:
-    """Block until a signal raises an exception."""
-    waiter = ThreadedRuntime().waiter()
-    while True:
-        waiter.wait(WAIT_MS_MAX)
+def wait_for_signal(unless: Waiter | None = None) -> None:
+    """Block until a signal raises an exception, or `unless` is set."""
+    waiter = unless or ThreadedRuntime().waiter()
+    while not waiter.wait(WAIT_MS_MAX):
+        pass
 
 
 @contextmanager

@@ -39,7 +39,7 @@ RECORD_BYTES_MAX: Final = 2**31 - 1
 """The producers' `max_request_size`. It is so large that only `max.message.bytes` limits a record."""
 URL_COMMANDS: Final = "topics, produce, consume, groups, queues, sql, streams, ui, connect and mirror"
 
-Ownership = Literal["no", "if possible", "required"]
+Ownership = Literal["no", "if possible", "required", "restarting"]
 
 
 def is_url(location: str) -> bool:
@@ -66,7 +66,7 @@ def writing(arguments: argparse.Namespace, *, create: bool = False, owner: Owner
         arguments: The command's arguments.
         create: Create a missing directory.
         owner: Whether the brokers have to run in this process. With "no", they run here only while no
-            program has the directory open.
+            program has the directory open. "restarting" is "required" for a server that adopts later options.
     """
     connected = _connect(arguments)
     if connected is None and not create:
@@ -181,10 +181,15 @@ def _open_directory(arguments: argparse.Namespace, owner: Ownership) -> Any:
         if owner != "no":
             try:
                 return open_as_owner(
-                    arguments.dir, brokers=brokers, sync=sync, config=config, takes_over=owner == "required"
+                    arguments.dir,
+                    brokers=brokers,
+                    sync=sync,
+                    config=config,
+                    takes_over=owner != "if possible",
+                    restarts=owner == "restarting",
                 )
             except (ClusterLockedError, ConfigError):
-                if owner == "required":
+                if owner != "if possible":
                     raise
         return open_for_command(arguments.dir, brokers=brokers, sync=sync, config=config)
     except ConfigError as error:

@@ -207,10 +207,12 @@ def open_as_owner(
     sync: str | None = None,
     config: Mapping[str, Any] | None = None,
     takes_over: bool = True,
+    restarts: bool = False,
     **options: Any,
 ) -> Cluster:
     """Open a shared directory as its owner, until it is closed, with the options of the programs that use it.
 
+    With `restarts`, the caller closes the cluster when its backend's `restart_request` is set.
     Raises ClusterLockedError if a server owns it or, unless `takes_over`, a program.
     """
     text = _checked_path(path)
@@ -219,7 +221,8 @@ def open_as_owner(
     _check_sync(sync or "full")
     parsed = ClusterConfig.from_options(options, config)
     given = ClusterConfig.dotted_names([*(config or ()), *options])
-    return _open_shared(text, "server" if takes_over else "benchmark", brokers, sync, parsed, None, given)
+    role = "restarting server" if restarts else "server" if takes_over else "benchmark"
+    return _open_shared(text, role, brokers, sync, parsed, None, given)
 
 
 def _open_shared(

@@ -26,6 +26,8 @@ class Role(Enum):
     """Like a job, but with the owner's options."""
     SERVER = "server"
     """It takes the directory over, and fails to open if another server has it."""
+    RESTARTING_SERVER = "restarting server"
+    """A server that closes and opens again when the first program needs other options."""
     BENCHMARK = "benchmark"
     """Like a server, but it fails to open if a program is the owner."""
     GUEST = "guest"
@@ -37,10 +39,10 @@ class Role(Enum):
 
     @property
     def must_own(self) -> bool:
-        return self in (Role.SERVER, Role.BENCHMARK)
+        return self in (Role.SERVER, Role.RESTARTING_SERVER, Role.BENCHMARK)
 
     def priority(self, is_owner: bool) -> Priority:
-        if self is Role.SERVER or (self is Role.BENCHMARK and is_owner):
+        if self.must_own and (is_owner or self is not Role.BENCHMARK):
             return Priority.SERVER
         if self is Role.COMMAND or (self is Role.GUEST and not is_owner):
             return Priority.COMMAND

@@ -42,6 +42,7 @@ from streamlog.config import ProducerConfig
 from streamlog.errors import (
     ClosedError,
     ClusterLockedError,
+    ConfigError,
     IllegalStateError,
     StorageError,
     StreamlogError,
@@ -102,6 +103,8 @@ class SharedDirectory:
         self.role = role
         self.runtime: Runtime = ThreadedRuntime() if runtime is None else runtime
         self.closed = False
+        self.restart_request = self.runtime.waiter()
+        """Set when a program with other options waits for this server to close."""
         self._plugin = plugin
         self._transport = transport_of(self.runtime)
         self.reset()
@@ -362,7 +365,15 @@ class SharedDirectory:
                 "program" if self.role.is_program else "command",
             )
             undo.insert(1, local.close)
-            host = Host(local, self._transport, listener, self._plugin, self._hand_over, self.terms.adopts)
+            host = Host(
+                local,
+                self._transport,
+                listener,
+                self._plugin,
+                self._hand_over,
+                self.terms.adopts,
+                self._restart_for,
+            )
             undo.insert(0, host.close)
             host.start()
         except BaseException:
@@ -434,6 +445,19 @@ class SharedDirectory:
                 self._is_handing_over = True
                 self.runtime.spawn("streamlog-handover", self._give_up_brokers)
             return self._is_handing_over
+
+    def _restart_for(self, terms: Terms) -> bool:
+        """Request a restart for a program's terms. Return False if this server or another program needs others."""
+        if self.role is not Role.RESTARTING_SERVER or any(
+            other.terms for other in guests.live_guests(self.location)
+        ):
+            return False
+        try:
+            check_terms(self.location, None, self.terms, terms)
+        except ConfigError:
+            return False
+        self.restart_request.set()
+        return True
 
     def _give_up_brokers(self) -> None:
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from contextlib import nullcontext
 from typing import Any
+from urllib.parse import urlsplit
 
 from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_config, add_sync, whole
 from streamlog.cli.commands.ui import add_permissions
@@ -12,11 +13,17 @@ from streamlog.cli.failures import Terminated, UsageError
 from streamlog.cli.interrupts import wait_for_signal
 from streamlog.cli.opening import writing
 from streamlog.cli.terminal import Terminal
+from streamlog.client.cluster.internals import backend_of, is_shared
 from streamlog.config.cluster_config import ClusterConfig
 from streamlog.errors.wording import plural
+from streamlog.runtime import ThreadWaiter
+from streamlog.storage.guests import live_guests
 
 PORT_DEFAULT = 9092
 REGISTRY_PORT_DEFAULT = 8081
+RESTART_MS_MAX = 2_000
+"""The longest wait for the program that has caused a restart. It may have ended already."""
+RESTART_POLL_MS = 10
 DESCRIPTION = """\
 Prints a bootstrap address that any Kafka client can use, such as confluent-kafka, aiokafka,
 kafka-python, kafkajs, the Java client or kcat. The first broker listens on PORT, and any others on
@@ -144,8 +151,27 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         "client_ca": arguments.client_ca,
         "insecure": arguments.insecure,
     }
+    while _serve(arguments, terminal, options):
+        terminal.note("streamlog: restarting with the options of a program that opens the directory")
+        try:
+            _await_program(arguments.dir)
+        except (KeyboardInterrupt, Terminated):
+            break
+    return 0
+
+
+def _await_program(directory: str) -> None:
+    """Wait until a program has the directory open, so that the next opening adopts its options."""
+    for _ in range(RESTART_MS_MAX // RESTART_POLL_MS):
+        if any(guest.terms for guest in live_guests(directory)):
+            return
+        ThreadWaiter().wait(RESTART_POLL_MS)
+
+
+def _serve(arguments: argparse.Namespace, terminal: Terminal, options: dict[str, Any]) -> bool:
+    """Serve until a signal, or return True if a program needs a restart with other options."""
     with (
-        writing(arguments, create=True, owner="required") as cluster,
+        writing(arguments, create=True, owner="restarting") as cluster,
         cluster.listen(arguments.host, arguments.port, **options) as listener,
         _registry(cluster, arguments, options["users"] if arguments.users else None) as registry,
         _console(cluster, arguments) as console,
@@ -168,10 +194,17 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
                 terminal.line(f"web console at {console.url}")
         try:
             terminal.flush()
-            wait_for_signal()
+            backend: Any = backend_of(cluster)
+            wait_for_signal(backend.restart_request if is_shared(cluster) else None)
         except (KeyboardInterrupt, Terminated):
-            pass  # the normal way to stop the server
-    return 0
+            return False  # the normal way to stop the server
+        # Keep the free ports that were chosen. Those of several brokers are not consecutive, so they cannot be given.
+        if len(cluster.brokers) == 1:
+            arguments.port = listener.port
+        arguments.schema_registry = None if registry is None else urlsplit(registry.url).port
+        arguments.ui_port = None if console is None else console.port
+        arguments.brokers = None  # a broker may have been added
+    return True
 
 
 def _console(cluster: Any, arguments: argparse.Namespace) -> Any:

@@ -38,7 +38,7 @@ from streamlog.cluster.sharing.terms import (
     without_remembered,
 )
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
-from streamlog.errors import InvalidRequestError, NetworkError, StreamlogError
+from streamlog.errors import ConfigError, InvalidRequestError, NetworkError, StreamlogError
 from streamlog.format.batch import parse_batch
 from streamlog.runtime import switch_interval
 from streamlog.runtime.activity import PROCESS
@@ -83,6 +83,7 @@ class Host(Server):
         plugin: Callable[[str], Handler],
         hand_over: Callable[[int], bool],
         adopts: bool,
+        restart_for: Callable[[frames.Terms], bool],
     ) -> None:
         """Create the host.
 
@@ -90,13 +91,14 @@ class Host(Server):
             plugin: Returns the handler that a module provides.
             hand_over: Called with a visitor's priority. Returns whether the brokers are being closed for it.
             adopts: Whether this process accepts the options of the next owner.
+            restart_for: Called with the first program's terms if they differ. Returns whether the brokers will close.
         """
         super().__init__(brokers.runtime, transport, listener, brokers.directory.location, [])
         self.workers = Workers(brokers.runtime, "streamlog-host-call")
         self._brokers = brokers
         self._terms = without_remembered(terms_of(brokers.sync, brokers.given_config))
         self._plugin = plugin
-        self._hand_over, self._adopts = hand_over, adopts
+        self._hand_over, self._adopts, self._restart_for = hand_over, adopts, restart_for
         self._guests: dict[str, Session] = {}
         self._departures = Departures(brokers, self.workers.spawn)
         self._status = self._current_status()
@@ -237,7 +239,7 @@ class Host(Server):
             self._check_remembered(visitor)
             if visitor.incarnation != brokers.own_name and self._hand_over(visitor.priority):
                 raise EOFError  # the visitor tries again until there is a new owner
-            check_terms(self.location, pid, visitor.terms, self._terms)
+            self._check_terms(visitor.terms)
             brokers.record_opening(remembered_of(visitor.terms), cleans_on_close=not visitor.terms.adopts)
         except StreamlogError as error:
             self.send(session, frames.Rejected(error))
@@ -254,6 +256,16 @@ class Host(Server):
         self._guests[visitor.incarnation] = session
         self._departures.connected(visitor.incarnation)
         self.send(session, frames.Welcome(pid, self._terms, self._status, producer_ids))
+
+    def _check_terms(self, terms: frames.Terms) -> None:
+        """Raise ConfigError if a visitor needs other options, or EOFError if it should try again after a restart."""
+        try:
+            check_terms(self.location, os.getpid(), terms, self._terms)
+        except ConfigError:
+            has_programs = any(not session.guest.terms.adopts for session in self._guests.values())
+            if terms.adopts or has_programs or not self._restart_for(terms):
+                raise
+            raise EOFError from None
 
     def _check_remembered(self, visitor: frames.Visitor) -> None:
         """Raise ConfigError if a running process has passed another value for a remembered option."""

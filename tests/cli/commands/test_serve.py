@@ -92,3 +92,36 @@ def test_two_different_directories_are_rejected(cli: Any, tmp_path: Path) -> Non
         2, "the directory was given twice"
     )
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.posix("SIGTERM")
+def test_server_adopts_the_options_of_a_later_program(tmp_path: Path) -> None:
+    command = [
+        sys.executable,
+        "-m",
+        "streamlog",
+        "serve",
+        str(tmp_path),
+        "--json",
+        "--port",
+        "0",
+        "--sync",
+        "off",
+    ]
+    with subprocess.Popen([*command, "--schema-registry", "0"], stdout=subprocess.PIPE, text=True) as server:
+        try:
+            addresses = json.loads(server.stdout.readline())
+            with pytest.raises(streamlog.errors.ConfigError, match="sync"):
+                streamlog.open(tmp_path, shared=True, num_partitions=4)
+            with streamlog.open(tmp_path, shared=True, sync="off", num_partitions=4) as cluster:
+                assert len(cluster.create_topic("payments")) == 4
+                assert json.loads(server.stdout.readline()) == addresses
+                with WireClient(addresses["bootstrap_servers"]) as client:
+                    (topic,) = client.call("Metadata", 12, topics=[{"name": "orders"}])["topics"]
+                assert len(topic["partitions"]) == 4
+                other = "import sys, streamlog; streamlog.open(sys.argv[1], shared=True, sync='off')"
+                done = subprocess.run([sys.executable, "-c", other, tmp_path], capture_output=True, text=True)
+                assert "different value for num_partitions" in done.stderr
+        finally:
+            server.terminate()
+        assert (server.wait(60), server.stdout.read()) == (0, "")
