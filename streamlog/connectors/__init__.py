@@ -12,8 +12,8 @@ from streamlog.connectors.databases.postgres_source import postgres
 from streamlog.connectors.databases.query_source import query
 from streamlog.connectors.databases.sql_sink import sql
 from streamlog.connectors.databases.table_source import tables
+from streamlog.connectors.files.file_options import files
 from streamlog.connectors.files.file_sink import file
-from streamlog.connectors.files.file_source import files
 from streamlog.connectors.files.parquet_sink import parquet
 from streamlog.connectors.log_handler import LogHandler
 from streamlog.connectors.mirror.mirror_connector import mirror

@@ -53,7 +53,8 @@ def adopted_logs(cluster: Cluster, name: str) -> dict[tuple[str, str], list[str]
     return {
         (other, topic): fields
         for (other, topic), position in positions.items()
-        if other != name and (name, topic) in positions and shares_logs(name, other, topic)
+        if other != name and (name, topic) in positions
+        if any(shares_logs(one, positions[one, topic], topic) for one in (name, other))
         if (fields := shared_logs(positions[name, topic], position))
     }
 

@@ -27,6 +27,7 @@ from streamlog.client.cluster.flow_registry import publish
 from streamlog.client.cluster.internals import is_shared, runtime_of
 from streamlog.client.cluster.letters import make_topic
 from streamlog.client.groups.consumer_group import check_letters_unread
+from streamlog.client.handles import Handle, TopicList, listed, name_of
 from streamlog.config.durations import Seconds, duration_ms
 from streamlog.connectors.files.earlier_reads import EarlierReads
 from streamlog.connectors.files.file_source import FileSource
@@ -124,7 +125,7 @@ class Worker:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def source(self, name: str, source: Any, to: str | None = None, **options: Any) -> None:
+    def source(self, name: str, source: Any, to: str | Handle | None = None, **options: Any) -> None:
         """Add and start a connector that copies from a source into a topic.
 
         Args:
@@ -132,7 +133,7 @@ class Worker:
             source: A function that takes a position and yields `(records, next_position)` pairs, an object
                 whose `partitions()` method returns such functions by name, or a `mirror`.
             to: The destination topic. It is created if it does not exist. Optional for a `mirror`, which can
-                select its own topics.
+                select its own topics. With the handle of a declared topic, a function yields typed records.
             **options: `transform`, `predicate`, `errors_tolerance`, `errors_deadletterqueue_topic_name`,
                 `errors_retry_timeout`, `errors_retry_delay_max_ms` and `tasks_max`. They are described in
                 `running/options.py`.
@@ -142,11 +143,12 @@ class Worker:
         """
         if options.get("parse_logs"):
             raise ConfigError(f"connector {name!r}: parse_logs is an option of sinks", option="parse_logs")
+        destination, to = to, name_of(to)
         if isinstance(source, MirrorSource):
             self._check(name, source.connector)
             self._add(source.connector(self._cluster, name, parsed(name, options), to))
             return
-        if to is None:
+        if to is None or destination is None:
             raise ConfigError(f"connector {name!r} needs a destination topic; pass it as to=...", option="to")
         is_partitioned = hasattr(source, "partitions")
         self._check(name, source.partitions if is_partitioned else source)
@@ -158,9 +160,9 @@ class Worker:
             is_filtered = checked.transform is not None or checked.predicate is not None
             source.earlier_reads = EarlierReads(self._cluster, name, to, is_filtered)
         kind = SharedSourceConnector if is_partitioned else SourceConnector
-        self._add(kind(self._cluster, name, checked, source, to))
+        self._add(kind(self._cluster, name, checked, source, destination))
 
-    def sink(self, name: str, sink: Any, topics: str | Iterable[str], **options: Any) -> None:
+    def sink(self, name: str, sink: Any, topics: TopicList, **options: Any) -> None:
         """Add and start a connector that copies from topics into a sink.
 
         Args:
@@ -168,7 +170,8 @@ class Worker:
             sink: A built-in sink, or a function that takes a list of records and returns once they are
                 durably stored.
             topics: The topic or topics to read. If a source of this worker creates its own topics, as with
-                `topic_per_table`, the sink waits for them.
+                `topic_per_table`, the sink waits for them. Given the handle of a declared topic, a function
+                receives keys and values of its types.
             **options: The options of `source`, `max_poll_records` and `parse_logs`.
 
         Raises:
@@ -177,7 +180,8 @@ class Worker:
         """
         self._check(name, sink if callable(sink) else getattr(sink, "write", None))
         checked = parsed(name, options)
-        names = [topics] if isinstance(topics, str) else list(topics)
+        given = list(listed(topics))
+        names = [name_of(topic) for topic in given]
         existing = [topic for topic in names if topic in self._cluster.topics]
         missing = [topic for topic in names if topic not in existing and not self._may_create_topics()]
         if missing or not names:
@@ -192,7 +196,7 @@ class Worker:
             from streamlog.connectors.running.log_columns import LogColumns  # it compiles many patterns
 
             checked = msgspec.structs.replace(checked, transform=LogColumns(self._cluster, checked.transform))
-        self._add(SinkConnector(self._cluster, name, checked, sink, names))
+        self._add(SinkConnector(self._cluster, name, checked, sink, given))
 
     def _may_create_topics(self) -> bool:
         """Return whether a source of this worker chooses its topics while it runs."""

@@ -118,18 +118,18 @@ class Inference:
                     f"unknown {name}", f"has no column {name!r} for --types; it has {', '.join(columns):.200}"
                 )
 
-    def row_types(self, table: Sequence[Sequence[str]]) -> list[bytes | None]:
-        """Update the types from rows that have a cell for every column, and return each row's header value.
+    def row_types(self, columns: Sequence[Sequence[str]]) -> list[bytes | None]:
+        """Update the types from the cells of each column, and return each row's header value.
 
         The value is None for a row whose columns are all strings.
         """
-        cells = dict(zip(self.columns, zip(*table, strict=False), strict=False))
+        cells = dict(zip(self.columns, columns, strict=True))
         strings: dict[int, set[str]] = {}
         for name, misfits in self._update(cells).items():
             for index, cell in enumerate(cells[name]):
                 if cell in misfits:
                     strings.setdefault(index, set()).add(name)
-        types = [self._header(set())] * len(table)
+        types = [self._header(set())] * len(columns[0])
         for index, names in strings.items():
             types[index] = self._header(names)
         return types

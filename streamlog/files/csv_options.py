@@ -36,6 +36,7 @@ class CsvOptions(NamedTuple):
     date_order: str | None = None
     types: Mapping[str, str] | None = None
     skip_rows: int | None = None
+    null_values: Sequence[str] | None = None
 
 
 def csv_options(format: str | None, **given: Any) -> CsvOptions:
@@ -64,6 +65,7 @@ def csv_options(format: str | None, **given: Any) -> CsvOptions:
         columns=None if options.columns is None else _columns(options.columns),
         delimiter=None if options.delimiter is None else _delimiter(options.delimiter),
         types=None if options.types is None else _types(options.types),
+        null_values=None if options.null_values is None else _null_values(options.null_values),
     )
 
 
@@ -84,6 +86,13 @@ def _columns(columns: object) -> list[str]:
     if len({name.casefold() for name in names}) < len(names):
         raise _invalid("columns", columns, "distinct names")
     return names
+
+
+def _null_values(given: object) -> list[str]:
+    strings = [given] if isinstance(given, str) else given
+    if not isinstance(strings, (list, tuple, set)) or not all(isinstance(string, str) for string in strings):
+        raise _invalid("null_values", given, "a list of strings, such as ['NULL', 'n/a']")
+    return sorted(strings)
 
 
 def _delimiter(delimiter: object) -> str:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
@@ -103,7 +104,10 @@ class CsvReader:
                 problem = "has an unclosed quote, text after a closing quote or a stray carriage return"
                 self._warn_once("malformed", f"{problem} {self._at(lines[index])}; check that row's cells")
         table, lines = self._data_rows(table[start:], lines[start:], layout.columns)
-        values, types = _values(table, layout.columns), self._types(table, layout)
+        if nulls := self._options.null_values:
+            table = [["" if cell in nulls else cell for cell in cells] for cells in table]
+        columns = list(zip(*table, strict=False))[: len(layout.columns)]
+        values, types = _values(table, columns, layout.columns), self._types(columns, layout) if table else []
         return CsvBatch(values, types, lines, size, rows[-1] if rows else b"")
 
     def _detect(self, content: bytes, takes_line: bool, takes_record: bool) -> int | None:
@@ -196,14 +200,12 @@ class CsvReader:
             )
         return True
 
-    def _types(self, table: list[list[str]], layout: Layout) -> list[bytes | None]:
-        """Update the stored types and return the header value for each row."""
-        if not table:
-            return []
+    def _types(self, cells: list[tuple[str, ...]], layout: Layout) -> list[bytes | None]:
+        """Update the stored types from the cells of each column, and return the header value for each row."""
         # A file that an earlier version began to copy remains untyped, so that its rows agree.
         stored = self._state.get("types") or ["string"] * len(layout.columns)
         columns = dict(zip(layout.columns, map(Column.parse, stored), strict=True))
-        types = Inference(columns, layout.delimiter, self._options, self._warn_once).row_types(table)
+        types = Inference(columns, layout.delimiter, self._options, self._warn_once).row_types(cells)
         self._state["types"] = [column.stored for column in columns.values()]
         return types
 
@@ -220,17 +222,23 @@ def _western(row: bytes) -> str:
         return row.decode(WESTERN, "backslashreplace")
 
 
-def _values(table: list[list[str]], names: list[str]) -> list[bytes]:
-    """Encode rows that have at least one cell per column."""
-    width = len(names)
-    return [
-        _encode(
-            dict(zip(names, cells, strict=True))
-            if len(cells) == width and all(cells)
-            else _fields(cells, names)
-        )
-        for cells in table
-    ]
+def _values(table: list[list[str]], columns: list[tuple[str, ...]], names: list[str]) -> list[bytes]:
+    """Encode rows that have at least one cell per name. `columns` has the same cells, except any extra ones."""
+    row_class = _row_class(tuple(names))
+    if row_class is None or max(map(len, table), default=0) != len(names):
+        return [_encode(_fields(cells, names)) for cells in table]
+    with_nulls = [cells if all(cells) else [cell or None for cell in cells] for cells in columns]
+    return list(map(_encode, map(row_class, *with_nulls)))
+
+
+@lru_cache(16)
+def _row_class(names: tuple[str, ...]) -> type[msgspec.Struct] | None:
+    """Return a struct for the rows, which is much faster than a dict, or None if JSON must escape a name."""
+    fields = {f"cell_{index}": name for index, name in enumerate(names)}
+    try:
+        return msgspec.defstruct("Row", list(fields), rename=fields, gc=False)
+    except ValueError:
+        return None
 
 
 def _fields(cells: list[str], names: list[str]) -> dict[str, str | None]:

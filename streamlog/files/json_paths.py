@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from typing import Any, Final
 
 import msgspec
@@ -44,6 +45,14 @@ def scalar(content: msgspec.Raw | None) -> Any:
         return None
     found = msgspec.json.decode(content)
     return bytes(content).decode() if isinstance(found, (dict, list, bool, float)) else found
+
+
+def scalar_fields(content: msgspec.Raw, depth: int) -> Iterator[tuple[str, msgspec.Raw]]:
+    """Yield the path and JSON of each scalar in up to `depth` levels of objects. Arrays are not searched."""
+    for name, value in fields_of(content).items() if depth and bytes(content).startswith(b"{") else ():
+        if not bytes(value).startswith((b"{", b"[")):
+            yield name, value
+        yield from ((f"{name}.{path}", inner) for path, inner in scalar_fields(value, depth - 1))
 
 
 def summary(content: msgspec.Raw) -> str:

@@ -101,6 +101,14 @@ def parse_timestamp(text: str, order: str, today: date) -> datetime | None:
     return None
 
 
+def lacks_zone(line: str) -> bool:
+    """Return whether the first timestamp of a line has neither a UTC offset nor an unambiguous zone."""
+    text = TIMESTAMP.search(line)
+    found = text and next(filter(None, (pattern.fullmatch(text[0]) for pattern in _PATTERNS)), None)
+    fields = found.groupdict() if found else {}
+    return bool(fields) and not fields.get("offset") and fields.get("zone") not in _ZONE_HOURS
+
+
 def needs_order(text: str) -> bool:
     """Return whether a timestamp's date depends on the order of day, month and year, like 01/05/26."""
     return _NUMERIC_DATE.match(text) is not None

@@ -123,3 +123,8 @@ class ManualClock:
     def set_wall_ms(self, wall_ms: int) -> None:
         """Set only the wall clock, as an administrator or NTP would."""
         self._wall_offset_ms = wall_ms - self._monotonic_ms
+
+
+def is_local_time_utc() -> bool:
+    """Return whether the local time zone has no UTC offset, in winter and in summer."""
+    return not (time.timezone or time.altzone)

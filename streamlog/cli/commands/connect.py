@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -53,6 +54,7 @@ Examples:
   streamlog connect ./orders.csv orders --format csv    import CSV, with field names from its header
   streamlog connect sqlite:///shop.db shop --all-tables import each table into a topic shop.TABLE
   streamlog connect ./users.parquet users --key id      import Parquet, with record keys from a column
+  streamlog connect ./users.parquet users --key id --replace    also update and delete rows
   streamlog connect ./reply.json events --items data    import the array in {"data": [...]}
   streamlog connect orders ./orders.csv                 export the topic as CSV
   streamlog connect orders lake/                        write Parquet files (or to s3://BUCKET/NAME)
@@ -80,17 +82,18 @@ FILE is a TOML or JSON file with one table per connector, containing `from`, `to
 """
 RETRY_TIMEOUT_MS: Final = 30_000
 """The time to keep retrying an unavailable server. With --follow there is no limit."""
+COLLECTION_OBJECTS: Final = 100_000
+"""The number of new objects that starts a garbage collection. It exceeds those of a typical batch."""
 
 _NEEDS: Final = {
-    "key": "input files or a database to write to",
+    "key": "input files or a database to write to, or --poll",
+    "replace": "input files",
+    "strip_cr": "input files",
+    "poll": "a database as the first endpoint",
     "items": "JSON files or an HTTP source",
     "parse_logs": "a sink, as in `streamlog connect lines sqlite:///logs.db --parse-logs`",
 }
 """The endpoints without which a flag would have no effect."""
-
-UNFINISHED: Final = (
-    "its last line has no newline yet, or its last record may be incomplete; use --complete to copy it now"
-)
 
 
 def add_parser(commands: Commands) -> None:
@@ -105,23 +108,7 @@ def add_parser(commands: Commands) -> None:
         help="two or more endpoints; data is copied from each one to the next",
     )
     _add_shared(parser)
-    parser.add_argument(
-        "--first-line",
-        metavar="PATTERN",
-        help="a regular expression matching the first line of each multi-line record, such as a stack trace",
-    )
-    parser.add_argument(
-        "--pattern",
-        metavar="PATTERN",
-        help="a regular expression whose named groups become the fields of each line, such as "
-        "'(?P<time>\\S+) (?P<message>.*)'",
-    )
-    parser.add_argument(
-        "--format",
-        choices=["json", "csv", "parquet"],
-        help="parse input files as JSON (documents may span lines or be in an array), CSV or Parquet",
-    )
-    add_file_arguments(parser)
+    _add_input_arguments(parser)
     add_table_arguments(parser)
     parser.add_argument(
         "--key",
@@ -139,6 +126,12 @@ def add_parser(commands: Commands) -> None:
         action="store_true",
         help="treat input files as complete: also copy a last line that has no newline, "
         "and the last record with --first-line",
+    )
+    parser.add_argument(
+        "--no-escape-formulas",
+        action="store_true",
+        help="write strings such as =1+1 to a CSV file without the leading ' that keeps spreadsheets "
+        "from evaluating them",
     )
     parser.add_argument(
         "--dead-letters",
@@ -159,6 +152,34 @@ def add_parser(commands: Commands) -> None:
     _add_shared(running)
     add_sync(running)
     add_parsers(commands)
+
+
+def _add_input_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--first-line",
+        metavar="PATTERN",
+        help="a regular expression matching the first line of each multi-line record, such as a stack trace",
+    )
+    parser.add_argument(
+        "--pattern",
+        metavar="PATTERN",
+        help="a regular expression whose named groups become the fields of each line, such as "
+        "'(?P<time>\\S+) (?P<message>.*)'",
+    )
+    parser.add_argument(
+        "--format",
+        choices=["json", "csv", "parquet"],
+        help="parse input files as JSON (documents may span lines or be in an array), CSV or Parquet",
+    )
+    add_file_arguments(parser)
+    parser.add_argument(
+        "--replace",
+        action="store_true",
+        help="the input files are the whole table: update the rows that have changed, and delete missing ones",
+    )
+    parser.add_argument(
+        "--strip-cr", action="store_true", help="remove the carriage returns of Windows line endings"
+    )
 
 
 def _add_shared(parser: argparse.ArgumentParser) -> None:
@@ -183,6 +204,7 @@ def _copy(
 ) -> int:
     """Run the connectors that `steps` describes. `are_named` is true if the user chose their names."""
     from streamlog.connectors import Worker
+    from streamlog.connectors.running.source import Source
     from streamlog.connectors.settings import endpoints
 
     with _without_secrets():
@@ -193,6 +215,7 @@ def _copy(
     )  # sources create topics
     writes_topics = any(endpoints.topics_of(source) is None for _, source, _, _ in steps)
     with (
+        _fewer_collections(),
         _printing_warnings(terminal),
         writing(arguments, create=writes_topics) as cluster,
         Interrupts() as interrupts,
@@ -208,7 +231,7 @@ def _copy(
         retry_options = {} if arguments.follow else {"errors_retry_timeout": RETRY_TIMEOUT_MS}
         with _without_secrets():
             ends = [
-                endpoints.add(worker, name, source, target, {**retry_options, **options})
+                endpoints.add(worker, name, source, target, {**retry_options, **options}, are_named)
                 for name, source, target, options in with_table_topics(steps)
             ]
         if arguments.follow:
@@ -226,8 +249,9 @@ def _copy(
             worker.leave()
             raise
         _print_summary(worker, steps, terminal)
-        for path in sorted({path for end in ends for path in getattr(end, "unfinished", ())}):
-            terminal.note(f"streamlog: the end of {path} was left for the next run: {UNFINISHED}")
+        for end in ends:
+            if interrupts.requested is not None and isinstance(end, Source):
+                end.report_unread()
         _report_skipped(ends, terminal, is_fatal=not worker.failures and not interrupts.exit_code)
         worker.check()
         return interrupts.exit_code
@@ -317,6 +341,17 @@ def _reads_csv_as_lines(step: Step) -> bool:
 
 
 @contextmanager
+def _fewer_collections() -> Iterator[None]:
+    """Keep the garbage collector from scanning the rows of each batch, which have no cycles."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(COLLECTION_OBJECTS)
+    try:
+        yield
+    finally:
+        gc.set_threshold(*thresholds)
+
+
+@contextmanager
 def _without_secrets() -> Iterator[None]:
     """Turn a ConfigError into a UsageError, removing passwords from its message."""
     from streamlog.errors.redacting import without_passwords
@@ -363,7 +398,7 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
     """Describe one connector (a `Step`) for each pair of adjacent endpoints."""
     from streamlog.connectors.settings import endpoints
 
-    given = arguments.endpoints
+    given = list(arguments.endpoints)
     if len(given) < 2:
         suggestion = closest(given[0], CONNECT)
         hint = f"; did you mean `streamlog connect {suggestion}`?" if suggestion else ""
@@ -371,6 +406,8 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
             f"missing destination after {given[0]!r}: expected `streamlog connect FROM TO`, such as "
             f"`streamlog connect 'logs/*.log' lines`{hint}"
         )
+    for index in range(len(given) - 1):
+        given[index : index + 2] = endpoints.with_topic(given[index], given[index + 1])
     steps: list[Step] = []
     for source, target in pairwise(given):
         options: dict[str, Any] = {}
@@ -382,10 +419,15 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
             options = {"first_line": arguments.first_line, "complete": arguments.complete}
             options.update(format=arguments.format, pattern=arguments.pattern)
             options.update(file_options(arguments), key=arguments.key)
+            options.update(replace=arguments.replace, strip_cr=arguments.strip_cr)
+        elif arguments.poll and not steps and "://" in source:
+            options = {"poll": arguments.poll, "key": arguments.key}
         elif source.startswith(("http://", "https://")) and arguments.items is not None:
             options["items"] = arguments.items
         if arguments.key and endpoints.takes(target, "key"):
             options["key"] = arguments.key
+        if arguments.no_escape_formulas and endpoints.takes(target, "escape_formulas"):
+            options["escape_formulas"] = False
         if arguments.parse_logs and endpoints.topic_of(source) is not None:
             options["parse_logs"] = True
         if arguments.dead_letters is not None:
@@ -397,6 +439,8 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
     for option, need in _NEEDS.items():
         if getattr(arguments, option) and not any(option in step.options for step in steps):
             raise UsageError(f"--{option.replace('_', '-')} needs {need}")
+    if arguments.no_escape_formulas and not any("escape_formulas" in step.options for step in steps):
+        raise UsageError("--no-escape-formulas needs a CSV file to write to")
     return steps
 
 

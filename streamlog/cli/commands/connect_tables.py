@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def add_table_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add `--table` and `--all-tables`."""
+    """Add `--table`, `--all-tables` and `--poll`."""
     group = parser.add_mutually_exclusive_group()
     group.add_argument(
         "--table",
@@ -22,6 +22,11 @@ def add_table_arguments(parser: argparse.ArgumentParser) -> None:
     )
     group.add_argument(
         "--all-tables", action="store_true", help="import each table of a database into a topic TOPIC.NAME"
+    )
+    parser.add_argument(
+        "--poll",
+        metavar="COLUMN",
+        help="copy only the rows of a table in which this column has increased, such as id or updated_at",
     )
 
 

@@ -6,7 +6,15 @@ import argparse
 import re
 from typing import Any, Final
 
-_CSV_OPTIONS: Final = ("skip_rows", "columns", "delimiter", "decimal", "date_order", "encoding")
+_CSV_OPTIONS: Final = (
+    "skip_rows",
+    "columns",
+    "delimiter",
+    "decimal",
+    "date_order",
+    "encoding",
+    "null_values",
+)
 
 
 def add_file_arguments(parser: argparse.ArgumentParser) -> None:
@@ -43,6 +51,13 @@ def add_file_arguments(parser: argparse.ArgumentParser) -> None:
         action="extend",
         metavar="NAME=TYPE,...",
         help="CSV: column types, such as zip=string,price=decimal; * names all other columns (default: infer)",
+    )
+    parser.add_argument(
+        "--null-value",
+        dest="null_values",
+        action="append",
+        metavar="STRING",
+        help="CSV: a cell that means NULL in every column, including text columns; may be repeated",
     )
     parser.add_argument(
         "--encoding", metavar="NAME", help="CSV: the encoding of files that are not UTF-8 (default cp1252)"

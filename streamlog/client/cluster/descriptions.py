@@ -197,3 +197,12 @@ def copy_description(source: Cluster, topic: str, target: Cluster, target_topic:
         if (old.is_declared and new.is_declared and contradiction(old, new)) or old.source == new.source != ""
     ]
     stored.write(descriptions, replaced)
+
+
+def description_keys(cluster: Cluster) -> dict[str, set[bytes]]:
+    """Return the record keys of each described topic, which change whenever its description does."""
+    keys: dict[str, set[bytes]] = {}
+    for key, value in latest_values(cluster).items():
+        if key and value and key.startswith(b"topic:"):
+            keys.setdefault(key.split(b":")[1].decode(), set()).add(key)
+    return keys

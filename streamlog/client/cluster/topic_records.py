@@ -71,7 +71,7 @@ class TopicRecords:
     ) -> RecordMetadata:
         """Implement `Topic.write`."""
         check_open(self._cluster)
-        record = self._serialized(value, key, headers)
+        record = self.serialized(value, key, headers)
         warn_if_in_transaction("write()", self._name)
         producer = component_of(self._cluster, _SharedProducer, _SharedProducer).get()
         with explaining_sizes(self._cluster):
@@ -80,7 +80,8 @@ class TopicRecords:
             )
             return sent.result()
 
-    def _serialized(self, value: Any, key: Any, headers: HeadersLike | None) -> Record:
+    def serialized(self, value: Any, key: Any, headers: HeadersLike | None) -> Record:
+        """Return a record as bytes. Raise SerializationError if it does not fit the topic."""
         name, formats = self._name, self._formats
         if formats.is_table and key is None:
             raise SerializationError(

@@ -25,6 +25,7 @@ from streamlog.broker.partitions.reading import (
     view_of,
 )
 from streamlog.broker.requests.api import EARLIEST, LATEST, MAX_TIMESTAMP
+from streamlog.cluster.remote_clients.wire_batches import for_clients
 from streamlog.config import TopicConfig
 from streamlog.errors import (
     CorruptRecordError,
@@ -148,7 +149,7 @@ def _encoded(
             if not is_converted:
                 is_converted, left = True, min(left, CONVERTED_BYTES_MAX)
             try:
-                batches.append(parse_batch(value, position=BATCH_START).to_v2().encode())
+                batches.append(for_clients(parse_batch(value, position=BATCH_START)))
             except (CorruptRecordError, InvalidRecordError) as error:
                 if batches:
                     break

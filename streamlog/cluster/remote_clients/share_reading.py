@@ -24,6 +24,7 @@ from streamlog.broker.partitions.reading import (
 from streamlog.broker.requests.api import ShareRequest
 from streamlog.cluster.coordinator_client import find_coordinator
 from streamlog.cluster.remote_clients.serving_clients import CONVERTED_BYTES_MAX, MAGIC_AT
+from streamlog.cluster.remote_clients.wire_batches import for_clients
 from streamlog.cluster.share_groups import log_range
 from streamlog.core.share.share_events import GAP, RELEASE, RETURN, Acknowledgement, Acquired, LogRange
 from streamlog.core.share.share_machine import ShareMachine
@@ -185,7 +186,7 @@ class ShareRead:
             if batch.record_count <= batch.last_offset_delta:
                 records = batch.records(*self._log.partition)
                 self._present = [(record.offset, record.offset + 1) for record in records]
-            self.batches.append(batch.to_v2().encode())
+            self.batches.append(for_clients(batch))
         except (CorruptRecordError, InvalidRecordError) as error:
             corrupt = corrupt_at(*self._log.partition, self._offset, error, end - 1)
             if not self.delivered:  # count the attempt, because a share consumer cannot seek past the batch

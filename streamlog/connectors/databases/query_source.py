@@ -93,8 +93,25 @@ def query(
         database_for(url),
         select.strip().rstrip(";"),
         column,
-        key or column,
+        [key or column],
         in_unit_of("settle_ms", settle_ms),
+    )
+
+
+def polled_table(
+    url: str,
+    select: str,
+    poll: str,
+    table: str | None = None,
+    key: str | list[str] | None = None,
+    settle_ms: Duration = SETTLE_MS,
+) -> QuerySource:
+    """Create the source for an endpoint with the option `poll`. The key defaults to the table's primary key."""
+    if table == "*" or isinstance(table, list):
+        raise ConfigError("poll reads a single table; use one connector for each", option="poll")
+    keys = [key] if isinstance(key, str) else key
+    return QuerySource(
+        database_for(url), table or select, poll, keys, in_unit_of("settle_ms", settle_ms), stores_column=True
     )
 
 
@@ -103,7 +120,17 @@ class QuerySource(Source):
 
     topic_config = TABLE_TOPIC
 
-    def __init__(self, database: Database, select: str, column: str, key: str, settle_ms: int) -> None:
+    def __init__(
+        self,
+        database: Database,
+        select: str,
+        column: str,
+        key: list[str] | None,
+        settle_ms: int,
+        stores_column: bool = False,
+    ) -> None:
+        self._stored = {"column": column.lower()} if stores_column else {}
+        """Extra fields of the position. Commands that poll different columns have the same connector name."""
         self._database = database
         self._select = select
         self._column = column
@@ -113,6 +140,11 @@ class QuerySource(Source):
 
     def __call__(self, position: dict[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
+        if position and (self._stored or "column" in position):
+            earlier = position.get("column", ID if "after" in position else None)
+            if earlier != self._column.lower():
+                how = f"by polling {earlier!r}" if earlier else "without polling"
+                raise ConnectorError(f"the topic was filled {how}; to poll {self._column!r}, use a new topic")
         pause = ThreadedRuntime().waiter()
         try:
             reader = _Reader(self._database, self._select, self._column, self._key, position or {})
@@ -134,14 +166,14 @@ class QuerySource(Source):
                             "query-waits-for-transaction", f"query {self._select!r}", message, count=0
                         )
                     if polls >= WRITER_POLLS_MAX or IS_STOPPING.get()():
-                        yield [], reader.position()
+                        yield [], reader.position() | self._stored
                     pause.wait(WRITER_POLL_MS)
                 is_idle = True
                 for records in reader.batches(end):
                     is_idle = False
-                    yield records, reader.position()
+                    yield records, reader.position() | self._stored
                 if is_idle:
-                    yield [], reader.position()
+                    yield [], reader.position() | self._stored
         finally:
             self._database.close()
 
@@ -150,7 +182,7 @@ class _Reader:
     """The state of one run of a query source."""
 
     def __init__(
-        self, database: Database, select: str, column: str, key: str, position: dict[str, Any]
+        self, database: Database, select: str, column: str, key: list[str] | None, position: dict[str, Any]
     ) -> None:
         self._database = database
         self._dialect = source_dialect(database)
@@ -162,7 +194,7 @@ class _Reader:
         self._name = column
         self._subject = f"query {select!r}"
         self._column = sa.column(column)
-        self._key = key
+        self._key = key or [column]
         self._after = position.get("after")
         self._seen = SeenRows.from_position(position)
         """The copied rows whose value equals `_after`. If it is empty, they all count as copied."""
@@ -183,6 +215,12 @@ class _Reader:
                 inspector = sa.inspect(connection)
                 if inspector.has_table(table.name, table.schema):
                     keys = inspector.get_pk_constraint(table.name, table.schema)["constrained_columns"]
+                    self._key = key or keys or [column]
+                    if self._dialect.hides_rows(connection, self._from):
+                        message = (
+                            "row-level security applies, so only the rows that this role may see are copied"
+                        )
+                        pitfalls.warn("query-lacks-privilege", self._subject, message, count=0)
                     self._is_unique = keys == [column] if keys else self._is_unique
                     self._is_serial = [name.lower() for name in keys] == [column.lower()]
                     is_computed = database.has_session_offset and (
@@ -193,6 +231,7 @@ class _Reader:
                     )
             else:  # the statement may end in a comment
                 self._from = sa.text("({}\n) AS source_rows".format(select.replace(":", "\\:")))
+            self._invisible = self._dialect.invisible_columns(connection, self._from, [column, *self._key])
             if connection.scalar(self._query(sa.literal_column("1"), self._column.is_(None)).limit(1)):
                 message = f"rows whose {column!r} is NULL are not copied"
                 pitfalls.warn("query-skips-null", self._subject, message, count=0)
@@ -257,7 +296,7 @@ class _Reader:
         with self._database.transaction() as connection:
             end = _as_position(connection.scalar(self._query(sa.func.max(self._column), self._is_new())))
             if end is not None or not self._types:
-                self._types = self._dialect.column_types(connection, self._from)
+                self._types = self._dialect.column_types(connection, self._from, self._invisible)
                 self.description = self._describe(connection)
             if end is not None:
                 self._writers = self._dialect.writers(connection, end, self._types.get(self._name))
@@ -267,18 +306,23 @@ class _Reader:
 
     def _describe(self, connection: Any) -> Description:
         names = list(self._types)
-        key = names[_index_of(names, self._key)]
+        keys = [names[_index_of(names, name)] for name in self._key]
         is_unique, location = False, None
         if not self._is_statement:
             schema = self._from.schema or sa.inspect(connection).default_schema_name
             location = self._dialect.location(), f"{schema}.{self._from.name}"
             # A unique index allows any number of NULLs, and those rows get no key.
-            keyless = self._query(sa.literal_column("1"), sa.column(key).is_(None)).limit(1)
-            is_unique = key in self._dialect.unique_columns(connection, self._from) and not connection.scalar(
+            keyless = self._query(
+                sa.literal_column("1"), sa.or_(*(sa.column(key).is_(None) for key in keys))
+            ).limit(1)
+            is_unique = self._dialect.is_unique(connection, self._from, keys) and not connection.scalar(
                 keyless
             )
         return described_rows(
-            {key: self._types[key]}, is_object=False, is_unique=is_unique, location=location
+            {key: self._types[key] for key in keys},
+            is_object=len(keys) > 1,
+            is_unique=is_unique,
+            location=location,
         )
 
     def open_writers(self) -> list[int | None]:
@@ -300,6 +344,12 @@ class _Reader:
                     "that value are not copied"
                 )
                 pitfalls.warn("query-ids-reused", self._subject, message, count=0)
+            elif grant := self._dialect.missing_grant(connection, self._from, self._name):
+                message = (
+                    f"the highest {self._name!r} is {highest}, but the position is {after}, and the role lacks the "
+                    "privilege to check whether IDs are reused"
+                )
+                pitfalls.warn("query-ids-reused", self._subject, message, count=0, remedy=f"Run {grant}")
 
     def batches(self, end: Any) -> Iterator[list[Record]]:
         """Yield the rows that were added at the position's value, then those up to and including `end`."""
@@ -313,9 +363,7 @@ class _Reader:
                 bound = _as_position(connection.scalar(values.offset(ROWS_MAX - 1).limit(1)))
                 if bound is None:
                     bound, end = end, None
-                lower = self._query(sa.text("*"), is_new, column < self._database.literal(bound)).order_by(
-                    column
-                )
+                lower = self._rows(is_new, column < self._database.literal(bound)).order_by(column)
                 result = connection.execute(lower)
                 rows = self._encoded(list(result.keys()), result.all())
             if bound == self._after:
@@ -362,7 +410,7 @@ class _Reader:
             yield (msgspec.msgpack.decode(spool.read(size), type=list[_Row]) for size in sizes)
 
     def _pages(self, connection: Any, value: Any) -> Iterator[list[_Row]]:
-        rows = self._query(sa.text("*"), self._equals(value)).limit(EQUAL_ROWS_MAX + 1)
+        rows = self._rows(self._equals(value)).limit(EQUAL_ROWS_MAX + 1)
         with connection.execute(rows, execution_options={"yield_per": ROWS_MAX}) as result:
             for page in result.partitions():
                 yield self._encoded(list(result.keys()), page)
@@ -382,13 +430,20 @@ class _Reader:
         if not rows:
             return []
         _index_of(names, self._name)  # SQLite reads a quoted name that matches no column as a string
-        key, encode = _index_of(names, self._key), ENCODER.encode
+        keys, encode = [_index_of(names, name) for name in self._key], ENCODER.encode
         names = [*map(str, names)]
         correct_types(self._types, names, rows)
-        return [(as_key(row[key]), encode(dict(zip(names, row, strict=True)))) for row in rows]
+
+        def key_of(row: Any) -> bytes | None:
+            return as_key(row[keys[0]] if len(keys) == 1 else {names[index]: row[index] for index in keys})
+
+        return [(key_of(row), encode(dict(zip(names, row, strict=True)))) for row in rows]
 
     def _query(self, what: Any, *conditions: Any) -> Any:
         return sa.select(what).select_from(self._from).where(*conditions)
+
+    def _rows(self, *conditions: Any) -> Any:
+        return self._query(sa.text("*"), *conditions).add_columns(*self._invisible)
 
     def _is_new(self) -> Any:
         return (

@@ -7,14 +7,18 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from hashlib import blake2b
 from typing import Any, Final
 
+from streamlog import pitfalls
 from streamlog.connectors.databases.databases import Database, execute_raw
 from streamlog.connectors.databases.postgres_values import column_type
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import decimal_spec
+from streamlog.runtime.clock import SystemClock
 
 _SQLITE_TYPES: Final = {
     "boolean": r"BOOL(EAN)?",
@@ -43,10 +47,17 @@ SELECT virtualtransaction, pid FROM locks WHERE mode = 'RowExclusiveLock' AND (d
   SELECT * FROM tables
   UNION SELECT database, objid FROM tables JOIN pg_depend ON refobjid = relation AND deptype IN ('a', 'i'))
 UNION SELECT virtualtransaction, pid FROM locks JOIN pg_stat_activity USING (pid)
-WHERE pid <> pg_backend_pid() AND datname = current_database() AND backend_type = 'client backend'
-  AND xact_start <= CAST(:time AS timestamptz) + CAST(:margin AS interval)
+WHERE pid <> pg_backend_pid() AND datname = current_database() AND (
+  backend_type = 'client backend' AND xact_start <= CAST(:time AS timestamptz) + CAST(:margin AS interval)
+  OR backend_type IS NULL AND usesysid IS NOT NULL AND locktype = 'virtualxid' AND CAST(:time AS timestamptz) IS NOT NULL)
 """
-"""The transactions that write a table that this one has read, or its sequence, or that began by `:time`."""
+"""The transactions that write a table that this one has read, or its sequence, or that began by `:time`.
+
+Without `pg_read_all_stats`, the start of another role's transaction is hidden, so all of those count.
+"""
+LOCK_MS_MAX: Final = 4_000
+"""The time after which a lock on a SQLite database is reported. Writers usually give up after five seconds."""
+_LOCK_CHECK_STEPS: Final = 1_000_000
 
 
 class SourceDialect:
@@ -64,26 +75,45 @@ class SourceDialect:
         address = url.host, url.port, url.database, *map(url.query.get, _ADDRESS_OPTIONS)
         return blake2b(repr(address).encode(), digest_size=8).hexdigest()
 
-    def unique_columns(self, connection: Any, table: Any) -> list[str]:
-        """Return the columns of a table that are its primary key or have a unique index, each on its own."""
+    def is_unique(self, connection: Any, table: Any, names: list[str]) -> bool:
+        """Return whether some columns are a table's primary key or have a unique index."""
         primary = sa.inspect(connection).get_pk_constraint(table.name, table.schema)["constrained_columns"]
         indexes: dict[object, list[str]] = {}
         for index, column, _ in self._database.catalog(
             connection, self._database.unique_indexes_query, table
         ):
             indexes.setdefault(index, []).append(column)
-        return [columns[0] for columns in (primary, *indexes.values()) if len(columns) == 1]
+        return set(names) in map(set, (primary, *indexes.values()))
 
     def table_names(self, connection: Any) -> list[str]:
         """Return the tables of the default schema."""
         return sorted(sa.inspect(connection).get_table_names())
 
-    def column_types(self, connection: Any, rows: Any) -> dict[str, str | None]:
-        """Return the type of each column of a table or subquery."""
-        with connection.execute(sa.select(sa.text("*")).select_from(rows).limit(0)) as result:
+    def column_types(
+        self, connection: Any, rows: Any, invisible: Iterable[Any] = ()
+    ) -> dict[str, str | None]:
+        """Return the type of each column of a table or subquery, including a result of `invisible_columns`."""
+        with connection.execute(sa.select(sa.text("*"), *invisible).select_from(rows).limit(0)) as result:
             return {
                 column[0]: self._type(column[1], column[4], column[5]) for column in result.cursor.description
             }
+
+    def invisible_columns(self, connection: Any, rows: Any, needed: Iterable[str]) -> list[Any]:
+        """Return those of the needed columns that `SELECT *` omits."""
+        return []
+
+    @contextmanager
+    def snapshot(self, connection: Any, table: Any) -> Iterator[Any]:
+        """Yield a table or a copy of it, which can be read slowly without blocking the application."""
+        yield table
+
+    def missing_grant(self, connection: Any, table: Any, column: str) -> str | None:
+        """Return the statement that grants the privilege which `last_id` lacks, if any."""
+        return None
+
+    def hides_rows(self, connection: Any, table: Any) -> bool:
+        """Return whether row-level security limits what the user reads from a table."""
+        return False
 
     def _type(self, code: int, precision: int | None, scale: int | None) -> str | None:
         raise NotImplementedError
@@ -120,7 +150,9 @@ class _Sqlite(SourceDialect):
             )
         return [name for name in super().table_names(connection) if name not in internal]
 
-    def column_types(self, connection: Any, rows: Any) -> dict[str, str | None]:
+    def column_types(
+        self, connection: Any, rows: Any, invisible: Iterable[Any] = ()
+    ) -> dict[str, str | None]:
         # The driver does not report declared types, but a view inherits them.
         select = sa.select(sa.text("*")).select_from(rows).compile(connection)
         execute_raw(f"CREATE TEMP VIEW streamlog_types AS {select}", connection)
@@ -129,6 +161,33 @@ class _Sqlite(SourceDialect):
         finally:
             execute_raw("DROP VIEW temp.streamlog_types", connection)
         return {column.name: _sqlite_type(column.type) for column in columns}
+
+    @contextmanager
+    def snapshot(self, connection: Any, table: Any) -> Iterator[Any]:
+        if execute_raw("PRAGMA journal_mode", connection).scalar() == "wal":
+            yield table
+            return
+        # Without WAL, a reader blocks all writers. SQLite copies rows many times faster than they are encoded.
+        quote = connection.dialect.identifier_preparer.quote_identifier
+        # The unary plus removes a column's affinity, so that the copy converts no value.
+        columns = ", ".join(f"+{name} AS {name}" for name in map(quote, self.column_types(connection, table)))
+        clock, driver = SystemClock(), connection.connection.driver_connection
+        deadline_ms = clock.monotonic_ms() + LOCK_MS_MAX
+
+        def check_duration() -> None:
+            if clock.monotonic_ms() >= deadline_ms:
+                message = "reading it blocks the database's writers for several seconds"
+                pitfalls.warn("import-blocks-writers", f"table {table.name!r}", message, count=0)
+
+        driver.set_progress_handler(check_duration, _LOCK_CHECK_STEPS)
+        try:
+            execute_raw(
+                f"CREATE TEMP TABLE streamlog_rows AS SELECT {columns} FROM {quote(table.name)}", connection
+            )
+        finally:
+            driver.set_progress_handler(None, 0)
+        yield sa.table("streamlog_rows", schema="temp")
+        execute_raw("DROP TABLE temp.streamlog_rows", connection)  # after an error, the connection is closed
 
     def last_id(self, connection: Any, table: Any, column: str) -> Any:
         if not sa.inspect(connection).has_table("sqlite_sequence"):
@@ -159,6 +218,19 @@ class _PostgreSql(SourceDialect):
         )
         return self._database.catalog(connection, query, table, column).scalar()
 
+    def missing_grant(self, connection: Any, table: Any, column: str) -> str | None:
+        query = (
+            "SELECT 'GRANT SELECT ON SEQUENCE ' || name || ' TO ' || quote_ident(current_user) "
+            "FROM pg_get_serial_sequence(:qualified, :column) AS name "
+            "WHERE NOT has_sequence_privilege(name, 'SELECT, USAGE')"
+        )
+        grant: str | None = self._database.catalog(connection, query, table, column).scalar()
+        return grant
+
+    def hides_rows(self, connection: Any, table: Any) -> bool:
+        query = "SELECT row_security_active(CAST(:qualified AS text))"
+        return bool(self._database.catalog(connection, query, table).scalar())
+
     def writers(self, connection: Any, end: Any, kind: str | None) -> dict[str, int | None]:
         # now() is the start of a transaction, even if it writes much later. Local time is at least UTC-12.
         margin = {"timestamptz": "0", "timestamp": "12 hours"}.get(kind or "")
@@ -169,8 +241,10 @@ class _PostgreSql(SourceDialect):
 
 
 class _MySql(SourceDialect):
-    def column_types(self, connection: Any, rows: Any) -> dict[str, str | None]:
-        types = super().column_types(connection, rows)
+    def column_types(
+        self, connection: Any, rows: Any, invisible: Iterable[Any] = ()
+    ) -> dict[str, str | None]:
+        types = super().column_types(connection, rows, invisible)
         if isinstance(rows, sa.TableClause):
             for column in sa.inspect(connection).get_columns(rows.name, rows.schema):
                 name, kind = column["name"], column["type"]
@@ -180,10 +254,27 @@ class _MySql(SourceDialect):
                     types[name] = decimal_spec(kind.precision, kind.scale)
         return types
 
+    def invisible_columns(self, connection: Any, rows: Any, needed: Iterable[str]) -> list[Any]:
+        query = (
+            "SELECT column_name FROM information_schema.columns WHERE LOCATE('INVISIBLE', extra) "
+            "AND table_schema = COALESCE(:schema, DATABASE()) AND table_name = :name ORDER BY ordinal_position"
+        )
+        names = (
+            self._database.catalog(connection, query, rows).scalars()
+            if isinstance(rows, sa.TableClause)
+            else ()
+        )
+        wanted = set(map(str.lower, needed))
+        return [sa.column(name) for name in names if name.lower() in wanted]
+
     def _type(self, code: int, precision: int | None, scale: int | None) -> str | None:
         return "boolean" if (code, precision) == _MYSQL_BOOLEAN else _MYSQL_TYPES.get(code)
 
     def last_id(self, connection: Any, table: Any, column: str) -> Any:
+        # MySQL 8 caches the value for a day. Other servers ignore the commented part.
+        execute_raw(
+            "SET @streamlog = 0 /*!80003 , SESSION information_schema_stats_expiry = 0 */", connection
+        )
         query = (
             "SELECT auto_increment - 1 FROM information_schema.tables "
             "WHERE table_schema = COALESCE(:schema, DATABASE()) AND table_name = :name"

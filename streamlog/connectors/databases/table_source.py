@@ -63,6 +63,7 @@ class _Table(NamedTuple):
     clause: Any
     qualified_name: str
     keys: list[str]
+    invisible: list[Any]
     types: dict[str, str | None]
     headers: Headers
 
@@ -104,7 +105,7 @@ class TableSource(Source):
         self._database, self._dialect = database, source_dialect(database)
         self._names, self._prefers_id = names, prefers_id
         self._topic = ""
-        self._by_id = QuerySource(database, names[0], ID, ID, SETTLE_MS)  # also configures the connections
+        self._by_id = QuerySource(database, names[0], ID, [ID], SETTLE_MS)  # also configures the connections
 
     def attach(self, destination: Destination) -> None:
         super().attach(destination)
@@ -191,10 +192,11 @@ class TableSource(Source):
                 name = next((other for other in known if other.lower() == name.lower()), name)
             clause = sa.table(sa.quoted_name(name, True), schema=schema)
             keys = inspector.get_pk_constraint(name, schema)["constrained_columns"]
-            types = self._dialect.column_types(connection, clause)
+            invisible = self._dialect.invisible_columns(connection, clause, keys)
+            types = self._dialect.column_types(connection, clause, invisible)
             schema = schema or str(inspector.default_schema_name)
             origin = ("__schema", schema.encode()), (TABLE, name.encode())
-            return _Table(clause, f"{schema}.{name}", keys, types, origin)
+            return _Table(clause, f"{schema}.{name}", keys, invisible, types, origin)
 
     def _imported(self, table: _Table, topic: str, position: TrackedPosition) -> ImportedRows:
         """Return the rows that a topic has, and assign the topic to the table."""
@@ -253,12 +255,13 @@ class TableSource(Source):
     def _changes(self, table: _Table, missing: dict[bytes, int], is_by_id: bool) -> Iterator[list[_Change]]:
         """Yield the new and changed rows in pages, and remove the key of every row from `missing`."""
         order = [sa.column(sa.quoted_name(name, True)) for name in table.keys]
-        select = sa.select(sa.text("*")).select_from(table.clause).order_by(*order)
+        select = sa.select(sa.text("*"), *table.invisible).order_by(*order)
         counts: Counter[int] = Counter()
         previous = None
         with (
             self._database.transaction() as connection,
-            connection.execute(select, execution_options={"yield_per": ROWS_MAX}) as result,
+            self._dialect.snapshot(connection, table.clause) as rows,
+            connection.execute(select.select_from(rows), execution_options={"yield_per": ROWS_MAX}) as result,
         ):
             names = [*map(str, result.keys())]
             for page in result.partitions():

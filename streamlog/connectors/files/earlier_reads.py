@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 ORIGIN_FIELD: Final = "streamlog.origin"
+SHARES_FIELD: Final = "streamlog.shares"
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -59,10 +60,11 @@ def shared_logs(position: Position, other: Position) -> list[str]:
     return [number for number, log in logs_in(other).items() if log.lineage in lineages]
 
 
-def shares_logs(name: str, other: str, topic: str) -> bool:
-    """Return whether two connectors adopt each other's logs, because `connect` has generated a name."""
+def shares_logs(name: str, position: Position, topic: str) -> bool:
+    """Return whether a connector exchanges logs with the topic's others, because `connect` has generated its name."""
+    # Earlier releases did not store this, and went by the spelling of the name.
     generated = "-to-" + re.escape(re.sub("-+", "-", topic).strip("-")) + "(-[0-9a-f]{8})?$"
-    return any(re.search(generated, one) for one in (name, other))
+    return bool(position and position.get(SHARES_FIELD, re.search(generated, name)))
 
 
 class EarlierReads:
@@ -71,9 +73,12 @@ class EarlierReads:
     def __init__(self, cluster: Cluster, name: str, topic: str, is_filtered: bool) -> None:
         self._cluster, self._name, self._topic, self._is_filtered = cluster, name, topic, is_filtered
 
-    def resume(self, position: Position, listing: Listing, parsing: str) -> dict[str, Any]:
+    def resume(
+        self, position: Position, listing: Listing, parsing: str, has_generated_name: bool
+    ) -> dict[str, Any]:
         """Return the source's position with current paths, and with the furthest log for each listed file."""
         here = self._origin(parsing)
+        shares = has_generated_name or shares_logs(self._name, position, self._topic)
         files, logs, origin = _Files(listing, here), logs_in(position), _origin_of(position, here)
         has_moved = origin.store != here.store
         changed = dict(files.translated(logs, origin, has_moved)) if origin != here else {}
@@ -82,9 +87,9 @@ class EarlierReads:
         names = {log.name or log.path for log in logs.values()}
         numbers = {log.inode or log.lineage: number for number, log in logs.items()}
         last = max(map(int, logs), default=0)
-        for other, log in self._other_logs(files, here, has_moved or not logs):
+        for other, log, may_adopt in self._other_logs(files, here, has_moved or not logs, shares):
             own = numbers.get(log.inode or log.lineage)
-            if not shares_logs(self._name, other, self._topic):
+            if not may_adopt:
                 if own is None and files.hold(log):
                     self._warn(f"connector {other!r} has already copied {log.path}")
             elif own is not None:
@@ -95,10 +100,12 @@ class EarlierReads:
                 own = numbers[log.inode or log.lineage] = str(last)
                 logs[own] = changed[own] = log
         stored = {number: log.stored() for number, log in changed.items()}
-        return {**position, **stored, ORIGIN_FIELD: msgspec.to_builtins(here)}
+        return {**position, **stored, ORIGIN_FIELD: msgspec.to_builtins(here), SHARES_FIELD: shares}
 
-    def _other_logs(self, files: _Files, here: Origin, is_first: bool) -> Iterator[tuple[str, Log]]:
-        """Yield the logs of other connectors that concern the listed files, each with its connector's name."""
+    def _other_logs(
+        self, files: _Files, here: Origin, is_first: bool, shares: bool
+    ) -> Iterator[tuple[str, Log, bool]]:
+        """Yield other connectors' logs of the listed files, each with the connector and whether to adopt it."""
         for (name, topic), position in stored_positions(self._cluster).items():
             origin = _origin_of(position, here)
             if topic != self._topic or name == self._name or origin.is_filtered or self._is_filtered:
@@ -106,9 +113,10 @@ class EarlierReads:
             logs = [log for _, log in files.translated(logs_in(position), origin, is_first)]
             if logs and is_shared(self._cluster) and runner_of(self._cluster, name):
                 self._warn(f"connector {name!r} is running, and also copies new lines of {logs[0].path}")
-            if is_first and shares_logs(self._name, name, topic):
+            may_adopt = shares or shares_logs(name, position, topic)
+            if is_first and may_adopt:
                 self._check_parsing(origin, here, logs)
-            yield from ((name, log) for log in logs if log.last_mark.position)
+            yield from ((name, log, may_adopt) for log in logs if log.last_mark.position)
 
     def _origin(self, parsing: str) -> Origin:
         directory, store = backend_of(self._cluster).directory, None

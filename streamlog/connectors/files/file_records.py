@@ -16,6 +16,8 @@ from functools import partial
 from itertools import pairwise
 from typing import Final
 
+from msgspec.structs import replace
+
 from streamlog.files.csv_options import DELIMITERS
 from streamlog.files.csv_rows import split_lines, split_rows
 from streamlog.files.documents import Documents, Entries, is_json
@@ -64,6 +66,14 @@ def lines_from(first_line: re.Pattern[bytes]) -> Split:
         return [Record(value=text, headers=headers) for text in contents], size
 
     return split
+
+
+def without_returns(records: list[Record]) -> list[Record]:
+    """Remove the carriage return at the end of each line of the values."""
+    return [
+        replace(record, value=record.value and record.value.replace(b"\r\n", b"\n").removesuffix(b"\r"))
+        for record in records
+    ]
 
 
 def json_documents(warn: Callable[[str], object], envelopes: bool = True, items: str | None = None) -> Split:

@@ -15,12 +15,9 @@ LISTED_MAX: Final = 100
 """The number of entries in a status. The log names all of them."""
 
 
-def warn_of_content(path: str, problem: str, subject: str | None = None) -> None:
+def warn_of_content(path: str, problem: str) -> None:
     """Warn that a file may not be read as its owner expects. `problem` continues a sentence that names it."""
-    if subject is None:
-        pitfalls.warn("file-misread", f"{path} {problem}", "its records may not be what you expect")
-    else:
-        pitfalls.warn("file-misread", subject, f"{path} {problem}", count=0)
+    pitfalls.warn("file-misread", f"{path} {problem}", "its records may not be what you expect")
 
 
 def _log_skipped(description: str) -> None:

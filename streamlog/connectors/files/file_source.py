@@ -15,12 +15,13 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from streamlog import pitfalls
+from streamlog.client.cluster.descriptions import descriptions_of
 from streamlog.connectors.files.csv_records import FINISHED_MS, CsvRecords
 from streamlog.connectors.files.earlier_reads import EarlierReads
 from streamlog.connectors.files.file_content import CHUNK_BYTES, is_prefix, open_listed
@@ -36,21 +37,21 @@ from streamlog.connectors.files.file_records import (
     lines,
     lines_from,
     rows,
+    without_returns,
 )
 from streamlog.connectors.files.file_reports import SKIPPED_FIELD, Reports, warn_of_content
 from streamlog.connectors.files.parquet_reader import RowSegment, parquet_segments
-from streamlog.connectors.files.pattern_records import PatternRecords, compile_pattern
+from streamlog.connectors.files.pattern_records import PatternRecords
+from streamlog.connectors.files.repeated_keys import RepeatedKeys
 from streamlog.connectors.files.rotated_files import RotatedFiles
 from streamlog.connectors.files.row_keys import keyed
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
-from streamlog.connectors.running.row_descriptions import described_rows
+from streamlog.connectors.running.row_descriptions import FILES, described_files
 from streamlog.connectors.running.source import Batch, Source
-from streamlog.errors import ConfigError, StreamlogError
-from streamlog.files import FilePath, line_ending_warning, local_path
-from streamlog.files.binary_files import NUL_WARNING, implied_format
-from streamlog.files.csv_cells import SPREADSHEETS
-from streamlog.files.csv_options import CsvOptions, csv_options
-from streamlog.files.parquet_rows import arrow
+from streamlog.errors import ConnectorError, StreamlogError
+from streamlog.files import line_ending_warning
+from streamlog.files.binary_files import NUL_WARNING
+from streamlog.files.csv_options import CsvOptions
 from streamlog.record import Record
 from streamlog.runtime.clock import SystemClock
 
@@ -60,121 +61,6 @@ BATCH_FILES_MAX: Final = 1_000
 LAKE_HIDDEN: Final = "._"
 """In a directory of Parquet files, names such as `_SUCCESS` and `_positions` are not data."""
 _CSV: Final = re.compile(r"\.(csv|tsv)(\.[^/]*)?$", re.IGNORECASE)
-
-
-def files(
-    paths: FilePath | Iterable[FilePath],
-    *,
-    first_line: str | None = None,
-    pattern: str | None = None,
-    format: str | None = None,
-    complete: bool = False,
-    encoding: str | None = None,
-    header: bool | None = None,
-    skip_rows: int | None = None,
-    columns: Sequence[str] | None = None,
-    delimiter: str | None = None,
-    decimal: str | None = None,
-    date_order: str | None = None,
-    types: Mapping[str, str] | None = None,
-    envelopes: bool = True,
-    items: str | None = None,
-    key: str | Sequence[str] | None = None,
-) -> FileSource:
-    """Create a source that tails files.
-
-    Unreadable and corrupt files are skipped, as are lines that are too large for the topic unless
-    `errors_tolerance` is `"none"`. Each is logged as a warning and listed in `Status.details["skipped"]`.
-
-    Args:
-        paths: Files, directories (read recursively) or glob patterns such as `"logs/*.log"`.
-        first_line: A regular expression that matches the first line of each multiline record, such as
-            `r"^\\d{4}-"` for logs with stack traces. Other lines belong to the preceding record.
-        pattern: A regular expression with named groups, such as `r"(?P<time>\\S+) (?P<message>.*)"`. Each
-            line that matches becomes a JSON object with one field per group. Their types are inferred as for
-            CSV, and `types`, `decimal` and `date_order` apply. Other lines are copied unchanged.
-        format: `"json"` reads single-line or multiline documents and array elements, as `streamlog produce
-            --format json` does. `"csv"` reads rows as JSON objects keyed by the header. `"parquet"` reads
-            rows with their types, and is the default if all files are named `.parquet`. Otherwise each line is
-            a record by default.
-        complete: Whether to accept a last line without a newline. Do not use this for files that are still
-            being written.
-        encoding: The encoding of CSV files that are not UTF-8 and have no byte order mark. Defaults to
-            Windows-1252, which covers Latin-1.
-        header: Whether the first row of a CSV file names its columns. Detected by default.
-        skip_rows: The number of rows above the table of a CSV file, including empty ones. Detected by
-            default.
-        columns: The column names, for a CSV file without a header row or to replace its names.
-        delimiter: The CSV field delimiter. By default a comma, semicolon, tab or `|` is detected.
-        decimal: The decimal mark of numbers in CSV files, `"."` or `","`. Detected by default.
-        date_order: `"dmy"`, `"mdy"` or `"ymd"`, for CSV dates such as 01/02/2024. Detected by default.
-        types: The types of CSV columns, such as `{"zip": "string", "price": "decimal"}`. The name `"*"`
-            matches all other columns. By default the types are inferred.
-        envelopes: Whether a JSON object that has only record fields, such as `timestamp` and `value`,
-            describes a record. If false, every document is stored whole as the value.
-        items: The path of an array in each JSON document, such as `"data"` or `"result.rows"`. Each element
-            becomes a record's value. This implies `format="json"`.
-        key: The column, or list of columns, that becomes the record key. It requires a format or a pattern.
-
-    Raises:
-        ConfigError: An option is invalid or conflicts with another, or a CSV path names a spreadsheet.
-    """
-    listed = [paths] if isinstance(paths, (str, os.PathLike)) else list(paths)
-    names = [os.path.expanduser(local_path(path, "paths")) for path in listed]
-    if format is None:
-        found = [file.path for file in Listing(names, LAKE_HIDDEN).files]
-        format = implied_format(found or names, items)
-    if items is not None and (format != "json" or not isinstance(items, str)):
-        raise ConfigError(f"items={items!r}: expected a path, and JSON files", option="items", value=items)
-    if format == "parquet":
-        arrow()
-    if format not in (None, "json", "csv", "parquet") or (format and (first_line or pattern)):
-        allowed = "'json', 'csv', 'parquet'; first_line and pattern require that no format is set"
-        raise ConfigError(
-            f"format={format!r}; allowed: {allowed}", option="format", value=format, allowed=allowed
-        )
-    groups = None if pattern is None else compile_pattern(pattern)
-    layout: dict[str, Any] = {
-        "encoding": encoding,
-        "header": header,
-        "skip_rows": skip_rows,
-        "columns": columns,
-        "delimiter": delimiter,
-    }
-    if groups is not None:
-        csv_options(format, **layout)  # raises if any is set
-    csv = csv_options(
-        "csv" if groups else format, **layout, decimal=decimal, date_order=date_order, types=types
-    )
-    for name in names:
-        if format == "csv" and name.lower().endswith(SPREADSHEETS):
-            message = f"{name}: spreadsheet files cannot be read; save it as CSV"
-            raise ConfigError(message, option="paths", value=name)
-    try:
-        start = None if first_line is None else re.compile(first_line.encode())
-    except re.error as error:
-        raise ConfigError(
-            f"first_line={first_line!r} is not a valid regular expression: {error}",
-            option="first_line",
-            value=first_line,
-        ) from error
-    keys = _key_columns(key, has_columns=bool(format or pattern))
-    envelopes = envelopes and items is None
-    return FileSource(names, FileOptions(format, complete, start, groups, csv, envelopes, items, keys))
-
-
-def _key_columns(key: object, has_columns: bool) -> tuple[str, ...]:
-    if key is None:
-        return ()
-    columns: tuple[Any, ...] = tuple(key) if isinstance(key, (list, tuple)) else (key,)
-    if not columns or not all(isinstance(name, str) and name for name in columns):
-        raise ConfigError(f"key={key!r:.80}: expected a column name or a list of them", option="key")
-    if not has_columns:
-        message = (
-            f"key={key!r}: plain lines have no columns; set a format, such as --format csv, or a pattern"
-        )
-        raise ConfigError(message, option="key")
-    return columns
 
 
 class FileOptions(NamedTuple):
@@ -188,6 +74,13 @@ class FileOptions(NamedTuple):
     envelopes: bool
     items: str | None
     key: tuple[str, ...]
+    strip_cr: bool
+
+    def holds_table(self, path: str) -> bool:
+        """Return whether a file is probably an export. JSON Lines without a key may also be a log."""
+        if self.format == "json":
+            return bool(self.key or self.items or re.search(r"\.json\b", path, re.IGNORECASE))
+        return self.format is not None
 
     @property
     def parsing(self) -> str:
@@ -202,13 +95,16 @@ class FileSource(Source):
     Attributes:
         unfinished: The files that ended in an incomplete record when they were last read.
         earlier_reads: Set by the worker, so that files which the topic already has are not copied again.
+        has_generated_name: Whether `streamlog connect` has named the connector after its paths.
         topic_config: The options for a new topic. Rows of a table do not expire, unlike log lines.
     """
 
     def __init__(self, paths: list[str], options: FileOptions) -> None:
         self.unfinished: set[str] = set()
         self.earlier_reads: EarlierReads | None = None
+        self.has_generated_name = False
         self.reporter = self
+        self._repeated_keys: RepeatedKeys | None = None
         self.topic_config = TABLE_TOPIC if options.format else None
         self._paths = paths
         self._hidden = LAKE_HIDDEN if options.format == "parquet" else "."
@@ -237,11 +133,28 @@ class FileSource(Source):
 
     def attach(self, destination: Destination) -> None:
         super().attach(destination)
-        key = self._options.key
+        cluster, topic, key = destination.cluster, destination.topic, self._options.key
         has_rows = self._options.format in ("csv", "parquet") or (self._options.format and key)
-        # The types of the key columns may differ between files.
-        rows = described_rows(dict.fromkeys(key), is_object=len(key) > 1, is_unique=False)
-        destination.describe(destination.topic, rows if has_rows else None)
+        table = next(
+            (one for one in descriptions_of(cluster, topic) if one.location == FILES and one.kind), None
+        )
+        if table is not None and not (key and key == table.key_columns):
+            raise ConnectorError(
+                f"topic {topic!r} was imported with --replace (replace=True); repeat its options, or use a new topic"
+            )
+        destination.describe(topic, described_files(key, is_table=table is not None) if has_rows else None)
+        if has_rows and key and table is None and not destination.is_transformed:
+            self._repeated_keys = RepeatedKeys(cluster, topic)
+
+    def report_unread(self) -> None:
+        for path in sorted(self.unfinished):
+            pitfalls.warn(
+                "file-not-read",
+                f"the end of {path} was left for the next run",
+                "its last line has no newline yet, or its last record may be incomplete",
+                count=0,
+                remedy="If the file is finished, use --complete (complete=True) to copy it now",
+            )
 
     def details(self) -> dict[str, Any]:
         """Return the skipped files and lines, for the connector's status."""
@@ -267,7 +180,9 @@ class FileSource(Source):
         """Yield batches indefinitely, resuming after `position`."""
         if self.earlier_reads is not None:
             listing = Listing(self._paths, self._hidden)
-            position = self.earlier_reads.resume(position or {}, listing, self._options.parsing)
+            position = self.earlier_reads.resume(
+                position or {}, listing, self._options.parsing, self.has_generated_name
+            )
         self._logs = Logs(position or {})
         self._done, self._copies, self._segments, self._missing = {}, {}, [], set()
         try:
@@ -388,17 +303,13 @@ class FileSource(Source):
                 )
             if not may_have_more:
                 continue
-            if path in listing:
-                remedy = (
-                    "In SQL, declare the topic with CREATE TABLE and a PRIMARY KEY, or queries also read the "
-                    "earlier rows. Tables and database sinks keep the latest row of each key. Delete the rows "
-                    "that the new file lacks"
-                )
+            if path in listing and self._options.holds_table(path):
+                self._report_new_export(path)
+            elif path in listing:
                 pitfalls.warn(
                     "log-lines-lost",
                     f"{path} was replaced or truncated after {size} bytes were read",
                     "no rotated file continues them; it is copied from its start, so lines may be missing or repeated",
-                    remedy=remedy if self._options.key else None,
                 )
             elif not (number in self._idle or self._options.complete or os.path.lexists(path)):
                 pitfalls.warn(
@@ -409,12 +320,21 @@ class FileSource(Source):
         self._missing = missing - lost
         self._idle &= self._missing
 
+    def _report_new_export(self, path: str) -> None:
+        if not pitfalls.is_ignored("log-lines-lost"):  # programs know this warning by that name too
+            where = "" if self._options.key else " into a new topic"
+            remedy = f"If the file is the whole table, import it{where} with --replace (replace=True)"
+            message = "it is copied from its start, and the topic also keeps the earlier rows"
+            pitfalls.warn("import-keeps-old-rows", f"{path} was replaced", message, count=0, remedy=remedy)
+
     def _flush(self) -> Iterator[Batch]:
         """Yield the buffered records, if there are any: an empty batch would signal the end of the data."""
         records: list[Record] = []
         for segment in self._segments:
             records += segment.records
         if records:
+            if self._repeated_keys is not None:
+                self._repeated_keys.check(records)
             yield records, self._position()
         self._segments = []
 
@@ -485,7 +405,7 @@ class FileSource(Source):
                     path, "has grown after its last line was read without a newline, so that line is split"
                 )
             is_first = False
-            yield segment
+            yield segment._replace(records=without_returns(segment.records)) if options.strip_cr else segment
         self._reports.clear_file(path)
         if bool(reader.remainder.strip()) != log.is_unfinished:
             self._logs.edit(number).is_unfinished = not log.is_unfinished
@@ -521,11 +441,11 @@ class FileSource(Source):
     def _check_first_line(self, path: str, content: bytes, is_plain: bool) -> None:
         """Warn if the start of a file suggests that it is not read as its owner expects."""
         line, newline, _ = content.partition(b"\n")
-        warning = line_ending_warning(line, not newline)
+        warning = line_ending_warning(line.rstrip(b"\r"), not newline)  # Windows line endings are correct
         if b"\0" in line:
             warn_of_content(path, NUL_WARNING)
-        elif warning is not None and not (newline and (self._options.format or self._options.pattern)):
-            warn_of_content(path, warning, f"files {', '.join(self._paths)}" if newline else None)
+        elif warning is not None:
+            warn_of_content(path, warning)
         elif is_plain and line.strip() in (b"[", b"{"):
             warn_of_content(
                 path,

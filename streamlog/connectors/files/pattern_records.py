@@ -98,7 +98,10 @@ class PatternRecords:
                 )
                 self._warn_once("unmatched", message)
             return None
-        row = {name: group or None for name, group in found.groupdict().items()}
+        nulls = self._options.null_values or ()
+        row = {
+            name: group if group and group not in nulls else None for name, group in found.groupdict().items()
+        }
         if rest:
             row["message"] = "\n".join(filter(None, (row.get("message"), rest)))
         time = row.get("time")
@@ -110,8 +113,8 @@ class PatternRecords:
         """Update the stored types and return the header value for each row."""
         stored = {"message": "string", **self._log.get("group_types", {})}
         columns = {name: Column.parse(stored.get(name, "")) for name in self._pattern.groupindex}
-        table = [[row[name] or "" for name in columns] for row in rows]
-        types = Inference(columns, ",", self._options, self._warn_once).row_types(table)
+        cells = [[row[name] or "" for row in rows] for name in columns]
+        types = Inference(columns, ",", self._options, self._warn_once).row_types(cells)
         self._log["group_types"] = {name: column.stored for name, column in columns.items()}
         return types
 

@@ -26,6 +26,7 @@ import msgspec
 
 from streamlog.backends.connecting import check_location, connect, directory_of
 from streamlog.backends.remote import KAFKA
+from streamlog.client.cluster.descriptions import copy_description, description_keys
 from streamlog.client.cluster.internals import backend_of as cluster_backend_of
 from streamlog.client.cluster.internals import images_of, runtime_of
 from streamlog.client.producing.expiry import retention_ms_of
@@ -150,6 +151,8 @@ class Mirror:
         self._consumer: Consumer | None = None
         self._producer: Producer | None = None
         self.blocked = BlockedPartitions()
+        self._described: dict[Place, set[bytes]] = {}
+        """The keys of the descriptions that this run has copied."""
         self._attempts = 0
         self._next_refresh_ms = 0
         self.records = 0
@@ -242,6 +245,7 @@ class Mirror:
         self.topics |= self._ensure_topics(self.topics.values())
         self._restart_clients()
         self._sync_options()
+        self._sync_descriptions()
         for topic in self.topics.values():
             for place, tombstones in missed_tombstones(self._copies, topic).items():
                 self._write_tombstones(place, tombstones)
@@ -293,6 +297,13 @@ class Mirror:
         if changed:
             assert self._producer is not None
             self._positions.store_options(self._producer, changed)
+
+    def _sync_descriptions(self) -> None:
+        places = self._first_places
+        for name, keys in description_keys(self._source).items():
+            if name in places and self._described.get(places[name]) != keys:
+                copy_description(self._source, name, self._target, name)
+                self._described[places[name]] = keys
 
     def _expires_at_source(self, topic: str, retention_ms: int) -> bool:
         """Return whether the source keeps records no longer than the copy, so that none expires early there."""
@@ -507,6 +518,7 @@ class Mirror:
         if has_changed or self._producer is None:
             self._restart_clients()
         self._sync_options()
+        self._sync_descriptions()
         return self.copy_offsets()
 
     def _with_statistics(self, topic: MirroredTopic) -> MirroredTopic:

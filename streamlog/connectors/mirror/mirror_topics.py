@@ -10,7 +10,7 @@ than their source.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from re import Pattern
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -19,6 +19,7 @@ import msgspec
 from streamlog.client.cluster.derived_topics import EVENT_TIME
 from streamlog.client.cluster.internals import images_of, is_remote, topic_options
 from streamlog.client.cluster.options import RETENTION_OPTIONS
+from streamlog.client.handles import TopicList, listed, name_of
 from streamlog.connectors.mirror.mirror_positions import Place
 from streamlog.connectors.mirror.mirror_retention import cluster_retention, inherited_changes
 from streamlog.errors import ConfigError, InvalidPartitionsError, UnknownTopicOrPartitionError
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.cluster.topic import Topic
 
-Wanted: TypeAlias = str | Iterable[str] | Pattern[str] | None
+Wanted: TypeAlias = TopicList | Pattern[str] | None
 """Names with optional wildcards (`*`, `?`, `[...]`), a compiled regular expression, or `None` for all."""
 
 INTERNAL_PREFIX: Final = "__"
@@ -95,14 +96,14 @@ def select_names(
     if isinstance(selection, Pattern):
         return [name for name in existing if selection.match(name)]
     found: dict[str, None] = {}
-    for pattern in [selection] if isinstance(selection, str) else selection:
+    for pattern in map(name_of, listed(selection)):
         matches = (
             [pattern] if pattern in existing else [name for name in existing if fnmatchcase(name, pattern)]
         )
         if required and not matches:
-            listed = ", ".join(existing[:8]) + (", ..." if len(existing) > 8 else "")
+            available = ", ".join(existing[:8]) + (", ..." if len(existing) > 8 else "")
             raise ConfigError(
-                f"{kind}={pattern!r}: no match in the source; available {kind}: {listed or 'none'}",
+                f"{kind}={pattern!r}: no match in the source; available {kind}: {available or 'none'}",
                 option=kind,
                 value=pattern,
                 allowed=list(existing),

@@ -14,13 +14,14 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from streamlog.client.cluster.letters import DeadLetters, make_topic
+from streamlog.client.handles import Handle, name_of
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.record import Record
 
 
-def dead_letters(cluster: Cluster, topic: str) -> Callable[[Record, Exception], None]:
+def dead_letters(cluster: Cluster, topic: str | Handle) -> Callable[[Record, Exception], None]:
     """Create an error handler that sends failed records to a dead-letter topic so processing can continue.
 
     Each dead letter is written before the offset of the failed record is committed.
@@ -32,5 +33,6 @@ def dead_letters(cluster: Cluster, topic: str) -> Callable[[Record, Exception], 
     Returns:
         A function to pass as `on_error` to `group.run` or `cluster.process`.
     """
+    topic = name_of(topic)
     make_topic(cluster, topic)
     return DeadLetters(cluster, topic).write

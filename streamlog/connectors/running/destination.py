@@ -18,7 +18,7 @@ from streamlog import pitfalls
 from streamlog.client.cluster.descriptions import describe, descriptions_of
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.positions import stored_positions
-from streamlog.connectors.running.row_descriptions import could_have_written
+from streamlog.connectors.running.row_descriptions import FILES, could_have_written, file_of
 from streamlog.values.descriptions import Description, Encoding
 
 if TYPE_CHECKING:
@@ -114,8 +114,10 @@ class Destination:
             for partition in self.cluster.topic(topic)
             for record in islice(read_records(self.cluster, partition.topic_partition), SAMPLE_RECORDS)
         ]
-        if not sample:
-            return False
+        if not sample or rows.location == FILES:
+            return not all(
+                file_of(record) and (record.key is None) == (rows.key is None) for record in sample
+            )
         writers = {
             name
             for (name, written), position in stored_positions(self.cluster).items()

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from streamlog.client.handles import name_of
 from streamlog.config.durations import in_unit_of
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest
@@ -44,6 +45,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
 def parsed(name: str, given: dict[str, Any]) -> Options:
     """Validate the options of connector `name`. Raise `ConfigError` if one is unknown or invalid."""
+    given = {option: name_of(value) for option, value in given.items()}
     known = Options.__struct_fields__
     for option, value in given.items():
         if option not in known:

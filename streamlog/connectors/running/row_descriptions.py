@@ -6,12 +6,15 @@ from collections.abc import Mapping
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from streamlog.files.change_headers import is_change
 from streamlog.record import Record
 from streamlog.values.descriptions import TABLE, Description, Encoding
 from streamlog.values.shapes import Field, TypeShape
 
+FILES: Final = ("", "files")
+"""The location of all imported files. They count as one source, because each export may have a new name."""
 _KINDS: Final = {
     "boolean": "boolean", "integer": "long", "double": "double", "decimal": "decimal", "date": "date",
     "time": "time", "timestamp": "local", "timestamptz": "timestamp", "binary": "bytes",
@@ -46,6 +49,18 @@ def described_rows(
     return Description(
         key, Encoding("json"), TABLE if is_unique else None, key_columns=tuple(kinds), location=location
     )
+
+
+def described_files(key: tuple[str, ...], *, is_table: bool) -> Description:
+    """Return the description of rows from files. The key columns have no types, since files may differ in those."""
+    rows = described_rows(dict.fromkeys(key), is_object=len(key) > 1, is_unique=is_table, location=FILES)
+    row_number = Encoding("text", TypeShape("long"))
+    return replace(rows, key=row_number, kind=TABLE) if is_table and not key else rows
+
+
+def file_of(record: Record) -> bytes | None:
+    """Return the path of the file from which a record was imported, if any."""
+    return dict(record.headers).get("file")
 
 
 def could_have_written(rows: Description, record: Record) -> bool:

@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.client.handles import Handle, name_of
 from streamlog.connectors.running.connector import Connector
 from streamlog.connectors.running.positions import Position, Positions
 from streamlog.connectors.running.source import SourceFunction, as_source
@@ -41,18 +42,18 @@ class SourceConnector(Connector):
         name: str,
         options: Options,
         source: Any,
-        topic: str,
+        topic: str | Handle,
         sources: Mapping[str, SourceFunction] | None = None,
     ) -> None:
         """Create the connector. `sources` maps position names to sources, and defaults to `source` alone."""
-        super().__init__(cluster, name, options, source, [topic])
+        super().__init__(cluster, name, options, source, [name_of(topic)])
         self._topic = topic
         self.sources = {name: source} if sources is None else sources
         self._parts: list[SourcePart] = []
 
     def offsets(self) -> Position | None:
         """Return the stored position."""
-        return Positions(self.cluster, self.name, self._topic).read()
+        return Positions(self.cluster, self.name, self.topics[0]).read()
 
     def alter_offsets(self, position: Position | None) -> None:
         """Replace the stored position. `None` resets the source to the beginning."""

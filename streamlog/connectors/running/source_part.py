@@ -12,12 +12,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec.structs import replace
+
+from streamlog.client.cluster.internals import is_remote
+from streamlog.client.cluster.topic_records import TopicRecords
+from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.producing.failures import rejection_of
-from streamlog.connectors.running.destination import Destination, create_topic
+from streamlog.connectors.running.destination import TABLE_TOPIC, Destination, create_topic
 from streamlog.connectors.running.positions import TOPIC, Position, Positions, wait_until_stable
 from streamlog.connectors.running.refusals import PRODUCE, TRANSFORMATION, Refusal, Refusals
-from streamlog.connectors.running.source import Batch, SourceFunction, as_source
-from streamlog.errors import RecordTooLargeError, StreamlogError
+from streamlog.connectors.running.source import Batch, Source, SourceFunction, as_source
+from streamlog.errors import RecordTooLargeError, SerializationError, StreamlogError
 from streamlog.record import NO_TIMESTAMP, Record
 
 if TYPE_CHECKING:
@@ -30,6 +35,8 @@ PREFIX: Final = "connect-"
 REQUEST_BYTES_MIN: Final = 1 << 20
 REQUEST_BYTES_MAX: Final = 1 << 24
 """The range within which the producer of a `ReportsOversized` source adopts the topic's size limit."""
+IMPORT_OPTIONS: Final = {"compression_level": 1, "batch_size": 500_000, "linger_ms": 1_000}
+"""The producer's options for a topic as an import creates it. Each commit sends its batches immediately."""
 
 
 class SourcePart:
@@ -39,7 +46,7 @@ class SourcePart:
         self,
         cluster: Cluster,
         name: str,
-        topic: str,
+        topic: str | Handle,
         refusals: Refusals,
         source: SourceFunction,
         is_transformed: bool = False,
@@ -49,7 +56,9 @@ class SourcePart:
         """The number of records in the latest batch that were reported to the source as skipped."""
         self._cluster = cluster
         self._name = name
-        self._topic = topic
+        formats = None if isinstance(source, Source) else formats_of(topic)  # built-in sources yield bytes
+        self._topic = topic = name_of(topic)
+        self._typed = None if formats is None else TopicRecords(cluster, topic, formats)
         self._is_transformed = is_transformed
         self.source = as_source(source)
         self._reporter = self.source.reporter
@@ -58,7 +67,10 @@ class SourcePart:
         self._batches: Iterator[Batch] | None = None
         self._originals: dict[int, Record] = {}
         """The source's record for each transformed record of the current batch, by `id`."""
+        is_import = self.source.topic_config == TABLE_TOPIC == dict(cluster.topic(topic).config_overrides)
         options: dict[str, Any] = {}
+        if is_import:  # Only gzip is built into every Kafka client. The listener converts zstd for them.
+            options = {**IMPORT_OPTIONS, "compression": "gzip" if is_remote(cluster) else "zstd"}
         if self._reporter is not None:
             allowed = int(cluster.topic(topic).config.get("max.message.bytes", 0))
             options["max_request_size"] = min(max(allowed, REQUEST_BYTES_MIN), REQUEST_BYTES_MAX)
@@ -119,6 +131,9 @@ class SourcePart:
             pairs = list(self._refusals.changed(records, refused))
             records = [record for record, _ in pairs]
             self._originals = {id(record): original for record, original in pairs}
+        if self._typed is not None:
+            records = list(_serialized(self._typed, records, refused))
+            refused = [(_as_letter(self._typed, record), error) for record, error in refused]
         self._refusals.check(refused, TRANSFORMATION)
         changes = self._positions.changes(position)
         if not (records or refused or changes):
@@ -220,6 +235,23 @@ class SourcePart:
             headers=[record.headers for record in records],
             timestamps=None if missing else timestamps,
         )
+
+
+def _serialized(topic: TopicRecords, records: list[Record], refused: list[Refusal]) -> Iterator[Record]:
+    """Yield typed records as bytes, and add those that do not fit the topic's types to `refused`."""
+    for record in records:
+        try:
+            data = topic.serialized(record.value, record.key, record.headers)
+        except SerializationError as error:
+            refused.append((record, error))
+        else:
+            yield replace(record, key=data.key, value=data.value, headers=data.headers)
+
+
+def _as_letter(topic: TopicRecords, record: Record) -> Record:
+    """Serialize a rejected record. If that is impossible, describe its key and value as text."""
+    key, value = (None if part is None else repr(part).encode() for part in (record.key, record.value))
+    return next(_serialized(topic, [record], []), replace(record, key=key, value=value))
 
 
 def _without(records: list[Record], rejected: list[Refusal]) -> list[Record]:

@@ -17,6 +17,7 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.derived_topics import DerivedTopics
+from streamlog.client.handles import Handle, name_of
 from streamlog.connectors.running.connector import (
     FAILED,
     PAUSED,
@@ -51,8 +52,11 @@ class SharedSourceConnector(Connector):
 
     kind = "source"
 
-    def __init__(self, cluster: Cluster, name: str, options: Options, source: Any, topic: str) -> None:
-        super().__init__(cluster, name, options, source, [topic])
+    def __init__(
+        self, cluster: Cluster, name: str, options: Options, source: Any, topic: str | Handle
+    ) -> None:
+        super().__init__(cluster, name, options, source, [name_of(topic)])
+        self._destination = topic
         self._tasks_topic = f"{PREFIX}{name}-tasks"
         self._tasks: dict[int, SourceConnector] = {}
         self._checked_ms = 0
@@ -123,7 +127,9 @@ class SharedSourceConnector(Connector):
             if task is not None and task.sources.keys() == own.keys():
                 continue
             self._end([TopicPartition(self._tasks_topic, number)])
-            task = SourceConnector(self.cluster, self.name, self._options, self.subject, self.topics[0], own)
+            task = SourceConnector(
+                self.cluster, self.name, self._options, self.subject, self._destination, own
+            )
             self._tasks[number] = task
             task.is_paused, task.reports_events = self.is_paused, False
             task.start()

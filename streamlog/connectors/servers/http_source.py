@@ -37,7 +37,7 @@ from streamlog.connectors.servers.http_client import AwayError, HttpClient, Resp
 from streamlog.connectors.servers.http_headers import date_ms, media_type, next_link, parameter
 from streamlog.connectors.servers.seen_items import SeenItems, digest
 from streamlog.errors import ConfigError, ConnectorError
-from streamlog.files.json_paths import elements_of, json_at, scalar, summary
+from streamlog.files.json_paths import elements_of, json_at, scalar, scalar_fields, summary
 from streamlog.record import Record
 from streamlog.runtime.clock import SystemClock
 
@@ -52,6 +52,15 @@ JSON_LINES: Final = re.compile("ndjson|json-?l(ines)?$")
 """The media types of JSON Lines. A response of another type is read as JSON Lines if it is not one document."""
 LIST_INDEX: Final = re.compile(r"(^|\.)-?\d+(\.|$)")
 UNTYPED: Final = ("text/plain", "application/octet-stream")
+NEXT_LINKS: Final = (
+    "next", "next_page", "nextPage", "next_url", "next_page_url", "nextLink", "@odata.nextLink", "links.next",
+    "links.next.href", "_links.next.href", "paging.next", "pagination.next", "meta.next", "info.next",
+)  # fmt: skip
+"""The paths at which common frameworks put the URL of the next page."""
+MORE_PAGES: Final = re.compile(
+    r"next(_?(page|cursor|token|offset|url|link)\w*)?|has_?(more|next)\w*", re.IGNORECASE
+)
+"""The names of fields that announce another page in some way."""
 VALIDATORS: Final = {"etag": "if-none-match", "modified": "if-modified-since"}
 """The request header for each validator in the position."""
 
@@ -87,7 +96,8 @@ def http(
         id: The field that identifies an item. Each item is emitted once, with this field as its key. With
             several fields, such as `["id", "updated_at"]`, an item is emitted again when any of them changes.
             By default every item of every response is emitted.
-        next_page: The path to the next page's URL, such as `"links.next"`. Defaults to the `Link` header.
+        next_page: The path to the next page's URL, such as `"links.next"`. Defaults to the `Link` header, or
+            with `items` to a common field such as `next`. `""` reads only the first page.
         cursor: A mapping from a query parameter to the path of its next value, such as `{"after":
             "meta.cursor"}`, or `{"since_id": "-1.id"}` for the ID of the last item. Each poll resumes from
             the cursor.
@@ -242,10 +252,31 @@ class HttpSource(Source):
         link = None
         if self._next_page is None:
             link = next_link(response.headers)
-        elif content is not None:
+            if link is None and content is not None and self._items is not None and not self._cursor:
+                return self._announced_target(response, content)
+        elif self._next_page and content is not None:
             self._check_path(self._next_page, [content], "next_page finds no page after the first")
             link = _continuation(content, self._next_page)
         return None if link in (None, "", "false") else self._client.resolve(str(link), response.target)
+
+    def _announced_target(self, response: Response, content: msgspec.Raw) -> str | None:
+        """Return the next page that a common field links to. Warn if there is one that cannot be requested."""
+        fields = dict(scalar_fields(content, depth=3))
+        for link in (scalar(fields[path]) for path in NEXT_LINKS if path in fields):
+            if isinstance(link, str) and re.match(
+                r"https?://|(/.*)?\?", link
+            ):  # a token may start with a slash
+                with suppress(ConnectorError):
+                    return self._client.resolve(link, response.target)
+        for path, value in fields.items():
+            is_paging = path in NEXT_LINKS or any(map(MORE_PAGES.fullmatch, path.split(".")))
+            if is_paging and scalar(value) not in (None, "", "false", 0, "0"):
+                advice = (
+                    'set next_page= for a URL, cursor= for a token or a number, or next_page="" for one page'
+                )
+                self._warn(f"{path!r} announces another page, which is not read", advice)
+                break
+        return None
 
     # -- pages with a cursor ---------------------------------------------------------------------------------
 

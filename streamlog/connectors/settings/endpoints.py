@@ -20,11 +20,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from streamlog import pitfalls
 from streamlog.client.groups.consumer_group import RESET, committed_with_metadata
 from streamlog.connectors.databases.postgres_source import postgres
-from streamlog.connectors.databases.query_source import query
+from streamlog.connectors.databases.query_source import polled_table, query
 from streamlog.connectors.databases.sql_sink import sql
 from streamlog.connectors.databases.table_source import named_table, tables
+from streamlog.connectors.files.file_options import files
 from streamlog.connectors.files.file_sink import file
-from streamlog.connectors.files.file_source import files
+from streamlog.connectors.files.file_source import FileSource
 from streamlog.connectors.files.output_formats import BUCKET_ENDINGS
 from streamlog.connectors.files.parquet_sink import parquet
 from streamlog.connectors.mirror.mirror_connector import mirror
@@ -48,6 +49,7 @@ _BOOLEANS: Final = {
     **dict.fromkeys(("true", "yes", "on", "1"), True),
     **dict.fromkeys(("false", "no", "off", "0", ""), False),
 }
+_NOT_IN_TOPICS: Final = re.compile(r"[/:*?~\\]")
 _NOT_IN_NAMES: Final = re.compile(r"[^\w.]+", re.ASCII)
 _SIMPLE: Final = re.compile(r"/?[\w.]+(/[\w.]+)*", re.ASCII)
 """Matches topics and paths that convert to a connector name unambiguously."""
@@ -96,7 +98,7 @@ OUTSIDE: Final = (
     Outside("kafka://HOST:PORT", ("kafka",), ("",), mirror, None),
     Outside("s3://BUCKET/NAME", ("s3",), BUCKET_ENDINGS, None, file),
     Outside("s3://BUCKET/NAME", ("s3",), ("",), None, parquet),
-    Outside("FOLDER/", ("",), ("/", ".parquet"), None, parquet),
+    Outside("FOLDER/", ("",), ("/", "\\", ".parquet"), None, parquet),
     Outside("a path", ("",), ("",), files, file),
 )
 """The types of external endpoint. The first match is used."""
@@ -106,13 +108,32 @@ def topic_of(place: str) -> str | None:
     """Return the topic that an endpoint names, or `None` if it is external, such as a file or database."""
     if place.startswith(TOPIC):
         return place.removeprefix(TOPIC)
-    return None if re.search(r"[/:*?~\\]", place) or os.path.exists(place) else place
+    return None if _NOT_IN_TOPICS.search(place) or os.path.exists(place) else place
 
 
 def topics_of(places: str | list[str]) -> list[str] | None:
     """Return the topics that the endpoints name, or `None` if any of them is external."""
     topics = [topic_of(place) for place in ([places] if isinstance(places, str) else places)]
     return None if None in topics else [str(topic) for topic in topics]
+
+
+def with_topic(source: str | list[str], target: str) -> tuple[Any, str]:
+    """If both endpoints seem external, mark the bare name as a topic although a file or folder has that name.
+
+    Of two bare names, the topic is the one that is named like a folder, or the second of two equal ones.
+    """
+    if topics_of(source) is not None or topic_of(target) is not None:
+        return source, target
+    names = [name.removeprefix(TOPIC) for name in ([source] if isinstance(source, str) else source)]
+    may_read, may_write = not any(map(_NOT_IN_TOPICS.search, names)), not _NOT_IN_TOPICS.search(target)
+    if may_read and may_write:
+        may_read = source != target and not any(map(os.path.isfile, names))
+        may_write = os.path.isdir(target)
+    if may_read == may_write:
+        return source, target
+    if may_write:
+        return source, TOPIC + target
+    return TOPIC + source if isinstance(source, str) else [TOPIC + name for name in names], target
 
 
 def name_for(source: str, target: str) -> str:
@@ -263,7 +284,7 @@ def check(source: str | list[str], target: str) -> None:
     source_topics, target_topic = topics_of(source), topic_of(target)
     if (source_topics is None) == (target_topic is None):
         what = "both topics" if source_topics else "both external"
-        hint = "Write a file in this directory as ./NAME"
+        hint = "Write a file in this directory as ./NAME, and a topic as topic:NAME"
         if isinstance(source, str) and re.fullmatch(r"[\w.-]+\.\*", source):
             hint = (
                 f"{source} is read as a file pattern. Name one topic, such as {source[:-1]}TABLE, or copy all "
@@ -283,7 +304,14 @@ def check(source: str | list[str], target: str) -> None:
         _factory(target, is_source=False)
 
 
-def add(worker: Worker, name: str, source: str | list[str], target: str, options: Mapping[str, Any]) -> Any:
+def add(
+    worker: Worker,
+    name: str,
+    source: str | list[str],
+    target: str,
+    options: Mapping[str, Any],
+    is_named: bool = True,
+) -> Any:
     """Add a connector between topics and an external endpoint to a worker.
 
     Args:
@@ -292,6 +320,7 @@ def add(worker: Worker, name: str, source: str | list[str], target: str, options
         source: The endpoint to read, or a list of topics or paths.
         target: The endpoint to write to.
         options: The options of the source or sink, together with those of the connector.
+        is_named: Whether the user has chosen the name.
 
     Returns:
         The source or sink that was created.
@@ -305,18 +334,24 @@ def add(worker: Worker, name: str, source: str | list[str], target: str, options
         factory = _factory(source if isinstance(source, str) else source[0], is_source=True)
         if factory is query and "tables" in options:
             factory = postgres  # change data capture
+        elif factory is query and "poll" in options:
+            factory = polled_table
         elif factory is query and "table" in options:
             factory = tables
         elif factory is query and options.keys() <= set(Options.__struct_fields__):
             factory = named_table
         own, others = _split_options(name, factory, {"select": target_topic}, options)
         subject = factory(source, **own)
+        if isinstance(subject, FileSource):
+            subject.has_generated_name = not is_named
         worker.source(name, subject, to=target_topic, **others)
     else:
         assert source_topics is not None
         factory = _factory(target, is_source=False)
         own, others = _split_options(name, factory, {}, options)
         subject = factory(target, **own)
+        if factory is sql and "auto_evolve" not in own:
+            subject.evolve_own_tables()
         worker.sink(name, subject, source_topics, **others)
     return subject
 
@@ -326,7 +361,7 @@ def _factory(place: str, is_source: bool) -> Callable[..., Any]:
     scheme, mark, rest = place.partition("://")
     scheme, path = (scheme.partition("+")[0], rest.partition("?")[0]) if mark else ("", place)
     if not os.path.isfile(os.path.expanduser(place)):  # an existing file cannot become a Parquet directory
-        path = path.lower()
+        path = path.lower() + ("/" if os.path.isdir(os.path.expanduser(place)) else "")
     known = [
         endpoint for endpoint in OUTSIDE if (endpoint.source if is_source else endpoint.sink) is not None
     ]

@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from streamlog.connectors.settings.endpoints import Step
+from streamlog.connectors.settings.endpoints import Step, with_topic
 from streamlog.connectors.settings.kafka_connect import steps_of
 from streamlog.connectors.settings.placeholders import filled
 from streamlog.connectors.settings.properties import read_properties
@@ -66,7 +66,7 @@ def _step(file: str, name: str, options: Any) -> Step:
     if not (isinstance(ends[0], str) or is_listed) or not isinstance(ends[-1], str):
         raise ConfigError(f'{file}: {name} needs from = "..." and to = "..."', option=name)
     given = filled(options, f"{file}: {name}")
-    return Step(name, given.pop("from"), given.pop("to"), given)
+    return Step(name, *with_topic(given.pop("from"), given.pop("to")), given)
 
 
 def _text(value: Any) -> str:

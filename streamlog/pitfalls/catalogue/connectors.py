@@ -135,4 +135,15 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Dead letters are resent to a topic that other groups read too, which may process them twice.",
         "Make those readers idempotent, or resend to a separate topic.",
     ),
+    Pitfall(
+        "log-times-are-local",
+        "A query uses `NOW()` or `CURRENT_DATE`, which are in UTC, with a log whose times have no zone.",
+        "Name the log's zone, as in `CONVERT_TZ(time, 'America/New_York', 'UTC')`.",
+    ),
+    Pitfall(
+        "import-repeats-key",
+        "The keys of imported files were unique until a later file repeated one, probably to correct its row.",
+        "If each file is the whole table, import the latest with `--replace`. Otherwise declare the topic in SQL: with "
+        "`CREATE TABLE` and a `PRIMARY KEY` for the latest rows, or with `CREATE STREAM` for all of them.",
+    ),
 )

@@ -20,7 +20,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "query-waits-for-transaction",
         "A polling source holds back new rows, because an open PostgreSQL transaction may still add earlier ones.",
-        "Commit or roll back that transaction. The next poll or run then copies the rows.",
+        "Commit or roll back that transaction. The next poll or run then copies the rows. With the privilege "
+        "`pg_read_all_stats`, the source does not wait for transactions that began after those rows.",
     ),
     Pitfall(
         "query-ids-reused",
@@ -32,7 +33,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "import-misses-changes",
         "Without `--table`, a table with an `id` column is polled, which misses updates and deletes.",
-        "To copy all changes, import it into a new topic with `--table NAME` (`table` in a configuration file).",
+        "To copy all changes, import it into a new topic with `--table NAME` (`table` in a configuration file). "
+        "If new rows are enough, add `--poll id`.",
     ),
     Pitfall(
         "import-starts-over",
@@ -41,8 +43,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "import-keeps-old-rows",
-        "Rows of an imported table without a primary key were updated or deleted, and the topic keeps their old "
-        "versions.",
+        "Rows of an imported file, or of a table without a primary key, were updated or deleted, and the topic keeps "
+        "their old versions.",
         "Delete the topic and import the table again, or give the table a primary key.",
     ),
     Pitfall(
@@ -55,5 +57,15 @@ PITFALLS: tuple[Pitfall, ...] = (
         "A captured table was truncated. A SQL table applies that only in pull queries of a topic with one "
         "partition. `to_arrow(latest=True)` does not apply it.",
         "Capture the table again into a new topic, and empty it with `DELETE` in future.",
+    ),
+    Pitfall(
+        "import-blocks-writers",
+        "A very large SQLite table is imported from a database without WAL, whose writers may time out meanwhile.",
+        "Run `PRAGMA journal_mode=WAL` in the database once.",
+    ),
+    Pitfall(
+        "query-lacks-privilege",
+        "A polled PostgreSQL table has row-level security, which may hide rows from the connector's role.",
+        "Give the role `BYPASSRLS`. If the visible rows are enough, poll a `SELECT` statement instead of the table.",
     ),
 )

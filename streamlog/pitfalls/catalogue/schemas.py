@@ -36,4 +36,9 @@ PITFALLS: tuple[Pitfall, ...] = (
         "The registry denies access to a subject, so its versions cannot be checked or compared.",
         "Give the registry's user access to the subject.",
     ),
+    Pitfall(
+        "naive-datetime",
+        "An Avro or Protobuf timestamp takes a naive `datetime` for UTC, so a local time is stored some hours off.",
+        "Pass `value.astimezone()` for a local time, or `value.replace(tzinfo=timezone.utc)` for one in UTC.",
+    ),
 )

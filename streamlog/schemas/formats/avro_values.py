@@ -19,6 +19,7 @@ from uuid import UUID
 
 from streamlog.errors.wording import did_you_mean
 from streamlog.schemas.formats.avro_names import Named, ambiguous_records, branch_name, definition_of
+from streamlog.schemas.formats.naive_times import as_instant
 from streamlog.values.branches import TAG, Branch
 from streamlog.values.instances import fields_of_instance
 from streamlog.values.numbers import NON_FINITE
@@ -108,8 +109,7 @@ _PRIMITIVES: Final[dict[str, Convert]] = {
 
 def _timestamp(per_second: int, is_local: bool) -> Callable[[datetime], int]:
     def convert(value: datetime) -> int:
-        if is_local or value.tzinfo is None:
-            value = value.replace(tzinfo=timezone.utc)
+        value = value.replace(tzinfo=timezone.utc) if is_local else as_instant(value)
         return (value - EPOCH) // _MICROSECOND * per_second // 1_000_000
 
     return convert

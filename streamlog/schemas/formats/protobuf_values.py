@@ -10,7 +10,7 @@ time that Python lacks       its fields, as for a Date without a year, 24:00 or 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cached_property, partial
 from operator import attrgetter
@@ -22,6 +22,7 @@ from google.protobuf.message import DecodeError
 
 from streamlog.errors.wording import did_you_mean
 from streamlog.schemas.formats.expansion import Expansion, Nested
+from streamlog.schemas.formats.naive_times import as_instant
 from streamlog.schemas.formats.parsed import Codec
 from streamlog.values.numbers import PRECISION_MAX, decimal_from_bytes
 from streamlog.values.shapes import (
@@ -73,7 +74,7 @@ class _WellKnown(NamedTuple):
 
 
 def _write_timestamp(message: Any, value: datetime) -> None:
-    since = (value if value.tzinfo else value.replace(tzinfo=timezone.utc)) - EPOCH
+    since = as_instant(value) - EPOCH
     message.seconds, message.nanos = since.days * 86_400 + since.seconds, since.microseconds * 1000
 
 

@@ -40,6 +40,7 @@ from streamlog.sql.parsing.tree_transforms import changed, fingerprint, name_of,
 from streamlog.sql.pull.correlation import KeyedResult, OuterReferences, check_one_row, literal_of
 from streamlog.sql.pull.dotted_fields import with_dotted_fields
 from streamlog.sql.pull.joins import JoinedRows, JoinSource
+from streamlog.sql.pull.local_times import check_local_times
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
 from streamlog.sql.pull.row_history import RowHistory
@@ -271,6 +272,7 @@ class _Statement:
             if isinstance(topic := self._sources[key][0], TopicSource):
                 find_other_spellings(self._text, topic, self._query)
                 find_fractions(topic, self._query)
+                check_local_times(topic, self._query)
         table, is_table = self._sources[key]
         if isinstance(table, MaterializedTable):
             return table, is_table

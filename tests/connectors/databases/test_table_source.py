@@ -1,6 +1,7 @@
 """Importing whole tables, and importing them again."""
 
 import json
+import sqlite3
 from contextlib import closing
 from datetime import date, datetime
 from decimal import Decimal
@@ -8,7 +9,7 @@ from decimal import Decimal
 import pytest
 
 from streamlog import connectors
-from streamlog.connectors.databases import imported_rows, table_source
+from streamlog.connectors.databases import imported_rows, source_dialects, table_source
 from streamlog.connectors.settings import endpoints
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import types_of
@@ -138,3 +139,32 @@ def test_reused_ids_are_reported_but_deleted_rows_are_not(cluster, url, caplog):
     run(url, "DROP TABLE t", create, insert)
     load(cluster, url)
     assert "query-ids-reused" in caplog.text
+
+
+@pytest.mark.parametrize("mode", ["delete", "wal"])
+def test_sqlite_application_writes_while_rows_are_encoded(cluster, tmp_path, monkeypatch, caplog, mode):
+    monkeypatch.setattr(source_dialects, "LOCK_MS_MAX", 0)
+    monkeypatch.setattr(source_dialects, "_LOCK_CHECK_STEPS", 1)
+    with closing(sqlite3.connect(tmp_path / "app.db", timeout=0, check_same_thread=False)) as application:
+        write = application.executescript
+        write(
+            f"PRAGMA journal_mode={mode}; CREATE TABLE t (n); INSERT INTO t VALUES (1), (2), ('3'), (4), (5)"
+        )
+        monkeypatch.setattr(table_source, "correct_types", lambda *_: write("UPDATE t SET n = 0"))
+        load(cluster, f"sqlite:///{tmp_path}/app.db", errors_retry_timeout=0)
+    assert [json.loads(record.value)["n"] for record in cluster.topic("t").read()] == [1, 2, "3", 4, 5]
+    assert ("import-blocks-writers" in caplog.text) == (mode != "wal")
+
+
+def test_poll_keys_rows_by_their_primary_key_and_keeps_its_column(cluster, url, caplog):
+    run(
+        url,
+        "CREATE TABLE u (a INT, b INT, version INT, PRIMARY KEY (a, b))",
+        "INSERT INTO u VALUES (1, 2, 1)",
+    )
+    load(cluster, url, table="u", poll="version", settle_ms=0)
+    run(url, "UPDATE u SET version = 2")
+    load(cluster, url, table="u", poll="version", settle_ms=0)
+    assert keys(cluster) == [b'{"a":1,"b":2}'] * 2 and not caplog.text
+    with pytest.raises(ConnectorError, match="filled by polling 'version'"):
+        load(cluster, url, table="u", poll="a")

@@ -262,16 +262,11 @@ def test_csv_resumes_a_file_that_was_read_as_lines(logs: Path, copy) -> None:
     assert copy(format="csv") == [b'{"id":"2","city":"Turku"}']
 
 
-def test_line_ending_warning_is_logged_once(logs: Path, copy, caplog) -> None:
+def test_invalid_json_is_reported_but_windows_lines_are_not(logs: Path, copy, caplog) -> None:
     append(logs / "a.log", b"1\r\n2\r\n")
     append(logs / "b.log", b"1\r\n2\r\n")
     copy()
-    [message] = caplog.messages
-    assert (
-        f"{logs / 'a.log'} has Windows line endings, so each record ends with \\r; remove it with `tr -d '\\r'`"
-        in message
-    )
-    assert message.endswith("[file-misread]")
+    assert not caplog.messages
     append(logs / "c.log", b'{"a": 1,}\n')
     assert copy(format="json") == [b'{"a": 1,}']
     assert "c.log" in caplog.messages[-1] and "invalid JSON" in caplog.messages[-1]

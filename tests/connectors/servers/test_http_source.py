@@ -540,3 +540,22 @@ def test_first_page_under_another_url_is_not_written_again() -> None:
 
     with serving(answer) as server:
         assert polled(connectors.http(server.url), None)[0] == [1, 2]
+
+
+@pytest.mark.parametrize(
+    ("fields", "options", "count", "warns"),
+    [
+        ({"next": "/?page=2"}, {}, 2, False),
+        ({"_links": {"next": {"href": "?page=2"}}}, {}, 2, False),
+        ({"next": "/?page=2"}, {"next_page": ""}, 1, False),
+        ({"has_more": False, "next": None, "next_update": "soon"}, {}, 1, False),
+        ({"meta": {"hasMore": True}}, {}, 1, True),
+        ({"nextPageToken": "2"}, {}, 1, True),
+        ({"nextPageToken": "2"}, {"cursor": {"page": "nextPageToken"}}, 2, False),
+    ],
+)
+def test_next_page_in_the_body_is_followed_or_reported(cluster, caplog, fields, options, count, warns):
+    pages = {"/": {"rows": [1], **fields}, "/?page=2": {"rows": [2]}}
+    with serving(lambda request: answering(pages[request.target])(request)) as server:
+        assert len(rounds(cluster, server.url, items="rows", **options)) == count
+    assert ("http-items-missed" in caplog.text) == warns

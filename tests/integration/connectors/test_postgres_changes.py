@@ -16,6 +16,7 @@ from streamlog import connectors
 from streamlog.cli import main
 from streamlog.errors import ConfigError, ConnectorError
 from tests import waiting
+from tests.connectors.databases.test_described_imports import VISITS, described
 from tests.integration.connectors.postgres_database import Tables, copy, next_batch, server, summary, tables
 
 __all__ = ["server", "tables"]
@@ -366,3 +367,18 @@ def test_invalid_arguments(cluster, tables: Tables) -> None:
     for url, names in ((tables.url, []), (tables.url, ["a", "a"]), ("sqlite:///x.db", "a")):
         with pytest.raises(ConfigError):
             connectors.postgres(url, names)
+
+
+@pytest.mark.parametrize(
+    ("statement", "names", "kind"),
+    [
+        ("ALTER TABLE t ADD COLUMN paid BOOLEAN", ["t"], "table"),
+        ("ALTER TABLE t RENAME id TO number", ["t"], None),
+        ("CREATE TABLE other (id INT PRIMARY KEY)", ["t", "other"], None),
+    ],
+)
+def test_capture_is_a_table_while_its_keys_identify_rows(cluster, tables, statement, names, kind):
+    tables.run(*VISITS)
+    assert described(cluster, connectors.postgres(tables.url, "t")).kind == "table"
+    tables.run(statement, "UPDATE t SET patient = 8")
+    assert described(cluster, connectors.postgres(tables.url, names)).kind == kind

@@ -1,0 +1,152 @@
+"""Validate the options of `connectors.files`, and create the source that they select."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from streamlog.connectors.files.file_listing import Listing
+from streamlog.connectors.files.file_source import LAKE_HIDDEN, FileOptions, FileSource
+from streamlog.connectors.files.pattern_records import compile_pattern
+from streamlog.connectors.files.table_files import TableFiles
+from streamlog.errors import ConfigError
+from streamlog.files import FilePath, local_path
+from streamlog.files.binary_files import implied_format
+from streamlog.files.csv_cells import SPREADSHEETS
+from streamlog.files.csv_options import csv_options
+from streamlog.files.parquet_rows import arrow
+
+
+def files(
+    paths: FilePath | Iterable[FilePath],
+    *,
+    first_line: str | None = None,
+    pattern: str | None = None,
+    format: str | None = None,
+    complete: bool = False,
+    encoding: str | None = None,
+    header: bool | None = None,
+    skip_rows: int | None = None,
+    columns: Sequence[str] | None = None,
+    delimiter: str | None = None,
+    decimal: str | None = None,
+    date_order: str | None = None,
+    types: Mapping[str, str] | None = None,
+    envelopes: bool = True,
+    items: str | None = None,
+    key: str | Sequence[str] | None = None,
+    replace: bool = False,
+    null_values: str | Sequence[str] | None = None,
+    strip_cr: bool = False,
+) -> FileSource:
+    """Create a source that tails files.
+
+    Unreadable and corrupt files are skipped, as are lines that are too large for the topic unless
+    `errors_tolerance` is `"none"`. Each is logged as a warning and listed in `Status.details["skipped"]`.
+
+    Args:
+        paths: Files, directories (read recursively) or glob patterns such as `"logs/*.log"`.
+        first_line: A regular expression that matches the first line of each multiline record, such as
+            `r"^\\d{4}-"` for logs with stack traces. Other lines belong to the preceding record.
+        pattern: A regular expression with named groups, such as `r"(?P<time>\\S+) (?P<message>.*)"`. Each
+            line that matches becomes a JSON object with one field per group. Their types are inferred as for
+            CSV, and `types`, `decimal` and `date_order` apply. Other lines are copied unchanged.
+        format: `"json"` reads single-line or multiline documents and array elements, as `streamlog produce
+            --format json` does. `"csv"` reads rows as JSON objects keyed by the header. `"parquet"` reads
+            rows with their types, and is the default if all files are named `.parquet`. Otherwise each line is
+            a record by default.
+        complete: Whether to accept a last line without a newline. Do not use this for files that are still
+            being written.
+        encoding: The encoding of CSV files that are not UTF-8 and have no byte order mark. Defaults to
+            Windows-1252, which covers Latin-1.
+        header: Whether the first row of a CSV file names its columns. Detected by default.
+        skip_rows: The number of rows above the table of a CSV file, including empty ones. Detected by
+            default.
+        columns: The column names, for a CSV file without a header row or to replace its names.
+        delimiter: The CSV field delimiter. By default a comma, semicolon, tab or `|` is detected.
+        decimal: The decimal mark of numbers in CSV files, `"."` or `","`. Detected by default.
+        date_order: `"dmy"`, `"mdy"` or `"ymd"`, for CSV dates such as 01/02/2024. Detected by default.
+        types: The types of CSV columns, such as `{"zip": "string", "price": "decimal"}`. The name `"*"`
+            matches all other columns. By default the types are inferred.
+        envelopes: Whether a JSON object that has only record fields, such as `timestamp` and `value`,
+            describes a record. If false, every document is stored whole as the value.
+        items: The path of an array in each JSON document, such as `"data"` or `"result.rows"`. Each element
+            becomes a record's value. This implies `format="json"`.
+        key: The column, or list of columns, that becomes the record key. It requires a format or a pattern.
+        replace: Whether the files together are the whole table. Changed rows are then updated, and missing ones
+            are deleted. Without `key`, a row's number is its key. It requires a format, and implies `complete`.
+        null_values: The CSV cells or groups of a pattern that mean null in every column, such as `["NULL"]`.
+        strip_cr: Whether to remove the carriage return from lines that have Windows line endings.
+
+    Raises:
+        ConfigError: An option is invalid or conflicts with another, or a CSV path names a spreadsheet.
+    """
+    listed = [paths] if isinstance(paths, (str, os.PathLike)) else list(paths)
+    names = [os.path.expanduser(local_path(path, "paths")) for path in listed]
+    if format is None:
+        found = [file.path for file in Listing(names, LAKE_HIDDEN).files]
+        format = implied_format(found or names, items)
+    if items is not None and (format != "json" or not isinstance(items, str)):
+        raise ConfigError(f"items={items!r}: expected a path, and JSON files", option="items", value=items)
+    if format == "parquet":
+        arrow()
+    if format not in (None, "json", "csv", "parquet") or (format and (first_line or pattern)):
+        allowed = "'json', 'csv', 'parquet'; first_line and pattern require that no format is set"
+        raise ConfigError(
+            f"format={format!r}; allowed: {allowed}", option="format", value=format, allowed=allowed
+        )
+    groups = None if pattern is None else compile_pattern(pattern)
+    layout: dict[str, Any] = {
+        "encoding": encoding,
+        "header": header,
+        "skip_rows": skip_rows,
+        "columns": columns,
+        "delimiter": delimiter,
+    }
+    if groups is not None:
+        csv_options(format, **layout)  # raises if any is set
+    csv = csv_options(
+        "csv" if groups else format,
+        **layout,
+        decimal=decimal,
+        date_order=date_order,
+        types=types,
+        null_values=null_values,
+    )
+    for name in names:
+        if format == "csv" and name.lower().endswith(SPREADSHEETS):
+            message = f"{name}: spreadsheet files cannot be read; save it as CSV"
+            raise ConfigError(message, option="paths", value=name)
+    start = None if first_line is None else _compile_first_line(first_line)
+    keys = _key_columns(key, has_columns=bool(format or pattern))
+    if replace and format is None:
+        raise ConfigError(
+            "replace needs files with rows; set a format, such as --format csv", option="replace"
+        )
+    envelopes = envelopes and items is None and not replace
+    options = FileOptions(format, complete or replace, start, groups, csv, envelopes, items, keys, strip_cr)
+    return TableFiles(names, options) if replace else FileSource(names, options)
+
+
+def _compile_first_line(first_line: str) -> re.Pattern[bytes]:
+    try:
+        return re.compile(first_line.encode())
+    except re.error as error:
+        message = f"first_line={first_line!r} is not a valid regular expression: {error}"
+        raise ConfigError(message, option="first_line", value=first_line) from error
+
+
+def _key_columns(key: object, has_columns: bool) -> tuple[str, ...]:
+    if key is None:
+        return ()
+    columns: tuple[Any, ...] = tuple(key) if isinstance(key, (list, tuple)) else (key,)
+    if not columns or not all(isinstance(name, str) and name for name in columns):
+        raise ConfigError(f"key={key!r:.80}: expected a column name or a list of them", option="key")
+    if not has_columns:
+        message = (
+            f"key={key!r}: plain lines have no columns; set a format, such as --format csv, or a pattern"
+        )
+        raise ConfigError(message, option="key")
+    return columns

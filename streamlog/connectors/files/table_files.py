@@ -1,0 +1,158 @@
+"""The file source with `replace=True`, which makes a topic's current rows equal to those of its files.
+
+    all rows of the files --> those that differ from the topic's --> temporary file --> tombstones, then those rows
+
+The topic is the only state. So an export may have a new name each time, and an interrupted run is completed by the
+next one. Nothing is written unless every file was read to its end, and did not change meanwhile.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from hashlib import blake2b
+from itertools import count
+from tempfile import TemporaryFile
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from streamlog import pitfalls
+from streamlog.client.cluster.descriptions import description_of
+from streamlog.client.cluster.internals import runtime_of
+from streamlog.connectors.files.file_identity import Logs
+from streamlog.connectors.files.file_listing import ListedFile, Listing
+from streamlog.connectors.files.file_reader import Segment
+from streamlog.connectors.files.file_source import QUIET_MS, FileSource
+from streamlog.connectors.running.connector import IS_STOPPING
+from streamlog.connectors.running.destination import Destination
+from streamlog.connectors.running.row_descriptions import described_files, file_of
+from streamlog.connectors.running.source import Batch
+from streamlog.errors import ConfigError, ConnectorError, StreamlogError
+from streamlog.files.column_types import HEADER, NATIVE_HEADER
+from streamlog.files.documents import is_json
+from streamlog.record import Record
+
+TOMBSTONES_MAX: Final = 10_000
+"""The number of deletions per batch."""
+
+
+class TableFiles(FileSource):
+    """A source that reads its files completely whenever they change, and emits the differences."""
+
+    has_own_schedule = True
+
+    def attach(self, destination: Destination) -> None:
+        self.destination = destination
+
+    def may_exceed(self, size: int) -> bool:
+        return True
+
+    def origin(self, record: Record) -> str:
+        return f"{os.fsdecode(file_of(record) or b'')}, row {(record.key or b'').decode()}"
+
+    def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
+        destination = self.destination
+        if destination is None or destination.is_transformed:
+            message = "replace=True compares the files with the topic, so only a sink can transform the rows"
+            raise ConfigError(message, option="replace")
+        destination.open_table(destination.topic)
+        position, pause = {**(position or {}), "replaces": True}, runtime_of(destination.cluster).waiter()
+        listing = Listing(self._paths, self._hidden)
+        while not IS_STOPPING.get()():
+            for records in self._changes(destination, listing):
+                yield records, position
+            while (latest := Listing(self._paths, self._hidden)).files == listing.files:
+                yield [], position
+            while latest.files != listing.files and not IS_STOPPING.get()():  # an export is being written
+                pause.wait(QUIET_MS)
+                listing, latest = latest, Listing(self._paths, self._hidden)
+
+    def _changes(self, destination: Destination, listing: Listing) -> Iterator[list[Record]]:
+        """Yield the differences. Deletions come first, because a new row may reuse a unique value."""
+        self._reports.keep_files(())
+        for path, reason in listing.unreadable.items():
+            self._reports.skip_file(path, f"{path}: {reason}")
+        if listing.unmatched or listing.unreadable or not listing.files:
+            subject = f"{', '.join(listing.unmatched or self._paths)} cannot be read"
+            pitfalls.warn("file-not-read", subject, "the topic keeps its rows", count=0)
+            return
+        earlier, numbers = self._topic_rows(destination), count(1)
+        keys: set[bytes] = set()
+        with TemporaryFile() as spool:
+            sizes = []
+            for file in sorted(listing.files, key=lambda file: file.path):
+                try:
+                    for rows in self._file_rows(file, numbers):
+                        if changed := list(_changed(rows, earlier, keys)):
+                            sizes.append(spool.write(msgspec.msgpack.encode(changed)))
+                except (OSError, StreamlogError, ValueError, RecursionError) as error:
+                    self._skip(file, error)
+                    self._reports.flush()
+                    return
+            if Listing(self._paths, self._hidden).files != listing.files:
+                return
+            destination.describe(destination.topic, described_files(self._options.key, is_table=True))
+            deleted = [key for key in earlier if key not in keys]
+            for start in range(0, len(deleted), TOMBSTONES_MAX):
+                yield [
+                    Record(key=key, headers=(("__op", b"d"),))
+                    for key in deleted[start : start + TOMBSTONES_MAX]
+                ]
+            spool.seek(0)
+            for size in sizes:
+                yield msgspec.msgpack.decode(spool.read(size), type=list[Record[bytes | None, bytes | None]])
+
+    def _topic_rows(self, destination: Destination) -> dict[bytes, bytes]:
+        """Return a digest of the topic's current row for each key. Raise if it has records that are not such rows."""
+        cluster, topic = destination.cluster, destination.topic
+        described = description_of(cluster, topic)
+        has_other_key = described and not described.is_declared and described.key_columns != self._options.key
+        rows: dict[bytes, bytes] = {}
+        for record in cluster.topic(topic).read():
+            if record.value is None:
+                rows.pop(record.key, None)
+            elif record.key is None or has_other_key or file_of(record) is None:
+                raise ConnectorError(
+                    f"cannot replace the records of topic {topic!r}, because they were not imported from files with "
+                    f"the same key; use a new topic, or first run `streamlog topics delete {topic}`"
+                )
+            else:
+                rows[record.key] = _digest(record)
+        return rows
+
+    def _file_rows(self, file: ListedFile, numbers: Iterator[int]) -> Iterator[list[Record]]:
+        """Yield all rows of a file with their keys. Raise `ValueError` if the export seems to have failed."""
+        self._logs = Logs({})  # so that the file is neither resumed nor taken for a copy
+        is_empty = True
+        for segment in self._read(file):
+            is_empty = is_empty and isinstance(segment, Segment) and not segment.content.strip()
+            rows = segment.records
+            if self._options.format == "json" and not all(is_json(row.value or b"") for row in rows):
+                raise ValueError("has incomplete or invalid JSON, so no rows were replaced")
+            if not self._options.key:
+                rows = [replace(row, key=b"%d" % next(numbers)) for row in rows]
+            for keyless in (row for row in rows if row.key is None):
+                raise ValueError(f"{segment.origin(keyless)}: a row has no key, so no rows were replaced")
+            yield rows
+        if not file.size or (is_empty and self._options.format != "parquet"):
+            raise ValueError("is empty, so no rows were replaced")
+
+
+def _changed(rows: list[Record], earlier: Mapping[bytes, bytes], keys: set[bytes]) -> Iterator[Record]:
+    """Yield the new and changed rows with the header of a table import, and add all keys to `keys`."""
+    for row in rows:
+        assert row.key is not None
+        if row.key in keys:
+            raise ValueError(f"repeats the key {row.key.decode()!r}, so no rows were replaced")
+        keys.add(row.key)
+        if row.key not in earlier or earlier[row.key] != _digest(row):
+            yield replace(row, headers=(("__op", b"u" if row.key in earlier else b"r"), *row.headers))
+
+
+def _digest(row: Record) -> bytes:
+    """Return a digest of a row's cells and of their types, which decide what the cells mean."""
+    headers = dict(row.headers)
+    types = headers.get(HEADER) or headers.get(NATIVE_HEADER) or b""
+    return blake2b(types + (row.value or b""), digest_size=8).digest()

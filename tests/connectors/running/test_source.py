@@ -1,0 +1,109 @@
+"""What a source connector does for its source: handles, topics, names and the end of a run."""
+
+from contextlib import closing
+from dataclasses import dataclass
+
+import pytest
+
+import streamlog
+from streamlog import Record, connectors
+from streamlog.client.cluster.descriptions import description_of
+from streamlog.connectors.files import table_files
+from streamlog.connectors.files.earlier_reads import SHARES_FIELD
+from streamlog.connectors.mirror.mirror_run import Mirror
+from tests import waiting
+from tests.connectors.conftest import values
+
+
+@dataclass
+class Order:
+    total: int
+
+
+def copy(cluster, source, to="t", name="source", **options):
+    with connectors.Worker(cluster) as worker:
+        worker.source(name, source, to=to, **options)
+        worker.run(stop_at_end=True)
+    return worker
+
+
+def test_function_yields_typed_records_for_a_handle(cluster):
+    orders, letters = cluster.declare_topic("t", key=int, value=Order), cluster.create_topic("letters")
+    records = [Record(key=1, value=Order(5)), Record(key=2, value=Order("many"))]
+    copy(cluster, lambda _: [(records, {})], orders, errors_deadletterqueue_topic_name=letters)
+    assert [(record.key, record.value) for record in orders.read()] == [(1, Order(5))]
+    assert values(cluster, "letters") == [b"Order(total='many')"]
+
+
+def test_built_in_source_writes_its_own_bytes_to_a_handle(cluster, tmp_path):
+    (tmp_path / "a.json").write_text('{"total": 5}')
+    orders = cluster.declare_topic("t", value=Order)
+    copy(cluster, connectors.files(tmp_path / "a.json", format="json"), orders)
+    assert [record.value for record in orders.read()] == [Order(5)]
+
+
+def test_running_mirror_copies_descriptions(cluster):
+    orders = cluster.declare_topic("t", key=int, value=Order)
+    with streamlog.open(":memory:") as target, Mirror(cluster, target, orders, follow=True) as run:
+        run.begin()
+        assert description_of(target, "t").kind == "events"
+        cluster.declare_topic("t", key=str, value=Order, replace=True)
+        run.refresh()
+        assert description_of(target, "t") == description_of(cluster, "t")
+
+
+def test_imported_rows_are_compressed_and_do_not_expire(cluster, tmp_path):
+    size = (tmp_path / "a.json").write_text('{"city": "Oulu"}\n' * 1000)
+    copy(cluster, connectors.files(tmp_path / "a.json", format="json"))
+    assert cluster.topic("t").config["retention.ms"] == "-1"
+    assert cluster.topic("t")[0].size_bytes < size
+
+
+def test_last_row_that_is_left_behind_is_reported(cluster, tmp_path, caplog):
+    (tmp_path / "a.log").write_text("one\ntwo")
+    assert copy(cluster, connectors.files(tmp_path / "a.log")).copied == 1
+    assert "a.log was left for the next run" in caplog.text
+    assert copy(cluster, connectors.files(tmp_path / "a.log", complete=True)).copied == 1
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_only_earlier_connectors_share_files_because_of_their_names(cluster, tmp_path, is_upgraded):
+    (tmp_path / "a.log").write_text("one\n")
+    worker = copy(cluster, connectors.files(tmp_path / "a.log"), name="east-to-t")
+    if is_upgraded:
+        position = worker.offsets("east-to-t")
+        del position[SHARES_FIELD]
+        worker.alter_offsets("east-to-t", position)
+    copy(cluster, connectors.files(tmp_path / "a.log"), name="east-to-t")
+    assert copy(cluster, connectors.files(tmp_path / "a.log"), name="west").copied == (
+        0 if is_upgraded else 1
+    )
+
+
+def test_running_source_follows_a_replaced_file(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(table_files, "QUIET_MS", 0)
+    (tmp_path / "a.csv").write_text("id\n1\n2")
+    (tmp_path / "next").write_text("id\n2")
+    with connectors.Worker(cluster) as worker:
+        worker.source(
+            "rows", connectors.files(tmp_path / "a.csv", format="csv", key="id", replace=True), to="t"
+        )
+        waiting.until(lambda: worker.copied == 2)
+        (tmp_path / "next").replace(tmp_path / "a.csv")
+        worker.run(stop_at_end=True)
+    assert values(cluster, "t") == [b'{"id":"1"}', b'{"id":"2"}', None]
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+def test_kafka_client_without_zstd_reads_imported_rows(cluster, tmp_path, monkeypatch, is_remote):
+    kafka = pytest.importorskip("kafka")
+    pytest.importorskip("confluent_kafka")
+    monkeypatch.setattr("kafka.codec.has_zstd", lambda: False)
+    (tmp_path / "a.json").write_text('{"city":"Oulu"}\n' * 100)
+    with cluster.listen() as listener, streamlog.connect(f"kafka://{listener.bootstrap_servers}") as remote:
+        copy(remote if is_remote else cluster, connectors.files(tmp_path / "a.json", format="json"))
+        consumer = kafka.KafkaConsumer(
+            "t", bootstrap_servers=listener.bootstrap_servers, auto_offset_reset="earliest"
+        )
+        with closing(consumer):
+            assert next(consumer).value == b'{"city":"Oulu"}'
