@@ -112,9 +112,8 @@ def ended_by_sigterm(stop: Callable[[], None]) -> Iterator[None]:
     is_nested = _enclosing.get() in _process.loops
     with _registered(_Loop(stop), signal.SIGTERM) as loop:
         yield
-    if (
-        loop.interrupted_by
-    ):  # returning would let the thread start again, or assume that it has reached the end
+    if loop.interrupted_by:
+        # Returning would let the thread start again, or assume that it has reached the end.
         raise SystemExit(128 + loop.interrupted_by)
     if _process.is_terminating and not is_nested:
         # The event loop of any other run in the main thread is blocked by this call.
@@ -198,7 +197,7 @@ def _exit_after_last_loop(event_loop: AbstractEventLoop) -> None:
 
 @contextmanager
 def _registered(loop: _Loop, *numbers: int) -> Iterator[_Loop]:
-    """Let signals stop a loop. If it fails while the process is terminating, its error is only logged."""
+    """Let signals stop a loop. If it fails while a signal ends it, its error is only logged."""
     forks.notice()
     if _enclosing.get() in _process.loops:
         yield loop
@@ -216,9 +215,11 @@ def _registered(loop: _Loop, *numbers: int) -> Iterator[_Loop]:
         stop_threads_after(interrupt)
         raise
     except Exception as error:
-        if not _process.is_terminating or (loop.returning is not None and not loop.signals):
+        is_ending = _process.is_terminating or loop.interrupted_by
+        if not is_ending or (loop.returning is not None and not loop.signals):
             raise
-        Logger().log(ERROR, "a run failed while it was stopping for SIGTERM", exc_info=error)
+        name = signal.Signals(loop.interrupted_by or signal.SIGTERM).name
+        Logger().log(ERROR, "a run failed while it was stopping for %s", name, exc_info=error)
     finally:
         _process.loops.pop(loop, None)
         for number in loop.signals:

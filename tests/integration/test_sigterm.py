@@ -466,3 +466,20 @@ def test_second_ctrl_c_cancels_an_async_handler(folder):
     with started(folder, program) as child:
         child.send_signal(signal.SIGINT)
         assert ended(folder, child)[:2] == (-signal.SIGINT, ["started"])
+
+
+def test_ctrl_c_is_not_lost_if_the_current_record_fails(folder):
+    program = """
+        def handler(record):
+            signal.raise_signal(signal.SIGINT)
+            raise OSError("no mail server")
+
+        async def main():
+            async with streamlog.aio.open("data", sync="off") as cluster:
+                await cluster.consumer_group("g", ["in"]).run(handler)
+
+        asyncio.run(main())
+        """
+    with started(folder, program) as child:
+        code, _, errors = ended(folder, child)
+    assert code == -signal.SIGINT and "no mail server" in errors
