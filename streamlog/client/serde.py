@@ -383,7 +383,7 @@ def _unbound(value: object) -> NoReturn:
     )
 
 
-def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any) -> Serde[Any]:
+def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any, untagged: str = "") -> Serde[Any]:
     """Build a JSON or MessagePack serde. msgspec has the same encoder and decoder interface for both."""
     name = codec if of_type is None else f"{codec}({getattr(of_type, '__name__', None) or of_type})"
     encode = encoder(enc_hook=encode_hook).encode
@@ -397,7 +397,7 @@ def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any) -> Serd
         raise ConfigError(f"unsupported type for {name}: {error}", option=codec, value=name) from None
     if tags:
         decode = by_tag(
-            decoder, {tag: _typed_decoder(cls, decoder, codec, name) for cls, tag in tags.items()}
+            decoder, {tag: _typed_decoder(cls, decoder, codec, name) for cls, tag in tags.items()}, untagged
         )
         return TypedSerde(tagging(encode, tags), decode, name, tagging(encode_key, tags), of_type=of_type)
     is_model_union = len(classes) > 1 and all(map(is_pydantic, classes))
@@ -437,6 +437,14 @@ def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any) -> Serd
         return serialize
 
     return TypedSerde(checked(encode), decode, name, checked(encode_key), of_type=of_type)
+
+
+def with_untagged(codec: Serde[Any], class_name: str) -> Serde[Any]:
+    """Return the serde of a union of dataclasses that reads data without a class name as the given class."""
+    if not isinstance(codec, TypedSerde):
+        return codec
+    module = getattr(msgspec, codec.format)
+    return _msgspec_serde(codec.format, codec.of_type, module.Encoder, module.Decoder, class_name)
 
 
 def _chained(first: Callable[[bytes], Any], second: Callable[[Any], Any]) -> Callable[[bytes], Any]:

@@ -45,7 +45,8 @@ def _encoding(format: str, annotation: Any) -> Encoding:
     classes = union_members(annotation)
     tag, names = _tags(classes)
     if not tag:
-        return Encoding(format, _shape(annotation, ()))
+        is_dataclass = isinstance(annotation, type) and hasattr(annotation, "__dataclass_fields__")
+        return Encoding(format, _shape(annotation, ()), dataclass=annotation.__name__ if is_dataclass else "")
     members = {}
     for name, cls in zip(names, classes, strict=True):
         fields = [field for field in _shape(cls, ()).fields if field.name != tag]

@@ -17,7 +17,7 @@ TAG: Final = "type"
 
 
 class _Tagged(msgspec.Struct):
-    type: str
+    type: str = ""
 
 
 def tags_of(classes: tuple[Any, ...]) -> dict[type, str]:
@@ -63,14 +63,21 @@ def tagging(encode: Callable[[Any], bytes], tags: Mapping[type, str]) -> Callabl
     return serialize
 
 
-def by_tag(decoder: Any, decoders: Mapping[str, Callable[[bytes], Any]]) -> Callable[[bytes], Any]:
-    """Return a function that applies the decoder of the class that the data names. `decoder` is msgspec's class."""
+def by_tag(
+    decoder: Any, decoders: Mapping[str, Callable[[bytes], Any]], untagged: str
+) -> Callable[[bytes], Any]:
+    """Return a function that applies the decoder of the class that the data names, or else that of `untagged`.
+
+    `decoder` is msgspec's decoder class for the format.
+    """
     read_tag = decoder(_Tagged).decode
 
     def deserialize(data: bytes) -> Any:
-        tag = read_tag(data).type
+        tag = read_tag(data).type or untagged
         if tag not in decoders:
-            raise msgspec.ValidationError(f"its {TAG} is {tag!r:.80}, not {' or '.join(decoders)}")
+            raise msgspec.ValidationError(
+                f"its {TAG} is {repr(tag) if tag else 'missing':.80}, not {' or '.join(decoders)}"
+            )
         return decoders[tag](data)
 
     return deserialize

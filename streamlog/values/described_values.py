@@ -90,15 +90,18 @@ def defaults_of(encoding: Encoding) -> Convert | None:
     """Return the function that adds missing fields to decoded JSON, or None if no field has a default."""
     by_member = {name: fill for name, shape in encoding.members.items() if (fill := with_defaults(shape))}
     untagged = with_defaults(encoding.shape)
+    was_single = encoding.dataclass in encoding.members
 
     def complete(value: Any) -> Any:
+        if was_single and isinstance(value, dict):
+            value = {encoding.tag: encoding.dataclass, **value}
         tag = value.get(encoding.tag) if encoding.tag and isinstance(value, dict) else None
         fill = untagged if tag is None else by_member.get(str(tag))
         if fill is None or (filled := fill(value)) == value:
             return value
         return deepcopy(filled)  # `from_json` converts objects in place, and the defaults are shared
 
-    return complete if by_member or untagged else None
+    return complete if by_member or untagged or was_single else None
 
 
 def _int64(data: bytes) -> int:

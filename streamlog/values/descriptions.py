@@ -43,6 +43,8 @@ class Encoding(msgspec.Struct, frozen=True, omit_defaults=True):
     """The field that names the class, if the type is a union of classes."""
     members: dict[str, TypeShape] = {}
     """The classes of such a union, by the text of their tag. `shape` has the fields of all of them."""
+    dataclass: str = ""
+    """The name of a dataclass that is written without a tag. A later union reads such records as this class."""
     window_ms: int | None = None
     """If each key ends with `@START`, the size of that window. It is 0 if they end with `@START-END`."""
     calendar: Calendar | None = None
@@ -118,6 +120,7 @@ def _common_encoding(given: Iterable[Encoding | None]) -> Encoding | None:
             versions.setdefault(name, []).append(shape)
     return replace(
         typed[0],
+        dataclass=next((encoding.dataclass for encoding in reversed(typed) if encoding.dataclass), ""),
         shape=common_shape([encoding.shape for encoding in typed]),
         tag=max(encoding.tag for encoding in typed),
         members={name: common_shape(shapes) for name, shapes in versions.items()},
@@ -197,6 +200,9 @@ def _counterparts(
     if earlier.members and later.members:
         shared = [name for name in later.members if name in earlier.members]
         pending = [((name,), earlier.members[name], later.members[name]) for name in shared]
+    elif earlier.dataclass in later.members:
+        member = later.members[earlier.dataclass]
+        pending = [((), earlier.shape, replace(member, fields=member.fields[1:]))]  # without its tag
     while pending:
         path, old, new = pending.pop(0)
         yield path, old, new

@@ -137,12 +137,12 @@ def describe(cluster: Cluster, topic: str, description: Description, *, replaces
 
 
 def describe_output(cluster: Cluster, topic: str, description: Description, *, is_created: bool) -> None:
-    """Describe an output of an application or query, if it is a table in a new topic, or keep its description true.
+    """Describe an output of an application or query, if the topic is new, or else keep its description true.
 
     The program may have been edited, or the topic may belong to another writer, with whom it then disagrees.
     """
     if is_created:
-        is_needed = description.kind is not None
+        is_needed = description.kind is not None or description.value is not None
     else:
         stored = _Stored(cluster, topic, warns=False).by_key.values()
         is_needed = bool(stored) and not any(earlier.is_declared for earlier in stored)
@@ -150,12 +150,16 @@ def describe_output(cluster: Cluster, topic: str, description: Description, *, i
         describe(cluster, topic, description, replaces_own=True)
 
 
-def declare(cluster: Cluster, topic: str, declaration: Description, *, replace: bool) -> None:
-    """Store the description of `declare_topic`. Raise TopicAlreadyExistsError if it contradicts an earlier one."""
+def declare(cluster: Cluster, topic: str, declaration: Description, *, replace: bool) -> Description:
+    """Store the description of `declare_topic`, and return it merged with the topic's other declarations.
+
+    Raises:
+        TopicAlreadyExistsError: It contradicts an earlier one.
+    """
     stored = _Stored(cluster, topic)
     if replace:
         stored.write([declaration], stored.by_key)
-        return
+        return declaration
     _check(stored, topic, declaration)
     if stored.write([declaration]):
         # Another process may have declared the topic meanwhile. The order of the log decides between them.
@@ -170,6 +174,7 @@ def declare(cluster: Cluster, topic: str, declaration: Description, *, replace: 
     if missing:
         message = f"the class requires {', '.join(sorted(missing))}, so it cannot read the records of an earlier class"
         pitfalls.warn("new-field-without-default", f"topic {topic!r}", message, count=0)
+    return merged([*(other for other in stored.by_key.values() if other.is_declared), declaration])
 
 
 def _check(stored: _Stored, topic: str, declaration: Description) -> None:

@@ -143,7 +143,7 @@ class ClassValues(JsonValues):
         self.described, self._others = JsonValues(columns, True, others.has_cell_types), others
         self._decode = decoder_of(replace(encoding, format="json"))
         fields = [field for shape in (encoding.shape, *encoding.members.values()) for field in shape.fields]
-        self._with_default = {field.name for field in fields if field.default is not None}
+        self._with_default = {field.name for field in fields if field.default is not None} | {encoding.tag}
         self._with_nested_defaults = {field.name for field in fields if with_defaults(field.shape)}
 
     def uses_cell_types(self, name: str) -> bool:
