@@ -14,6 +14,7 @@ class Order:
     code: str
     count: int
     total: Decimal
+    gift: bool = False
 
 
 def declared_records(store, **formats):
@@ -36,6 +37,13 @@ def test_text_is_converted_from_and_to_the_declared_formats(cli, store, key, val
     assert printed.json["key"] == "42"
     assert cli("produce", "orders", "--format", "json", stdin=printed.out).code == 0
     assert declared_records(store, key=key, value=value) == [(42, Order("7", 2, Decimal("9.50")))] * 2
+
+
+@pytest.mark.parametrize(("cell", "gift"), [(b"", False), (b"1", True)])
+def test_csv_cell_gets_the_declared_type_or_default(cli, store, cell, gift):
+    declared_records(store, value=Order)
+    cli("produce", "orders", "--format", "csv", stdin=b"code,count,total,gift\na,2,1,%b\n" % cell)
+    assert declared_records(store, value=Order) == [(None, Order("a", 2, Decimal(1), gift))]
 
 
 def test_key_that_cannot_be_converted_is_rejected(cli, store):

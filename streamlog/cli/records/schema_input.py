@@ -13,7 +13,7 @@ import msgspec
 from streamlog.cli.failures import CommandError, about
 from streamlog.errors import InvalidSchemaError, SerializationError
 from streamlog.files import content_of
-from streamlog.files.column_types import types_of
+from streamlog.files.column_types import SCHEMA_TYPES, types_of
 from streamlog.files.json_records import BadLine
 from streamlog.record import Headers
 
@@ -98,7 +98,11 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
         holds = None if arguments.raw else declaration_of(cluster, arguments.topic)
         encoding = None if holds is None else holds.key if is_key else holds.value
         if encoding is None or encoding.format != "schema":
-            return None if encoding is None else _declared_encoder(encoding, is_key)
+            return (
+                None
+                if encoding is None
+                else _declared_encoder(encoding, is_key, arguments.format == "csv" and not is_key)
+            )
     subject, version = f"{arguments.topic}-{'key' if is_key else 'value'}", "latest"
     if given and (Path(given).is_file() or given.endswith((".avsc", ".json"))):
         try:
@@ -129,13 +133,24 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
     return convert
 
 
-def _declared_encoder(encoding: Encoding, is_key: bool) -> Encode | None:
+def _declared_encoder(encoding: Encoding, is_key: bool, is_csv: bool) -> Encode | None:
     """Return the function that writes a key or value as the program that declared the topic would."""
     from streamlog.values.described_values import BINARY_FORMATS, from_text
 
+    kinds = {field.name: field.shape.kind for field in encoding.shape.fields}
+    declared = {name: SCHEMA_TYPES[kind] for name, kind in kinds.items() if kind in SCHEMA_TYPES}
+    booleans = {
+        name: spec for name, spec in declared.items() if spec == "boolean"
+    }  # the file may have 0 and 1
+
     def convert(data: bytes, row_headers: Headers) -> bytes:
-        if (types := types_of(row_headers)) and not types.is_native:
-            data = _typed_cells(msgspec.json.decode(data), types.specs, encoding.shape)
+        if is_csv:
+            types = types_of(row_headers)  # the file has no type for a column whose cells are all empty
+            data = _typed_cells(
+                msgspec.json.decode(data),
+                declared | (types.specs if types else {}) | booleans,
+                encoding.shape,
+            )
         try:
             return from_text(data, encoding, is_key=is_key)
         except ValueError as error:
@@ -155,4 +170,6 @@ def _typed_cells(row: dict[str, Any], specs: dict[str, str], shape: TypeShape) -
         row[name] = converter(specs[name].replace("double", "decimal") if name in exact else specs[name])(
             row[name]
         )
-    return to_json(row)
+    # An empty cell leaves a field its default, since the field may not accept null.
+    defaults = {field.name for field in shape.fields if field.default is not None}
+    return to_json({name: cell for name, cell in row.items() if cell is not None or name not in defaults})
