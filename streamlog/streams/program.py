@@ -95,8 +95,8 @@ class Program:
         """The steps that emit table updates, and their windows."""
         self.result_encodings: dict[Node, Callable[[], Encoding | None]] = {}
         """For each aggregation, the function that describes its results."""
-        self.table_outputs: dict[str, Description] = {}
-        """The topics to which tables are written unchanged, and what they then hold."""
+        self.output_descriptions: dict[str, list[Description]] = {}
+        """For each output, what each of its sinks writes."""
         self.table_topics: set[str] = set()
         """The inputs that SQL has declared as tables."""
         self.table_inputs: set[str] = set()

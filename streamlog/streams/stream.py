@@ -671,16 +671,15 @@ class Stream(SuggestsNames, Generic[K, V]):
         node.format, node.key_format = format, keys or self.key_format
         self.program.add(node)
         if isinstance(topic, str):
-            is_shared = topic in self.program.outputs
             self.program.outputs.setdefault(topic, partitions)
-            if is_shared and (topic in self.program.table_outputs or self.node in self.program.table_nodes):
-                self.program.table_outputs[topic] = Description()  # the keys of two writers may collide
-            elif self.node in self.program.table_nodes:
-                self.program.table_outputs[topic] = self._as_table(node.key_format, format, value is not None)
+            description = self._as_output(node.key_format, format, value is not None)
+            self.program.output_descriptions.setdefault(topic, []).append(description)
 
-    def _as_table(self, key_format: Format, format: Format | None, is_converted: bool) -> Description:
-        """Describe the topic that these changes of a table are written to."""
+    def _as_output(self, key_format: Format, format: Format | None, is_converted: bool) -> Description:
+        """Describe the records that this stream writes to a topic."""
         values, node = None if format is None else encoding_of(format.codec), self.node
+        if node not in self.program.table_nodes:
+            return Description(value=values if values and values.shape.fields else None)
         while node.kind in ("final", "filter"):
             node = node.parents[0]
         if node in self.program.result_encodings and not is_converted:

@@ -195,3 +195,32 @@ def test_table_warns_of_expiry_and_of_records_without_keys(cluster):
     pitfalls.take()
     topic.alter_config(cleanup_policy="compact")
     rows(cluster, create)
+
+
+def test_dataclass_that_joins_a_union_keeps_its_records(cluster):
+    refund = make_dataclass("Refund", Order.__annotations__.items())
+    cluster.declare_topic("t", value=Order).write(Order(1, Decimal(2)), b"a")
+    topic = cluster.declare_topic("t", value=refund | Order)
+    topic.write(refund(1, Decimal(1)), b"a")
+    assert [type(record.value) for record in topic.read()] == [Order, refund]
+    assert rows(cluster, "SELECT type, total FROM t") == [("Order", 2), ("Refund", 1)]
+
+
+def test_filtered_copy_of_a_topic_keeps_its_types(cluster):
+    orders, app = cluster.declare_topic("orders", key=str, value=Order), Streams(cluster, "app")
+    for total in ("100.00", "9.50"):
+        orders.write(Order(1, Decimal(total)), "a")
+    app.stream(orders).filter(col.customer == 1).to("copy")
+    app.run(stop_at_end=True)
+    assert rows(cluster, "SELECT MAX(total), COUNT(*) FROM copy") == [(100, 2)]
+
+
+def test_stream_that_joins_an_imported_table_gets_advice_that_works(cluster, change):
+    orders = cluster.declare_topic("orders", value=Order)
+    create = "CREATE STREAM fees AS SELECT fee FROM orders JOIN loans ON customer = id"
+    (warning,) = cluster.sql(create).warnings
+    pitfalls.take()
+    rows(cluster, str(warning).partition("after: ")[2].partition("for the history")[0] + create)
+    change("UPDATE loans SET fee = 1 WHERE id = 1")
+    orders.write(Order(1, Decimal(1)))
+    assert rows(cluster, "SELECT fee FROM fees") == [(1,)]

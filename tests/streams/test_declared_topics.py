@@ -57,7 +57,7 @@ def test_computed_keys_keep_their_bytes_except_in_a_declared_topic(cluster, keys
     assert {record.key.decode() for record in committed(cluster, "typed")} == set(keys.values())
     assert {record.key: record.value for record in typed.read()} == dict.fromkeys(keys, 1)
     assert all(app.store("counts")[key] == app.store("counts")[text] == 1 for key, text in keys.items())
-    assert {key for (key,) in cluster.sql("SELECT key FROM named")} == set(keys.values())
+    assert {str(key) for (key,) in cluster.sql("SELECT key FROM named")} == set(keys.values())
 
 
 def plan_of(_, plan):

@@ -25,6 +25,7 @@ from streamlog.sql.execution import warn_by_name
 from streamlog.sql.formats import object_keys
 from streamlog.sql.persistent.catalogue.entries import quoted
 from streamlog.sql.persistent.readings import HISTORY_WARNING, asks_for_changes
+from streamlog.values.descriptions import TABLE
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -40,6 +41,7 @@ class RowHistory:
         self, cluster: Cluster, topic: TopicSource, source: syntax.TableReference, query: syntax.Query
     ) -> None:
         self._topic = topic
+        self._is_described_table = topic.reading is not None and topic.reading.description.kind == TABLE
         self.fields: set[str] = set()
         """The parts of the records that `inspected` needs. It is empty if there is nothing to check."""
         if topic.has_definition or topic.is_table or source.is_topic or asks_for_changes(query):
@@ -48,7 +50,7 @@ class RowHistory:
             return
         if topic.first_change is not None:
             self.fields = {"headers"}
-        elif topic.has_keys and _holds_table(cluster, topic.name):
+        elif topic.has_keys and (self._is_described_table or _holds_table(cluster, topic.name)):
             self.fields = {"key"}
 
     def inspect_all(self, table: str) -> None:
@@ -58,12 +60,22 @@ class RowHistory:
             if not self.fields:
                 return
 
+    def check_joined(self, stream: str) -> None:
+        """Warn if a new stream is joined with the changes of a table, each of which would repeat its records."""
+        if self.fields and self._is_described_table:
+            message = (
+                "the join reads every version of a row, so an update of the table repeats earlier results"
+            )
+            self._warn(f"DROP STREAM {quoted(stream)} DELETE TOPIC; ", message)
+
     def inspected(self, parts: Iterable[Columns], undo: str = "") -> Iterator[Columns]:
         """Yield the records, and add a warning to the statement's result if one updates or deletes rows."""
         earlier_keys: set[bytes] = set()
         for part in parts:
             if self._replaces_rows(part, earlier_keys):
-                self._warn(undo)
+                self._warn(
+                    undo, "rows were updated or deleted, and the query also reads their earlier versions"
+                )
             yield part
 
     def _replaces_rows(self, part: Columns, earlier_keys: set[bytes]) -> bool:
@@ -75,7 +87,7 @@ class RowHistory:
             earlier_keys.update(keys)
         return is_repeated
 
-    def _warn(self, undo: str) -> None:
+    def _warn(self, undo: str, message: str) -> None:
         self.fields, name = set(), self._topic.name
         subject, remedy = f"topic {name!r}", None
         if declaration := self._declaration():
@@ -83,7 +95,6 @@ class RowHistory:
                 f"For the current rows, repeat the statement after: {undo}CREATE TABLE {quoted(name)} {declaration}; "
                 f"for the history, write FROM TOPIC '{name}'"
             )
-        message = "rows were updated or deleted, and the query also reads their earlier versions"
         warn_by_name(HISTORY_WARNING, subject, message, name, remedy)
 
     def _declaration(self) -> str | None:

@@ -158,11 +158,17 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     copies = isinstance(persistent, SimpleQuery) and persistent.copies_values(known, persistent.names)
     register_schemas(context.cluster, text, made, known, copies)
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
-    for source in sources_of(made.query) if made.kind == "TABLE" else ():
-        if not context.planner.reads_as_table(entry, source):
-            history = RowHistory(context.cluster, context.planner.source(text, source), source, made.query)
-            history.inspect_all(made.name)
+    _check_history(context, text, made, entry)
     return _start(context, made, entry, persistent, replacement)
+
+
+def _check_history(context: Context, text: str, made: syntax.CreateAs, entry: CatalogueEntry) -> None:
+    """Warn if a new query takes the changes of a table for its rows."""
+    joined = [join.source for join in made.query.joins if join.before_ms is None]
+    for source in sources_of(made.query):
+        if (made.kind == "TABLE" or source in joined) and not context.planner.reads_as_table(entry, source):
+            history = RowHistory(context.cluster, context.planner.source(text, source), source, made.query)
+            (history.inspect_all if made.kind == "TABLE" else history.check_joined)(made.name)
 
 
 def _start(

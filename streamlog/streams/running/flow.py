@@ -31,6 +31,9 @@ def publish_flow(program: Program, plans: list[Subtopology]) -> None:
     repartitions = [topic for plan in plans for topic in plan.sends.values()]
     changelogs = [program.log_topic(spec) for spec, _ in stores.values() if spec.source_topic is None]
     dead_letters = (program.hooks.faults or program.options).dead_letters
+    tables = {
+        topic for topic, sinks in program.output_descriptions.items() if any(sink.kind for sink in sinks)
+    }
     component = Component(
         kind=program.hooks.kind,
         name=program.name,
@@ -38,7 +41,7 @@ def publish_flow(program: Program, plans: list[Subtopology]) -> None:
         group=program.name,
         inputs=tuple(input_topics(program)),
         outputs=tuple(topic for topic in program.outputs if topic != dead_letters),
-        tables=tuple(sorted(program.table_outputs)),
+        tables=tuple(sorted(tables)),
         dead_letters=dead_letters,
         internal=(*repartitions, *changelogs, stores_topic(program.name)),
         steps=tuple(steps),

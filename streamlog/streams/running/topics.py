@@ -137,7 +137,8 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
     for topic, (_, config) in internal.items():
         topics.check(topic, config)
     for topic in outputs if program.hooks.kind == "application" else ():  # SQL describes its own
-        description = replace(program.table_outputs.get(topic, Description()), source=program.subject)
+        sinks = program.output_descriptions.get(topic, [])  # the keys of two sinks may collide
+        description = replace(sinks[0] if len(sinks) == 1 else Description(), source=program.subject)
         describe_output(cluster, topic, description, is_created=topic in missing)
 
 
