@@ -48,7 +48,7 @@ class ImportedRows:
                 self._last_bytes += len(key)
                 number = len(self._chunks) - 1
             if digest is None:
-                del self._chunks[number][key]
+                self._chunks[number].pop(key, None)
             else:
                 self._chunks[number][key] = digest
             changed.add(number)

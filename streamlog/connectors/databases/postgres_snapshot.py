@@ -34,7 +34,7 @@ from streamlog.connectors.databases.postgres_changes import (
     truncation_key,
 )
 from streamlog.connectors.databases.postgres_tables import Table, quoted
-from streamlog.connectors.running.source_part import Batch
+from streamlog.connectors.running.source import Batch
 from streamlog.record import Record
 
 ROWS_MAX: Final = 5_000

@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.client.cluster.descriptions import description_of
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.imported_rows import ImportedRows
@@ -217,6 +218,7 @@ class TableSource(Source):
         """Yield the changes of one table. Deletions come first, because a new row may reuse a unique value."""
         imported, is_by_id = self._imported(table, topic, position), _BY_ID in position
         missing = imported.digests()
+        is_first = not missing
 
         def batch(changes: list[_Change]) -> Batch:
             types = native_headers(table.types)
@@ -233,7 +235,14 @@ class TableSource(Source):
         with SpooledTemporaryFile(SPOOL_BYTES_MAX) as spool:
             pages = self._changes(table, missing, is_by_id)
             sizes = [spool.write(msgspec.msgpack.encode(page)) for page in pages if page]
+
+            def spooled() -> Iterator[list[_Change]]:
+                spool.seek(0)
+                return (msgspec.msgpack.decode(spool.read(size), type=list[_Change]) for size in sizes)
+
             self._describe(table, topic, is_by_id)
+            if is_first and sizes and not is_by_id:
+                missing = self._left_over(topic, spooled())
             deleted = [key for key in missing if key[:1] == b"{"] if table.keys and not is_by_id else []
             if count := len(missing) - len(deleted):
                 message = f"it keeps {plural(count, 'row')} that the table {table.clause.name} no longer has"
@@ -241,9 +250,24 @@ class TableSource(Source):
                 pitfalls.warn(name, f"topic {topic!r}", message, count=0)
             for start in range(0, len(deleted), ROWS_MAX):
                 yield batch([(key, None, DELETED, None) for key in deleted[start : start + ROWS_MAX]])
-            spool.seek(0)
-            for size in sizes:
-                yield batch(msgspec.msgpack.decode(spool.read(size), type=list[_Change]))
+            yield from map(batch, spooled())
+
+    def _left_over(self, topic: str, pages: Iterator[list[_Change]]) -> dict[bytes, int]:
+        """Return the topic's rows that the table no longer has, when an import starts over after a reset or a move."""
+        if self.destination is None:
+            return {}
+        described = description_of(self.destination.cluster, topic)
+        if described is None or described.kind is None or described.is_declared:  # it may have other writers
+            return {}
+        rows: dict[bytes, int] = {}
+        for record in self.destination.cluster.topic(topic).read():
+            if record.value is None:
+                rows.pop(record.key, None)
+            elif record.key is not None and TABLE in dict(record.headers):
+                rows[record.key] = _digest(record.value)
+        # Without a row in common, this may be another database whose file has the same name.
+        common = rows and sum(rows.pop(key, None) == digest for page in pages for key, digest, _, _ in page)
+        return rows if common else {}
 
     def _describe(self, table: _Table, topic: str, is_by_id: bool) -> None:
         if self.destination is not None:
@@ -272,7 +296,7 @@ class TableSource(Source):
                     value = ENCODER.encode(row)
                     if value.count(b"null") > values.count(None):
                         value = ENCODER.encode(with_finite_numbers(row))
-                    digest = int.from_bytes(blake2b(value, digest_size=8).digest(), "big")
+                    digest = _digest(value)
                     if not table.keys:
                         counts[digest] += 1
                         key = b"%x %d" % (digest, counts[digest])
@@ -288,3 +312,7 @@ class TableSource(Source):
                     if before != digest:
                         changes.append((key, digest, READ if before is None else UPDATED, value))
                 yield changes
+
+
+def _digest(value: bytes) -> int:
+    return int.from_bytes(blake2b(value, digest_size=8).digest(), "big")

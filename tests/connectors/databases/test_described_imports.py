@@ -89,3 +89,13 @@ def test_boolean_columns_are_marked(cluster, url, source):
     described(cluster, source(url))
     (record,) = cluster.topic("t").read()
     assert types_of(record.headers).types["paid"] == "boolean"
+
+
+def test_import_that_starts_over_deletes_the_rows_that_it_has_missed(cluster, url):
+    cluster.create_topic("t", partitions=2, retention_ms=-1)
+    run(url, *VISITS)
+    described(cluster, connectors.tables(url, "t"))
+    cluster.connectors.reset("import")
+    run(url, "DELETE FROM t WHERE id = 1")
+    described(cluster, connectors.tables(url, "t"))
+    assert [row[0] for row in cluster.sql("SELECT id FROM t")] == [2]
