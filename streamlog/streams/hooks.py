@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from streamlog.streams.rows.links import NO_LINKS, Links
 
 if TYPE_CHECKING:
+    from streamlog.columns import Columns
     from streamlog.streams.deployment.findings import Plan
     from streamlog.streams.rows.error_policy import Faults
 
@@ -40,6 +41,9 @@ class Hooks:
 
     def on_assigned(self) -> None:
         """Handle a rebalance, before any record is processed. An exception ends the run."""
+
+    def on_read(self, columns: Columns) -> None:
+        """Inspect the records that were read from one partition."""
 
     def on_retry(self, error: str | None) -> None:
         """Receive the error that the run keeps retrying, or None once it has recovered."""

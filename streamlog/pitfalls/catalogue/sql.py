@@ -47,4 +47,10 @@ PITFALLS: tuple[Pitfall, ...] = (
         "A new table's query writes to a topic that already has rows, which the query did not compute.",
         "To start with an empty topic, DROP the table with DELETE TOPIC and create it again.",
     ),
+    Pitfall(
+        "star-omits-field",
+        "The input of a persistent `SELECT *` has gained a field, which its results lack.",
+        "To include it in later results, repeat the statement with CREATE OR REPLACE. To leave it out, list "
+        "the columns instead of `*`.",
+    ),
 )

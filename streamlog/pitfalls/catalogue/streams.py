@@ -185,4 +185,16 @@ PITFALLS: tuple[Pitfall, ...] = (
         "To count it once, call `app.reset(store, publish=True)` for each store that it reaches, or `REBUILD`"
         " the query. Events that were written twice remain.",
     ),
+    Pitfall(
+        "incomparable-value",
+        "A minimum or maximum discards a key's first value, because later values cannot be compared with it.",
+        'Convert the values, as in `max_(lambda row: float(row["price"]))`, so that `on_error` handles the '
+        "bad ones.",
+    ),
+    Pitfall(
+        "stream-input-compacted",
+        "Compaction has removed records of a stream while its application was stopped.",
+        'Keep records for the longest pause, as in `alter_config(min_compaction_lag_ms="7d")`. If only the '
+        "latest record of each key matters, read the topic as a table, or call `app.accept(topic)`.",
+    ),
 )

@@ -56,7 +56,7 @@ from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlT
 from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import Block, Column, RowStruct
 from streamlog.streams.rows.arguments import described
-from streamlog.streams.rows.event_time import check_unit
+from streamlog.streams.rows.event_time import TimeRule, check_unit
 from streamlog.streams.rows.expressions import col
 from streamlog.streams.rows.formats import Format, format_of
 from streamlog.streams.rows.topology import SourceNode
@@ -158,6 +158,7 @@ class TopicSource:
         """Whether the column types were declared rather than inferred."""
         self.has_definition = False
         """Whether a stream or table, even one without a column list, states how to read the topic."""
+        self.max_ahead_ms: int | None = None
         self.is_sample = False
         """Whether the columns were inferred from only some of the records."""
         self.keeps_copies = False
@@ -625,8 +626,14 @@ class TopicSource:
         """Return the topic as a stream of raw records, with the given event time."""
         app.program.declare_input(self.name, id_headers=self._id_headers())  # results must not inherit them
         if event_time is None:
-            return app.stream(self.name)
-        stream: Stream[Any, Any] = app.stream(self.name, timestamp=col[event_time.column.lower()])
+            stream: Stream[Any, Any] = app.stream(self.name)
+            if (
+                self.max_ahead_ms is not None
+            ):  # It is not among the step's arguments, so adding it keeps the state.
+                assert isinstance(stream.node, SourceNode) and stream.node.format is not None
+                stream.node.time_rule = TimeRule(stream.node.format, None, self.max_ahead_ms)
+            return stream
+        stream = app.stream(self.name, timestamp=col[event_time.column.lower()])
         assert isinstance(stream.node, SourceNode)
         stream.node.time_rule = self.time_rule(event_time)
         stream.node.arguments = described(key=stream.key_format, timestamp_format=event_time.pattern)
@@ -634,7 +641,7 @@ class TopicSource:
 
     def time_rule(self, event_time: EventTime) -> ColumnTimeRule:
         """Return the rule that extracts the event time from raw records."""
-        return ColumnTimeRule(event_time, partial(self._times, event_time))
+        return ColumnTimeRule(event_time, partial(self._times, event_time), self.max_ahead_ms)
 
     def with_keys(self, keys: KeyLayout) -> TopicSource:
         """Return a copy for records whose keys have been converted to another format."""

@@ -70,21 +70,24 @@ def _milliseconds(value: SqlValue, pattern: str | None) -> int | None:
 class ColumnTimeRule(TimeRule):
     """The `streams` rule for event time. Unlike `timestamp=`, it can also read keys and headers."""
 
-    def __init__(self, event_time: EventTime, read: ReadTimes) -> None:
-        self._event_time, self._read = event_time, read
-        self._identity = "sql", event_time, None
+    def __init__(self, event_time: EventTime, read: ReadTimes, max_ahead_ms: int | None) -> None:
+        self._event_time, self._read, self.max_ahead_ms = event_time, read, max_ahead_ms
+        self._identity = "sql", event_time, max_ahead_ms
 
     def extract(self, columns: Columns, wall_ms: int) -> EventTimes:
         given, times = self._read(columns)
-        if not has_none(times):
+        if self.max_ahead_ms is None and not has_none(times):
             return EventTimes(times, {})
         name = self._event_time.column
         errors: dict[int, Exception] = {
-            offset: InvalidTimestampError(
+            index: InvalidTimestampError(
                 f"the timestamp column {name} is {'NULL' if value is None else repr(value)[:80]}, "
                 "which is not a valid time from 1970 to 9999"
             )
-            for offset, value, time_ms in zip(columns.offsets, given, times, strict=True)
+            for index, (value, time_ms) in enumerate(zip(given, times, strict=True))
             if time_ms is None
         }
-        return EventTimes([-1 if time_ms is None else time_ms for time_ms in times], errors)
+        times = [-1 if time_ms is None else time_ms for time_ms in times]
+        if self.max_ahead_ms is not None:
+            self._check_all(times, errors, wall_ms)
+        return EventTimes(times, {columns.offsets[index]: error for index, error in errors.items()})

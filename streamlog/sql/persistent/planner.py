@@ -19,7 +19,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.rare_fields import find_fractions, find_other_spellings, with_rare_fields
-from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.sql.columns.topic_source import SAMPLE_RECORDS, TopicSource
 from streamlog.sql.formats.described import Reading
 from streamlog.sql.functions.registry import user_defined
 from streamlog.sql.lexer import error_at
@@ -47,6 +47,7 @@ from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.semantics import SEMANTICS, note_outdated, noting_outdated
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.app import Streams
+from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.hooks import Hooks
 
 if TYPE_CHECKING:
@@ -131,6 +132,7 @@ class Planner:
             reading=reading,
         )
         source.has_definition = known is not None
+        source.max_ahead_ms = None if known is None else known.max_ahead_ms
         if before is not None and source.registered is not None:
             version = before.found.get(name + _KEY_VERSION)
             source.registered.key_version = int(version) if isinstance(version, str) else None
@@ -279,6 +281,8 @@ class Planner:
         for source in sources if before is None else ():
             find_other_spellings(text, source, query)
             find_fractions(source, query)
+        if before is not None and any(isinstance(item.expression, syntax.Star) for item in query.select):
+            self._add_recent_fields(sources)
 
         def plan() -> Continuous:
             obstacle: str | None = "it has a subquery or another clause that ksqlDB lacks"
@@ -310,6 +314,13 @@ class Planner:
         persistent.respelled = respelled_sources(sides)
         persistent.found = _found(sources)
         return persistent
+
+    def _add_recent_fields(self, sources: Iterable[TopicSource]) -> None:
+        """Let the `*` of a replacement include the fields that only the latest records of a large topic have."""
+        for source in (source for source in sources if source.is_sample):
+            partitions = self._cluster.topic(source.name)
+            starts = {part.topic_partition: part.high_watermark - SAMPLE_RECORDS for part in partitions}
+            source.widen(read_committed(self._cluster, source.name, starts, ("key", "value", "headers")))
 
     def _side(self, text: str, node: syntax.TableReference, query: syntax.Query, use: _Use) -> QuerySource:
         side, entry = (

@@ -30,6 +30,7 @@ from streamlog.sql.persistent.edits.replacement import Replacement, deleted_inpu
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
+from streamlog.sql.persistent.workers.dropped_fields import selects_all, warn_of_dropped
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.pull.row_history import RowHistory
 from streamlog.sql.semantics import SEMANTICS
@@ -88,6 +89,7 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
         warn_by_name("table-topic-expires", f"table {made.name}", message, known.topic)
     entry = CatalogueEntry(written, semantics_version=semantics.version, versions=versions_of(context, known))
     context.catalogue.put(made.name, entry)
+    warn_of_added_columns(context, before, entry)
     return done(f"created {made.kind.lower()} {made.name} over topic {known.topic}")
 
 
@@ -194,7 +196,9 @@ def _start(
                 )
                 pitfalls.warn("replaced-table-keeps-rows", subject, _EARLIER_ROWS, count=0, remedy=remedy)
     context.catch_up_queries.note_history(entry)
+    before = context.catalogue.find(entry.name)
     context.catalogue.put(entry.name, entry)
+    warn_of_added_columns(context, before, entry)
     context.workers.start([entry])
     if isinstance(persistent, NestedQuery) and persistent.is_unbounded:
         sentences.append("Its join keeps rows indefinitely; limit that with a time range or RETENTION")
@@ -212,6 +216,16 @@ def _warn_if_different(entry: CatalogueEntry, made: syntax.CreateAs) -> None:
     if not any(_is_star(item.expression) for item in selected) and fingerprint(stored) != fingerprint(given):
         message = f"it keeps its stored query, which differs from this statement: {entry.query:.300}"
         pitfalls.warn("query-differs", f"query {entry.name}", message, count=0)
+
+
+def warn_of_added_columns(context: Context, before: CatalogueEntry | None, after: CatalogueEntry) -> None:
+    """Warn of the queries that select all columns of a stream or table that has gained some."""
+    old = before.declared.order if before is not None and before.create else ()
+    added = [name for name in after.declared.order if name.upper() not in map(str.upper, old)]
+    for other in context.catalogue.entries().values() if old and added else ():
+        sources = sources_of(query_of(other)) if other.query else ()
+        if any(source.name.upper() == after.name.upper() for source in sources) and selects_all(other, old):
+            warn_of_dropped(other.name, after.declared.topic, added)
 
 
 def _is_star(expression: syntax.Expression) -> bool:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.streams.rows.topology import THEN
 from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
+from streamlog.streams.tasks.store_signatures import DECODER
 
 if TYPE_CHECKING:
     from streamlog.streams.deployment.manifest import StorePart
@@ -26,10 +27,8 @@ _AGGREGATION: Final = re.compile(r"aggregate\('[^']*', (.*?)\)(?: in (\w+\([^()]
 _AGGREGATES: Final = re.compile(rf"(?<={THEN})(aggregate\('[^']*').*?(?={THEN}| \+ stream\(|$)", re.DOTALL)
 _WINDOW: Final = re.compile(r"\b((?:tumbling|hopping|session|sliding)\([^()]*?)(?:, grace=(\w+))?\)")
 _KEEP: Final = re.compile(r"\bkeep_ms=(\d+|\[[^]]*])")
-_DECODER: Final = re.compile(rf"{THEN}batches\([^→]*? of [\w.-]+\)")
-"""The step of a SQL query that decodes the columns in use."""
 _ROWS: Final = "value=json(Row)"
-"""The argument of that step."""
+"""The argument of the step that `DECODER` matches."""
 _TOKEN: Final = re.compile(r"""'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*"|.""", re.DOTALL)
 
 
@@ -197,7 +196,7 @@ def _without_names(text: str, names: set[str]) -> str:
 def _steps(signature: str, names: set[str], ignores_columns: bool) -> str:
     """Return a signature without grace periods, the given names of stores, and optionally the decoded columns."""
     steps = _WINDOW.sub(r"\1)", _without_names(signature, names))
-    return _DECODER.sub("", steps) if ignores_columns else steps
+    return DECODER.sub("", steps) if ignores_columns else steps
 
 
 def _items(arguments: str, names: set[str], ignores_columns: bool) -> Counter[str]:
@@ -250,7 +249,7 @@ def has_windows(signature: str) -> bool:
 
 def has_other_columns_only(before: StorePart, store: StorePart) -> bool:
     """Return whether a store of a SQL query differs from an earlier one only in the columns that it decodes."""
-    return _DECODER.sub("", before.signature) == _DECODER.sub("", store.signature)
+    return DECODER.sub("", before.signature) == DECODER.sub("", store.signature)
 
 
 def is_same_move(parts: Parts, topic: str, before: str) -> bool:

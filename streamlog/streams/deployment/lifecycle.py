@@ -27,7 +27,12 @@ from streamlog.streams.deployment.manifest import (
     write_recorded,
 )
 from streamlog.streams.deployment.parts import Parts, parts_of
-from streamlog.streams.deployment.replay_limits import Obstacle, find_obstacle, rebuilt_together
+from streamlog.streams.deployment.replay_limits import (
+    Obstacle,
+    find_obstacle,
+    rebuilt_together,
+    warn_of_compacted_streams,
+)
 from streamlog.streams.deployment.survey import survey
 from streamlog.streams.deployment.upgrade import upgrade
 from streamlog.streams.rows.topology import changelog_topic, upstream_of
@@ -101,6 +106,7 @@ class Deployment:
             if finding.kind is Kind.RESTORED:
                 self.restore_offsets()
                 pitfalls.warn("application-offsets-restored", self._program.subject, finding.problem, count=0)
+        warn_of_compacted_streams(self._program, self._cluster, self.facts)
         if not self.parts.has_state:
             self._history.check(sorted(self.parts.inputs))
         # New stores must repartition the inputs that have gained partitions.

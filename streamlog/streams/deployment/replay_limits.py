@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
+from streamlog import pitfalls
+from streamlog.client.cluster.compacted_offsets import is_compacted_after
 from streamlog.client.cluster.derived_topics import readable_config
+from streamlog.errors import StreamlogError
 from streamlog.streams.deployment.comparison import Facts, known_manifest
 from streamlog.streams.deployment.survey import count_records
 from streamlog.streams.rows.topology import CLOCK, EVERY, Node, RepartitionNode, children_of, reached
@@ -70,6 +74,26 @@ def find_obstacle(
                 f"compaction may have removed records of {topic!r} that it was computed from", topic
             )
     return None
+
+
+def warn_of_compacted_streams(program: Program, cluster: Cluster, facts: Facts) -> None:
+    """Warn if compaction has removed records of a stream since the application last ran."""
+    nodes, manifest = program.topology.nodes, facts.recorded.manifest
+    children = children_of(nodes)
+    streams = {node.topic for node in nodes if node.topic and not _only_tables(node, children)}
+    accepted = {
+        topic for topic, known in (manifest.inputs if manifest else {}).items() if known.may_be_compacted
+    }
+    for topic in sorted((streams - accepted - program.table_topics) & {tp.topic for tp in facts.committed}):
+        if "compact" not in readable_config(cluster, topic).get("cleanup.policy", ""):
+            continue
+        partitions = [partition.topic_partition for partition in cluster.topic(topic)]
+        with suppress(StreamlogError):  # the run itself waits for a leader, and reports corrupt records
+            if any(is_compacted_after(cluster, tp, facts.committed.get(tp, 0)) for tp in partitions):
+                message = "compaction has removed records that it had not read, so its results lack them"
+                pitfalls.warn(
+                    "stream-input-compacted", f"{program.subject}, topic {topic!r}", message, count=0
+                )
 
 
 def _has_holes(cluster: Cluster, topic: str) -> bool:

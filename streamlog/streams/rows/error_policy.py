@@ -22,6 +22,7 @@ from streamlog.errors.wording import plural
 from streamlog.record import NO_OFFSET, Record, TopicPartition
 from streamlog.runtime.limited_log import LimitedLog
 from streamlog.streams.rows.async_calls import resolved
+from streamlog.streams.rows.event_time import format_time
 from streamlog.streams.rows.typedefs import OnError
 
 if TYPE_CHECKING:
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.tasks.task import OutputRecords
 
+CLOCK_SKEW_MS: Final = 300_000
+"""A stream time that is further ahead of the wall clock comes from a wrong clock."""
 _ON_BYTES: Final = re.compile("^byte indices|^'bytes' object")
 
 
@@ -38,6 +41,10 @@ class Faults:
 
     _late_remedy: str | None = None
     idle_remedy: str | None = None
+    _future_remedy = (
+        "To reject such records, pass max_ahead='5m' to app.stream() and on_error='skip' to Streams. Then call "
+        "app.reset(store, publish=True) to recover the dropped ones"
+    )
 
     def __init__(
         self, cluster: Cluster, application: str, on_error: OnError, dead_letters: str | None
@@ -76,7 +83,11 @@ class Faults:
                 f"dropped {plural(count, 'record')} that arrived too late for {windows}: stream time is "
                 f"already {stream_ms} ms"
             )
-            pitfalls.warn("late-records", self.subject, message, count=count, remedy=self._late_remedy)
+            remedy = self._late_remedy
+            if stream_ms > runtime_of(self._cluster).clock.wall_ms() + CLOCK_SKEW_MS:
+                message += f" ({format_time(stream_ms)}), because a record had a time in the future"
+                remedy = self._future_remedy
+            pitfalls.warn("late-records", self.subject, message, count=count, remedy=remedy)
 
     def finish_run(self) -> None:
         """Log the totals of the messages that were left out."""

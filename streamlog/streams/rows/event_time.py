@@ -45,7 +45,7 @@ class TimeRule:
 
     def __init__(self, format: Format, column: ColumnFunction | None, max_ahead_ms: int | None) -> None:
         self._format = format if column is None or not column.fields else format.only(column.fields)
-        self._column, self._max_ahead_ms = column, max_ahead_ms
+        self._column, self.max_ahead_ms = column, max_ahead_ms
         selector = None if column is None else column.name if column.is_pure else _identity_of(column.given)
         self._identity = format.name, selector, max_ahead_ms
 
@@ -58,16 +58,20 @@ class TimeRule:
         times: list[Any] = list(columns.timestamps or ())
         if self._column is not None:
             times = self._select(self._column, columns.values or [], errors)
-        last_ms = LAST_MS if self._max_ahead_ms is None else wall_ms + self._max_ahead_ms
+        self._check_all(times, errors, wall_ms)
+        if self._column is not None:
+            check_unit(f"topic {columns.topic!r}", times)
+        return EventTimes(times, {columns.offsets[index]: error for index, error in errors.items()})
+
+    def _check_all(self, times: list[Any], errors: dict[int, Exception], wall_ms: int) -> None:
+        """Convert times to milliseconds in place. An invalid one becomes -1, and gets an error under its index."""
+        last_ms = LAST_MS if self.max_ahead_ms is None else wall_ms + self.max_ahead_ms
         if types_in(times) != {int} or min(times) < 0 or max(times) > last_ms:
             for index, time in enumerate(times):
                 try:
                     times[index] = -1 if index in errors else self._checked(to_ms(resolved(time)), wall_ms)
                 except Exception as error:
                     times[index], errors[index] = -1, error
-        if self._column is not None:
-            check_unit(f"topic {columns.topic!r}", times)
-        return EventTimes(times, {columns.offsets[index]: error for index, error in errors.items()})
 
     def _select(
         self, column: ColumnFunction, stored: list[bytes | None], errors: dict[int, Exception]
@@ -98,10 +102,10 @@ class TimeRule:
             raise InvalidTimestampError(
                 f"the event time {time_ms} is after the year 9999; it must be in milliseconds since the epoch"
             )
-        if self._max_ahead_ms is not None and time_ms > wall_ms + self._max_ahead_ms:
+        if self.max_ahead_ms is not None and time_ms > wall_ms + self.max_ahead_ms:
             raise InvalidTimestampError(
                 f"the event time {(EPOCH + timedelta(milliseconds=time_ms)).isoformat()} is further in the "
-                f"future than max_ahead={format_duration(self._max_ahead_ms)} allows"
+                f"future than max_ahead={format_duration(self.max_ahead_ms)} allows"
             )
         return time_ms
 

@@ -12,6 +12,7 @@ Decimals are not rounded, unless the expression has a division or a power.
 
 from __future__ import annotations
 
+import ast
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from copy import copy
@@ -19,6 +20,8 @@ from decimal import localcontext
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from msgspec import Struct
 
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.async_calls import is_async, may_return_awaitable, resolving
@@ -136,7 +139,7 @@ class Expression:
             "(" + pattern.format(*sides) + ")", self._fields + fields, self._constants + constants, text
         )
 
-    def _compiled(self, by_item: bool) -> ComputeColumn:
+    def _compiled(self, by_item: bool, reads_tags: bool = False) -> ComputeColumn:
         """Compile the loop over a column, reading fields as items if `by_item` and else as attributes."""
         names: dict[str, object] = {f"c{number}": value for number, value in enumerate(self._constants)}
         readers = {}
@@ -148,14 +151,32 @@ class Expression:
                 readers[f"f{number}"] = f".{field}"
         constants = {f"c{number}": f"c{number}" for number in range(len(self._constants))}
         source = self._template.format(r="r", **readers, **constants)
+        if reads_tags:
+            names["attribute"] = _attribute
+            source = f"({ast.unparse(_AttributeCalls().visit(ast.parse(source)))})"
         compiled: Callable[[list[Any]], list[Any]] = eval(f"lambda rows: [{source} for r in rows]", names)
         is_exact = re.search(r"[-+*]", self._template) and not re.search(r"/|\*\*", self._template)
         return partial(_exactly, compiled) if is_exact else compiled
 
 
+def _attribute(owner: Value, name: str, *default: Value) -> Value:
+    """Read an attribute like `getattr`, or the tag of a `msgspec.Struct`, which is a field only when it is encoded."""
+    config = getattr(owner, "__struct_config__", None)
+    return config.tag if config is not None and config.tag_field == name else getattr(owner, name, *default)
+
+
+class _AttributeCalls(ast.NodeTransformer):
+    """Replaces `r.name` with `attribute(r, "name")`."""
+
+    def visit_Attribute(self, node: ast.Attribute) -> ast.Call:
+        return ast.Call(ast.Name("attribute"), [self.visit(node.value), ast.Constant(node.attr)], [])
+
+
 def _field_reader(name: str) -> Callable[[Value, Value], Value]:
     def read(owner: Value, default: Value) -> Value:
         value = owner.get(name) if isinstance(owner, Mapping) else getattr(owner, name, None)
+        if value is None and isinstance(owner, Struct):
+            value = _attribute(owner, name, None)
         return default if value is None else value
 
     return read
@@ -332,7 +353,7 @@ class ColumnFunction:
             return list(map(self._function, self.inputs(values)))
         if self.is_whole:
             return values
-        return self._loop(values)(values) if values else []
+        return self._evaluate(values) if values else []
 
     def fill(self, results: list[Value], values: Iterator[Value]) -> None:
         """Append the result for each value.
@@ -342,14 +363,22 @@ class ColumnFunction:
         results.extend(map(self._unchecked, self.inputs(values)))
 
     def _one(self, value: Value) -> Value:
-        return self._loop([value])([value])[0]
+        return self._evaluate([value])[0]
 
-    def _loop(self, values: list[Value]) -> ComputeColumn:
+    def _evaluate(self, values: list[Value]) -> list[Value]:
         assert self._expression is not None
         by_item = isinstance(next((value for value in values if value is not None), None), dict)
         if by_item not in self._loops:
             self._loops[by_item] = self._expression._compiled(by_item)
-        return self._loops[by_item]
+        try:
+            return self._loops[by_item](values)
+        except AttributeError as error:
+            if not isinstance(error.obj, Struct) or error.obj.__struct_config__.tag_field != error.name:
+                raise
+        self._loops[by_item] = self._expression._compiled(
+            by_item, reads_tags=True
+        )  # slower, so only when needed
+        return self._loops[by_item](values)
 
 
 def of_key_and_value(given: object, what: str, decode_key: Callable[[bytes], Value]) -> Function:

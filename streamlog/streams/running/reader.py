@@ -272,6 +272,7 @@ class InputReader:
             ):
                 self.first_written_ms = columns.timestamps[0]
         self._checks.check(columns)
+        self._program.hooks.on_read(columns)
         self._on_read(columns)
         if len(columns) > 1 and "value" in self._fields:
             self._ahead.measure(columns.values or ())

@@ -25,12 +25,13 @@ from streamlog.errors import (
     TopologyChangedError,
     UnknownTopicOrPartitionError,
 )
-from streamlog.record import OffsetAndMetadata, TopicPartition
+from streamlog.record import TopicPartition
 from streamlog.streams.deployment.acceptance import accept
 from streamlog.streams.deployment.changelog_swap import finish_swap, swap_changelogs
 from streamlog.streams.deployment.changes import has_windows
 from streamlog.streams.deployment.comparison import known_manifest, retire, store_changes
 from streamlog.streams.deployment.findings import Kind, refusal
+from streamlog.streams.deployment.future_times import corrected_times
 from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.deployment.manifest import (
     EVICTED,
@@ -200,7 +201,7 @@ def rebuild(
         manifest.outputs.update(
             (name, parts.outputs[name]) for name in parts.outputs.keys() & map(repr, sinks)
         )
-    offsets: dict[TopicPartition, OffsetAndMetadata] = {}
+    offsets = corrected_times(program, again)
     for name, change in graces.items():
         stream_times(program, cluster, parts, name, change, offsets)
     if sources := {name: changelog_topic(again.name, name) for name in names}:

@@ -231,7 +231,8 @@ def read_at(rows: RowBatch, index: int) -> Read:
 
 def report_late(task: Task, spec: AggregationSpec, records: Sequence[Read]) -> None:
     """Count late records, and write them to the topic for late records if there is one."""
-    task.faults.drop_late(len(records), repr(spec.windows), task.stream_ms, spec.late is not None)
+    stream_ms = max(task.stream_ms, getattr(task.stores.get(spec.store.name), "next_now_ms", -1))
+    task.faults.drop_late(len(records), repr(spec.windows), stream_ms, spec.late is not None)
     if spec.late is not None:
         keys, values, timestamps = (list(column) for column in zip(*records, strict=True))
         task.sends.append(OutputRecords(spec.late, keys, values, timestamps))

@@ -9,6 +9,8 @@ digests of their code. Keys that contain a colon are not store names; see `runni
 
 from __future__ import annotations
 
+import re
+from difflib import SequenceMatcher
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
@@ -21,6 +23,8 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.program import Program
 
+DECODER: Final = re.compile(rf"{THEN}batches\(([^→]*? of [\w.-]+)\)")
+"""The step of a SQL query that decodes the columns in use."""
 UNFINISHED: Final = ""
 """The signature of a store that is being rebuilt."""
 
@@ -97,9 +101,13 @@ def unused(program: Program) -> list[str]:
 
 
 def difference(previous: str, current: str) -> str:
-    """Describe the first step in which two signatures differ."""
-    steps = zip(previous.split(THEN), current.split(THEN), strict=False)
-    old, new = next(
-        ((old_step, other) for old_step, other in steps if old_step != other), (previous, current)
-    )
-    return f"it had {old} where this one has {new}"
+    """Describe the first edit that turns one signature into another."""
+    old_steps, new_steps = (DECODER.sub("", text).split(THEN) for text in (previous, current))
+    for edit, *bounds in SequenceMatcher(None, old_steps, new_steps, autojunk=False).get_opcodes():
+        old, new = THEN.join(old_steps[slice(*bounds[:2])]), THEN.join(new_steps[slice(*bounds[2:])])
+        if edit == "replace":
+            return f"it had {old} where this one has {new}"
+        if edit != "equal":
+            return f"{new} was added" if new else f"{old} was removed"
+    old, new = (" and ".join(DECODER.findall(text)) or "no columns" for text in (previous, current))
+    return f"it read {old} where this one reads {new}"

@@ -34,6 +34,7 @@ from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout, stored
 from streamlog.sql.persistent.catalogue.options import (
     SCHEMA_TYPES,
     delimiter_of,
+    duration_of,
     options_of,
     window_calendar_of,
     window_ms_of,
@@ -72,6 +73,8 @@ class Declaration(msgspec.Struct, frozen=True):
     is_source: bool = False
     """Whether it was declared as SOURCE: other programs write the topic, and statements cannot."""
     event_time: EventTime | None = None
+    max_ahead_ms: int | None = None
+    """How far ahead of the wall clock an event time may be in a persistent or push query."""
     is_wrapped: bool = True
     """Whether a JSON value is an object. If not, it is the only value column itself."""
     writes_numbers: bool = False
@@ -265,6 +268,7 @@ def declared(text: str, create: syntax.Create, semantics: Semantics = SEMANTICS)
         headers,
         create.is_source,
         event_time=_event_time(options, [*columns, *keys, *headers]),
+        max_ahead_ms=duration_of(options.get("max_ahead")),
         is_wrapped=options.get("wrap_single_value", True),
         writes_numbers=options.get("type_encoding") == "KSQLDB",
         key_in_value=options.get("key_in_value"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from streamlog.config.durations import parse_duration
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at
@@ -33,6 +34,7 @@ OPTIONS: Final = (
         *_MINIMUMS,
         "value_delimiter",
         "key_delimiter",
+        "max_ahead",
         *_STRINGS,
         *_BOOLEANS,
         *OF_KEYS,
@@ -92,9 +94,17 @@ def _checked(name: str, value: SqlValue) -> SqlValue:
         return word == "TRUE"
     if name in _MINIMUMS and (type(value) is not int or value < _MINIMUMS[name]):
         raise ValueError(f"{name}={value!r}: allowed: an integer of at least {_MINIMUMS[name]}")
+    if name == "max_ahead" and duration_of(value) is None:
+        raise ValueError(f"{name}={value!r}: allowed: a duration such as '1 HOUR'")
     if name in _STRINGS and not (isinstance(value, str) and value):
         raise ValueError(f"{name}={value!r}: allowed: a string that is not empty")
     return value
+
+
+def duration_of(value: SqlValue) -> int | None:
+    """Return the milliseconds of a string such as '1 HOUR' or '1h', or None for any other value."""
+    count, _, unit = str(value).strip().upper().rstrip("S").partition(" ")
+    return int(count) * UNITS_MS[unit] if count.isdecimal() and unit in UNITS_MS else parse_duration(value)
 
 
 def delimiter_of(options: OptionValues, name: str) -> str:
@@ -125,15 +135,10 @@ def window_ms_of(text: str, node: syntax.Node, options: OptionValues) -> int | N
         return None
     if str(kind).upper() == "SESSION":
         return 0
-    count, _, unit = size.strip().upper().partition(" ")
-    if (
-        str(kind).upper() not in ("TUMBLING", "HOPPING")
-        or not count.isdecimal()
-        or unit.rstrip("S") not in UNITS_MS
-    ):
+    if str(kind).upper() not in ("TUMBLING", "HOPPING") or (size_ms := duration_of(size)) is None:
         message = (
             f"window_type={kind!r}, window_size={size!r}: allowed: 'TUMBLING' or 'HOPPING' with a size such as "
             "'1 MINUTE', or 'SESSION'"
         )
         raise error_at(text, node.at, node.width, message)
-    return int(count) * UNITS_MS[unit.rstrip("S")]
+    return size_ms

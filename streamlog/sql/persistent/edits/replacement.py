@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
+from msgspec.structs import replace
+
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import UNKNOWN
 from streamlog.sql.lexer import error_at
@@ -21,6 +23,7 @@ from streamlog.sql.persistent.edits.rebuilding import (
 )
 from streamlog.sql.persistent.edits.results import (
     column_definitions,
+    describe_edit,
     rename_fields,
     renamed_columns,
     row_clauses,
@@ -215,6 +218,8 @@ class Replacement:
             return []
         deployment, old_parts = self._new.deployment(), self._old.deployment().parts
         parts, known = deployment.parts, known_manifest(deployment.parts, deployment.facts).stores
+        before, after = self._before, self._after
+        edit = describe_edit(query_of(before), query_of(after), (before.parameters, after.parameters))
         conflicts = []
         for finding in deployment.plan().findings:
             name = finding.name
@@ -229,20 +234,24 @@ class Replacement:
             ):
                 self._reloaded.append(name)
             elif finding.kind in _OF_EDITS and not finding.is_safe:
-                conflicts.append(finding)
+                is_edit = edit and finding.kind in (Kind.CHANGED, Kind.RENAMED, Kind.OVER_TABLE)
+                _, mark, effect = finding.problem.partition(". If the state is kept")
+                conflicts.append(replace(finding, problem=edit + mark + effect) if is_edit else finding)
         if self.notes and (column := self._redefined_column()):
             problem = f"the column {column} has another aggregate ({'; '.join(self.notes)})"
             conflicts.append(Finding(Kind.CHANGED, column, problem, (REBUILD, ACCEPT)))
         for name, store in parts.stores.items():
             if name not in old_parts.stores and not old_parts.inputs.isdisjoint(store.inputs):
-                conflicts.append(Finding(Kind.ADDED, name, f"the step {name!r} is new", (REBUILD,)))
+                conflicts.append(Finding(Kind.ADDED, name, edit or f"the step {name!r} is new", (REBUILD,)))
         old_state, new_state = (
             query.state if isinstance(query, NestedQuery) else None for query in self._queries
         )
         if old_state != new_state or (old_parts.stores.keys() - parts.stores.keys() and self._new.owns_table):
             is_readable = parts.stores.keys() == parts.widths.keys() == old_parts.stores.keys()
             remedies = (REBUILD, ACCEPT) if is_readable else (REBUILD,)
-            conflicts.append(Finding(Kind.CHANGED, "", "the steps before the result differ", remedies))
+            conflicts.append(
+                Finding(Kind.CHANGED, "", edit or "the steps before the result differ", remedies)
+            )
         return conflicts
 
     def _redefined_column(self) -> str | None:

@@ -10,7 +10,9 @@ from msgspec.structs import replace
 
 from streamlog.client.cluster.record_sizes import any_size
 from streamlog.sql import syntax
-from streamlog.sql.parsing.tree_transforms import fingerprint
+from streamlog.sql.parsing.sql_text import written
+from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of
+from streamlog.sql.typedefs import Parameters
 from streamlog.streams.deployment.survey import read_committed
 
 if TYPE_CHECKING:
@@ -35,6 +37,36 @@ def row_clauses(query: syntax.Query) -> object:
     return fingerprint(
         replace(query, select=(), window=window, joins=joins, grace_ms=None, retention_ms=None)
     )
+
+
+def describe_edit(old: syntax.Query, new: syntax.Query, parameters: tuple[Parameters, Parameters]) -> str:
+    """Describe the clauses in which two queries differ. Return an empty string if none is found."""
+    before, after = (_clauses(*pair) for pair in zip((old, new), parameters, strict=True))
+    edits = [
+        f"{name} has changed from {before[name] or 'nothing':.200} to {text or 'nothing':.200}"
+        for name, text in after.items()
+        if text != before[name]
+    ]
+    if fingerprint(old.window) != fingerprint(new.window):
+        edits.append("the window has changed")
+    if fingerprint((old.source, old.joins)) != fingerprint((new.source, new.joins)):
+        edits.append("a subquery or join in FROM has changed")
+    return "; ".join(edits)
+
+
+def _clauses(query: syntax.Query, parameters: Parameters) -> dict[str, str]:
+    def text_of(node: syntax.Expression) -> str:
+        has_subquery = any(isinstance(part, syntax.Query) for part in parts_of(node))
+        return "an expression with a subquery" if has_subquery else written(node, parameters)
+
+    clauses: dict[str, Iterable[syntax.Expression | None]] = {
+        "WHERE": [query.where],
+        "GROUP BY": query.group_by,
+        "PARTITION BY": query.partition_by,
+        "HAVING": [query.having],
+        "SELECT": [item.expression for item in query.select],
+    }
+    return {name: ", ".join(map(text_of, filter(None, nodes))) for name, nodes in clauses.items()}
 
 
 def rename_fields(cluster: Cluster, topic: str, old_names: Mapping[str, str]) -> None:

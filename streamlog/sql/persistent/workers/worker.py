@@ -21,6 +21,7 @@ from streamlog.errors import AuthorizationError, RecordTooLargeError, StreamlogE
 from streamlog.runtime import ERROR, Logger, new_lock
 from streamlog.sql.conversions import collecting
 from streamlog.sql.persistent.catalogue.status import HEALTHY, QueryStatus
+from streamlog.sql.persistent.workers.dropped_fields import DroppedFields
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.query_group import polling
 from streamlog.streams.deployment.findings import ACCEPT, REBUILD
@@ -31,6 +32,7 @@ from streamlog.streams.running.run_state import give_back
 from streamlog.streams.running.topics import widen_repartition
 
 if TYPE_CHECKING:
+    from streamlog.columns import Columns
     from streamlog.runtime import Task, Waiter
     from streamlog.sql.context import Context
     from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
@@ -103,6 +105,7 @@ class QueryWorker(QueryHooks):
     def __init__(self, context: Context, entry: CatalogueEntry, revision: int) -> None:
         super().__init__(context, entry.name)
         self.revision = revision
+        self._dropped_fields = DroppedFields(entry)
         self._cluster, self._catalogue, self._statuses = context.cluster, context.catalogue, context.statuses
         self._runtime = runtime_of(context.cluster)
         self.app = app = context.planner.application(entry, hooks=self)
@@ -139,6 +142,9 @@ class QueryWorker(QueryHooks):
             self._set_error(None)
         self.owns_all = False
         self.assignments += 1
+
+    def on_read(self, columns: Columns) -> None:
+        self._dropped_fields.check(columns)
 
     def on_retry(self, error: str | None) -> None:
         with suppress(StreamlogError):  # The cluster itself may be what fails.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import operator
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Context, Decimal, getcontext, localcontext
 from typing import Any
@@ -23,6 +24,7 @@ from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.text_order import SAMPLE_VALUES, check_text_order
 from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials
+from streamlog.streams.steps.aggregates.incomparable import ValueSample
 from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
 from streamlog.values.identity import identity
 from streamlog.values.numbers import EXACT
@@ -115,7 +117,13 @@ class _Sum(_Count):
                     partials[key] = get(key, 0) + value
 
 
-class _Min(Aggregate):
+class _Extreme(Aggregate):
+    def __init__(self, argument: Selector | None = None) -> None:
+        super().__init__(argument)
+        self._sample = ValueSample()
+
+
+class _Min(_Extreme):
     name = "min_"
     holds = 1
     commutes = True
@@ -131,6 +139,7 @@ class _Min(Aggregate):
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
         check_text_order(self, column)
+        self._sample.add(column)
         return reduce_groups(self.operation, groups, count, column)
 
     def join_all(self, states: list[AggregateState], partials: list[Partial]) -> list[AggregateState]:
@@ -153,9 +162,13 @@ class _Min(Aggregate):
         try:
             return partial if state is None else self.choose(state, partial)
         except TypeError:
-            if type(state) is str and type(partial) in (int, float):  # a CSV cell from an earlier release
-                state = msgspec.convert(state, float, strict=False)
-            return self.choose(*_same_types(state, partial))
+            with suppress(TypeError, msgspec.ValidationError):
+                if type(state) is str and type(partial) in (int, float):  # a CSV cell from an earlier release
+                    state = msgspec.convert(state, float, strict=False)
+                return self.choose(*_same_types(state, partial))
+            if self._sample.gives_way(self, state, partial):
+                return partial
+            raise
 
 
 class _Max(_Min):
@@ -164,7 +177,7 @@ class _Max(_Min):
     choose = staticmethod(max)
 
 
-class _MinBy(Aggregate):
+class _MinBy(_Extreme):
     """The argument, a partial and the state are each a list of a value and what it is compared by."""
 
     name = "min_by"
@@ -174,7 +187,8 @@ class _MinBy(Aggregate):
     """Whether a later record replaces an earlier one."""
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
-        check_text_order(self, [pair[1] for pair in column[:SAMPLE_VALUES]])
+        check_text_order(self, compared := [pair[1] for pair in column[:SAMPLE_VALUES]])
+        self._sample.add(compared)
         return super().gather_all(groups, count, column)
 
     def gather(self, values: list[Value]) -> Partial:
@@ -183,7 +197,12 @@ class _MinBy(Aggregate):
     def join(self, state: AggregateState, partial: Partial) -> AggregateState:
         if partial is None or partial[0] is None or partial[1] is None:
             return state
-        return partial if state is None or self.replaces(partial[1], state[1]) else state
+        try:
+            return partial if state is None or self.replaces(partial[1], state[1]) else state
+        except TypeError:
+            if self._sample.gives_way(self, state[1], partial[1]):
+                return partial
+            raise
 
     def result(self, state: list[Value]) -> Value:
         return state[0]
