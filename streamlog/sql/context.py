@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -13,7 +13,7 @@ from streamlog.errors import AuthorizationError, IllegalStateError, NonEmptyGrou
 from streamlog.runtime import new_lock
 from streamlog.sql.execution import collecting_warnings, warn
 from streamlog.sql.lexer import error_at
-from streamlog.sql.persistent.catalogue.entries import TOPIC, Catalogue, CatalogueEntry
+from streamlog.sql.persistent.catalogue.entries import STATUS_PREFIX, TOPIC, Catalogue, CatalogueEntry
 from streamlog.sql.persistent.catalogue.status import QueryStatus, QueryStatuses
 from streamlog.sql.persistent.planner import Planner
 from streamlog.sql.persistent.workers.catch_up import CatchUp
@@ -29,6 +29,9 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.sql import syntax
     from streamlog.sql.persistent.workers.error_policy import ErrorOptions
+
+_EARLIER_INPUTS: Final = STATUS_PREFIX + "inputs:"
+"""Followed by the topic of a stream, the key for the IDs of the topics from which ended queries have filled it."""
 
 
 class Context:
@@ -126,6 +129,10 @@ class Context:
         self.pause(entry)
         self.group(entry).wait_until_released()
         self.chains.remember_output(entry)
+        if entry.into is not None or entry.declared.kind == "STREAM":
+            output = self.planner.output(entry)
+            note = " ".join(sorted(self.earlier_inputs(output) | self.input_ids(entry))).encode()
+            self.catalogue.log.update(_EARLIER_INPUTS + output, lambda _: note or None)
         try:
             self.planner.reset(entry)
         except (IllegalStateError, NonEmptyGroupError):
@@ -133,6 +140,19 @@ class Context:
             self.group(entry).wait_until_stopped(unless=lambda: False)
             self.planner.reset(entry)
         self.statuses.delete(entry.name)
+
+    def input_ids(self, entry: CatalogueEntry) -> set[str]:
+        """Return the IDs of the topics whose records reach a query, directly or through other queries."""
+        topics = self.planner.made_of(self.planner.inputs(entry)).intersection(self.cluster.topics)
+        return {self.cluster.topic(topic).topic_id for topic in topics}
+
+    def earlier_inputs(self, topic: str) -> set[str]:
+        """Return the `input_ids` of the queries that wrote to a stream's topic and have ended."""
+        return set(self.catalogue.log.read().values.get(_EARLIER_INPUTS + topic, b"").decode().split())
+
+    def forget_inputs(self, topic: str) -> None:
+        """Remove the `earlier_inputs` of a topic that has been deleted."""
+        self.catalogue.log.update(_EARLIER_INPUTS + topic, lambda _: None)
 
     def catch_up(self, names: Sequence[str]) -> None:
         """Bring the given tables up to date with their sources."""

@@ -481,10 +481,13 @@ class Streams(SuggestsNames):
         Raises:
             IllegalStateError: The application is running, in this process or another.
             ConfigError: The application computes no store with this name.
-            TopologyChangedError: The store cannot be rebuilt, because input has been deleted or timers change it.
+            TopologyChangedError: The store cannot be rebuilt, because input has been deleted, timers change it or
+                its lookups find no rows.
         """
-        from streamlog.streams.running.reset import reset
+        from streamlog.streams.running.reset import reset, warn_of_loss
 
+        if store is None:
+            warn_of_loss(self.program)
         reset(self.program, store, publish)
 
     def describe(self) -> Description:

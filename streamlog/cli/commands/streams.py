@@ -278,11 +278,17 @@ def run_accept(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 def run_reset(arguments: argparse.Namespace, terminal: Terminal) -> int:
     from streamlog.cli.commands.streams_program import applications
+    from streamlog.streams.running.reset import has_replayable_input
 
     with applications(arguments.program, arguments.dir) as found:
         if arguments.store:
             found = [app for app in found if arguments.store in app.program.topology.stores] or found[:1]
         for app in found:
             app.reset(arguments.store, publish=arguments.publish)
-            terminal.note(f"{app.name}: {f'rebuilt store {arguments.store}' if arguments.store else 'reset'}")
+            if not arguments.store:
+                terminal.note(f"{app.name}: reset")
+            elif has_replayable_input(app.program):
+                terminal.note(f"{app.name}: rebuilt store {arguments.store}")
+            else:
+                terminal.note(f"{app.name}: store {arguments.store} has no processed input to compute again")
     return 0

@@ -28,7 +28,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "insert-query-repeated",
         "The same INSERT ... SELECT already runs, so every row is written once more.",
-        "TERMINATE the copy, and write INSERT INTO IF NOT EXISTS.",
+        "TERMINATE the copy, and write INSERT INTO IF NOT EXISTS. The rows that it has written remain.",
     ),
     Pitfall(
         "query-differs",
@@ -39,5 +39,28 @@ PITFALLS: tuple[Pitfall, ...] = (
         "query-not-started",
         "IF NOT EXISTS found a query that cannot run in this process.",
         "Register its functions before the statement, or run it in another process.",
+    ),
+    Pitfall(
+        "reset-loses-results",
+        "A full reset deletes state whose input has been deleted, so the new results lack it.",
+        "Keep the input that a reset may need with `alter_config(retention_ms=-1)`. `app.accept(topic)` "
+        "accepts the loss in advance.",
+    ),
+    Pitfall(
+        "windows-not-rebuilt",
+        "A rebuild leaves the windows alone whose input is partly or wholly deleted.",
+        "Keep the input that a rebuild may need with `alter_config(retention_ms=-1)`.",
+    ),
+    Pitfall(
+        "output-not-corrected",
+        "Publishing cannot correct an output, because its records are events or its keys do not identify "
+        "them.",
+        "To write it again from the input that remains, delete that topic and call `app.reset()`, which also "
+        "repeats the other outputs.",
+    ),
+    Pitfall(
+        "query-missing",
+        "IF NOT EXISTS found a stream or table that no query fills, for example after TERMINATE.",
+        "To compute it again from the input that remains, DROP it with DELETE TOPIC and repeat the statement.",
     ),
 )

@@ -53,4 +53,10 @@ PITFALLS: tuple[Pitfall, ...] = (
         "To include it in later results, repeat the statement with CREATE OR REPLACE. To leave it out, list "
         "the columns instead of `*`.",
     ),
+    Pitfall(
+        "stream-topic-has-rows",
+        "A new query starts from the beginning, and writes to a stream that has the rows of an earlier one.",
+        "To have each row once, DROP the stream with DELETE TOPIC and create it again, from the input that "
+        "remains.",
+    ),
 )

@@ -133,12 +133,12 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "application-offsets-restored",
         "An application's offsets were deleted or have expired, so it resumes where its stores were last saved.",
-        "To process its input again, reset the application.",
+        "To process the input that remains again, reset the application.",
     ),
     Pitfall(
         "output-topic-missing",
         "An application that has run before creates an output topic, which lacks the results of earlier runs.",
-        "To write all output again, call `app.reset()`.",
+        "To write all output again, from the input that remains, call `app.reset()`.",
     ),
     Pitfall(
         "upstream-query-stalled",

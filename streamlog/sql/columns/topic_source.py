@@ -159,6 +159,8 @@ class TopicSource:
         self.has_definition = False
         """Whether a stream or table, even one without a column list, states how to read the topic."""
         self.max_ahead_ms: int | None = None
+        self.joined_partitions = partitions
+        """The partition count that joins are planned for. A stored query keeps it when the topic grows."""
         self.is_sample = False
         """Whether the columns were inferred from only some of the records."""
         self.keeps_copies = False

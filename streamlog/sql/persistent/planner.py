@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from streamlog.client.cluster.descriptions import description_of
 from streamlog.client.cluster.internals import runtime_of
-from streamlog.errors import SqlError, UnknownTopicOrPartitionError
+from streamlog.errors import AuthorizationError, SqlError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import closest
 from streamlog.format.batch_columnar import COPY_PREFIX
 from streamlog.sql import syntax
@@ -47,6 +47,7 @@ from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.semantics import SEMANTICS, note_outdated, noting_outdated
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.app import Streams
+from streamlog.streams.deployment.manifest import read_recorded
 from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.hooks import Hooks
 
@@ -278,11 +279,7 @@ class Planner:
             for name, side in reversed([*zip(names, sides, strict=True)])
         }
         sources = [side.source for side in sides]
-        for source in sources if before is None else ():
-            find_other_spellings(text, source, query)
-            find_fractions(source, query)
-        if before is not None and any(isinstance(item.expression, syntax.Star) for item in query.select):
-            self._add_recent_fields(sources)
+        self._prepare(text, query, sources, before)
 
         def plan() -> Continuous:
             obstacle: str | None = "it has a subquery or another clause that ksqlDB lacks"
@@ -314,6 +311,24 @@ class Planner:
         persistent.respelled = respelled_sources(sides)
         persistent.found = _found(sources)
         return persistent
+
+    def _prepare(
+        self, text: str, query: syntax.Query, sources: list[TopicSource], before: CatalogueEntry | None
+    ) -> None:
+        """Complete the sources of a new query from their records, or those of a stored one from its state."""
+        if before is None:
+            for source in sources:
+                find_other_spellings(text, source, query)
+                find_fractions(source, query)
+            return
+        if any(isinstance(item.expression, syntax.Star) for item in query.select):
+            self._add_recent_fields(sources)
+        with suppress(AuthorizationError):  # Such a user cannot run the query either.
+            manifest = read_recorded(self._cluster, before.name).manifest if query.joins else None
+            for source in sources:
+                known = None if manifest is None else manifest.inputs.get(source.name)
+                if known is not None and known.topic_id == self._cluster.topic(source.name).topic_id:
+                    source.joined_partitions = known.first_partitions or known.partitions
 
     def _add_recent_fields(self, sources: Iterable[TopicSource]) -> None:
         """Let the `*` of a replacement include the fields that only the latest records of a large topic have."""
@@ -376,11 +391,13 @@ class Planner:
 
     def reset(self, entry: CatalogueEntry) -> None:
         """Delete a query's state, even if its sources or the functions it calls no longer exist."""
+        from streamlog.streams.running.reset import reset
+
         try:
             app = self.application(entry)
         except (SqlError, UnknownTopicOrPartitionError):
             app = Streams(self._cluster, entry.name)
-        app.reset()
+        reset(app.program, None)
 
     def _target(self, entry: CatalogueEntry) -> Declaration:
         """Return the stream or table that a query writes to."""

@@ -181,12 +181,15 @@ def _start(
     replacement: Replacement | None,
 ) -> Rows:
     """Store and start the query of a CREATE ... AS SELECT, and describe the outcome."""
-    verb = "created" if replacement is None else "rebuilt" if replacement.rebuilds else "replaced"
-    sentences = [f"{verb} {made.kind.lower()} {made.name}; its query runs"]
+    subject = f"{made.kind.lower()} {made.name}; its query runs"
+    sentences = [f"created {subject}"]
     if replacement is None:
         warn_of_deleted_input(context, entry)
+        warn_of_repeated_rows(context, entry)
     else:
-        replacement.apply()
+        sentences = [f"{'rebuilt' if replacement.apply() else 'replaced'} {subject}"]
+        if replacement.rebuilds and made.kind == "STREAM":
+            sentences.append("The records that it has written stay as they are")
         if replacement.is_edited and not replacement.rebuilds:
             sentences[0] = "; ".join([sentences[0], *replacement.notes])
             if made.kind == "TABLE" and replacement.changes_rows:
@@ -208,6 +211,8 @@ def _start(
 def _warn_if_different(entry: CatalogueEntry, made: syntax.CreateAs) -> None:
     """Warn if IF NOT EXISTS ignores an edit. A `*` is stored as its columns, so they are not compared."""
     if not entry.query:
+        message = "it exists without a query, so it gets no new results"
+        pitfalls.warn("query-missing", f"{made.kind.lower()} {entry.name}", message, count=0)
         return
     stored, given = query_of(entry), parsed_query(made.text)
     if any(_is_star(item.expression) for item in given.select):
@@ -249,6 +254,26 @@ def warn_of_deleted_input(context: Context, entry: CatalogueEntry) -> None:
         if readable_config(context.cluster, topic).get("cleanup.policy") != "compact":
             message = f"its result lacks the up to {count:,} records that were deleted before it was created"
             pitfalls.warn("query-input-incomplete", f"query {entry.name}, topic {topic!r}", message, count=0)
+
+
+def warn_of_repeated_rows(context: Context, entry: CatalogueEntry) -> None:
+    """Warn if a new query is about to write rows to a stream that an earlier query has written from the same input."""
+    target = entry if entry.into is None else context.catalogue.find(entry.into)
+    if target is None or target.declared.kind != "STREAM":
+        return
+    topic, earlier = target.declared.topic, context.earlier_inputs(target.declared.topic)
+    # Earlier releases left no note. A topic with the name of a query is then taken to hold its rows.
+    is_repeated = earlier & context.input_ids(entry) if earlier else topic.upper() == entry.name.upper()
+    has_rows = any(part.high_watermark > part.log_start_offset for part in context.cluster.topic(topic))
+    if is_repeated and has_rows and context.catalogue.find(entry.name) is None:
+        message = f"its topic {topic!r} already has rows, and query {entry.name} starts from the beginning of its input"
+        remedy = None
+        if entry.into is not None:
+            remedy = (
+                f"To have each row once, TERMINATE {entry.name}, DROP STREAM {target.name} DELETE TOPIC, and create "
+                "both again, from the input that remains"
+            )
+        pitfalls.warn("stream-topic-has-rows", f"stream {target.name}", message, count=0, remedy=remedy)
 
 
 def _check_kind(text: str, made: syntax.CreateAs, persistent: Continuous) -> None:
@@ -348,6 +373,7 @@ def drop(context: Context, text: str, part: ScriptStatement, parameters: Paramet
     if made.deletes_topic and known.topic in context.cluster.topics:
         context.cluster.delete_topic(known.topic)
         context.chains.forget(known.topic)
+        context.forget_inputs(known.topic)
     return done(f"dropped {made.name}" + (f" and topic {known.topic}" if made.deletes_topic else ""))
 
 
@@ -360,6 +386,12 @@ def _check_unused(
             used = {source.name.upper() for source in sources_of(query_of(other))}
             if made.name.upper() in used | {(other.into or "").upper()}:
                 message = f"the query {other.name} uses {made.name}: TERMINATE it first"
+                if other.into is None:
+                    kind = other.declared.kind
+                    message += (
+                        f". That deletes its state, and freezes its results until you DROP {kind} {other.name} "
+                        "DELETE TOPIC and create it again. To edit a query and keep all results, use CREATE OR REPLACE"
+                    )
                 raise error_at(text, made.at, made.width, message)
 
 
@@ -425,6 +457,8 @@ def find_written(context: Context, text: str, node: syntax.Node, name: str) -> D
 
 def _already_exists(text: str, node: syntax.Node, name: str) -> SqlError:
     message = f"{name} already exists; DROP it first, or write IF NOT EXISTS or CREATE OR REPLACE"
+    if isinstance(node, syntax.CreateAs):
+        message += ". After a DROP, the query starts over with the input that remains, so add DELETE TOPIC"
     return error_at(text, node.at, node.width, message)
 
 

@@ -34,6 +34,7 @@ from streamlog.sql.statements.definitions import (
     keep_running,
     refuse_loop,
     warn_of_deleted_input,
+    warn_of_repeated_rows,
 )
 from streamlog.sql.statements.queries import insert_query_name
 from streamlog.sql.typedefs import Parameters, SqlValue
@@ -180,6 +181,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     )
     context.set_policy(text, made, entry, policy)
     warn_of_deleted_input(context, entry)
+    warn_of_repeated_rows(context, entry)
     context.catch_up_queries.note_history(entry)
     context.catalogue.put(name, entry)
     context.workers.start([entry])

@@ -51,19 +51,25 @@ def control(context: Context, text: str, part: ScriptStatement, parameters: Para
         chosen = [entry for entry in context.catalogue.entries().values() if entry.query]
     else:
         chosen = [find_query(context, text, statement, statement.name)]
-    for entry in chosen:
+    notes: list[str] = []
+    for entry in list(chosen):
         if statement.what == "PAUSE":
             context.pause(entry)
         elif statement.what == "RESUME":
             _resume(context, text, statement, entry)
         elif statement.what in ("ACCEPT", "REBUILD"):
-            _repair(context, text, statement, entry)
+            if not _repair(context, text, statement, entry):
+                chosen.remove(entry)
+                notes.append(f"{entry.name} has no state or no input to compute again")
+            elif statement.what == "REBUILD" and (entry.into or entry.declared.kind == "STREAM"):
+                notes.append(f"the records that {entry.name} has written stay as they are")
         else:
             context.end(entry)
             entry.query, entry.parameters = None, []
             context.catalogue.put(entry.name, entry if entry.create else None)
     names = ", ".join(entry.name for entry in chosen) or "nothing: there are no queries"
-    return done(f"{_DONE[statement.what]} {names}")
+    outcome = [f"{_DONE[statement.what]} {names}"] if chosen or not notes else []
+    return done("; ".join([*outcome, *notes]))
 
 
 def _resume(context: Context, text: str, statement: syntax.Control, entry: CatalogueEntry) -> None:
@@ -89,8 +95,11 @@ def _resume(context: Context, text: str, statement: syntax.Control, entry: Catal
             raise
 
 
-def _repair(context: Context, text: str, statement: syntax.Control, entry: CatalogueEntry) -> None:
-    """Accept the findings that stop a query, or compute its state again. It then runs unless it is paused."""
+def _repair(context: Context, text: str, statement: syntax.Control, entry: CatalogueEntry) -> bool:
+    """Accept the findings that stop a query, or compute its state again. It then runs unless it is paused.
+
+    Return False if a rebuild had nothing to compute.
+    """
     for option, _ in statement.options:
         if option != ALLOW_LOSS:
             raise _unknown_option(text, statement, option, [ALLOW_LOSS])
@@ -102,7 +111,7 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
             problem = state.program.hooks.explain_refusal(Plan(entry.name, tuple(refusals)))
     elif not state.program.topology.stores and not state.owns_table:
         if statement.name is None:
-            return
+            return False
         problem = f"query {entry.name} has no state, and the records that it has written cannot be replaced"
     elif (obstacle := state.obstacle()) is not None and not (obstacle.topic and decision.allow_loss):
         problem = f"query {entry.name} was not rebuilt. {describe_loss(obstacle)}"
@@ -110,14 +119,16 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
     if problem is not None:
         raise error_at(text, statement.at, statement.width, problem)
     context.pause(entry)
+    is_done = True
     with restoring_on_error(context, entry):
         if statement.what == "ACCEPT":
             state.accept(*Kind)
         else:
-            state.rebuild(decision.allow_loss)
+            is_done = state.rebuild(decision.allow_loss)
     context.catch_up_queries.note_history(entry)
     context.catalogue.put(entry.name, entry)
     context.workers.start([entry])
+    return is_done
 
 
 def insert_query_name(

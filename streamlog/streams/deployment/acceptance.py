@@ -47,6 +47,8 @@ def accept(program: Program, deployment: Deployment, name: str, was: str | None)
     if name in parts.inputs:
         now = facts.topics[name].as_input()
         before = manifest.inputs.get(name, now)
+        if before.topic_id == now.topic_id:
+            now = replace(now, partitions=before.partitions, first_partitions=before.first_partitions)
         if not findings:
             manifest.inputs[name] = replace(now, partitions=before.partitions, may_be_compacted=True)
         elif any(finding.kind in (Kind.GAP, Kind.RECREATED) for finding in findings):

@@ -105,7 +105,9 @@ def next_manifest(parts: Parts, facts: Facts) -> Manifest:
     for topic in parts.inputs:
         current, before = facts.topics[topic].as_input(), inputs.get(topic)
         if before is not None and before.topic_id == current.topic_id:
-            inputs[topic] = replace(before, partitions=current.partitions)
+            if before.partitions != current.partitions:
+                first = before.first_partitions or before.partitions
+                inputs[topic] = replace(before, partitions=current.partitions, first_partitions=first)
         else:
             inputs[topic] = replace(current, is_complete=before is None)
     for name, store in retired.items():
@@ -229,7 +231,7 @@ def _input_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[Fin
         elif before.partitions != len(now.first_offsets) and topic in parts.keyed and facts.committed:
             problem = (
                 f"topic {topic!r} now has {len(now.first_offsets)} partitions instead of {before.partitions}, so "
-                "keys would be separated from their state"
+                "keys would be separated from their state. No known partitioner explains where they are stored"
             )
             yield Finding(Kind.PARTITIONS, topic, problem, (FULL_RESET,))
         elif stores and (missed := _missed(topic, before, facts)):
@@ -237,6 +239,11 @@ def _input_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[Fin
                 f"{names} would lack {plural(missed, 'record')} that {topic!r} deleted before they were read"
             )
             yield Finding(Kind.GAP, topic, problem, (ACCEPT, FULL_RESET))
+        elif stores and before.partitions != len(now.first_offsets) and topic not in parts.keyed:
+            problem = (
+                f"topic {topic!r} has gained partitions; it is repartitioned, so {names} keeps its state"
+            )
+            yield Finding(Kind.GROWN, topic, problem, is_safe=True)
 
 
 def _missed(topic: str, before: InputPart, facts: Facts) -> int:

@@ -27,6 +27,7 @@ class Kind(str, Enum):
     REMOVED = "store removed"
     RESTORED = "offsets restored"
     UPGRADED = "store upgraded"
+    GROWN = "input repartitioned"
     EDITED = "function edited"
     OUTDATED = "output outdated"
     CHANGED = "store changed"

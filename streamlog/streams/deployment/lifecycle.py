@@ -30,6 +30,7 @@ from streamlog.streams.deployment.parts import Parts, parts_of
 from streamlog.streams.deployment.replay_limits import (
     Obstacle,
     find_obstacle,
+    missing_input,
     rebuilt_together,
     warn_of_compacted_streams,
 )
@@ -68,7 +69,7 @@ class Deployment:
         findings = compare(self.parts, self.facts)
         if self._program.hooks.accepts_gaps:
             findings = [replace(each, is_safe=True) if each.kind is Kind.GAP else each for each in findings]
-        return Plan(self._name, tuple(map(self._with_possible_remedies, findings)))
+        return Plan(self._name, tuple(map(self._with_loss, map(self._with_possible_remedies, findings))))
 
     def obstacle(self, stores: Iterable[str]) -> Obstacle | None:
         """Return the reason why some stores cannot be rebuilt, if there is one."""
@@ -85,6 +86,24 @@ class Deployment:
             return finding
         problem = f"{finding.problem}. It cannot be rebuilt, because {obstacle.reason}. {obstacle.advice}"
         return replace(finding, problem=problem, remedies=others or (FULL_RESET,))
+
+    def _with_loss(self, finding: Finding) -> Finding:
+        """Add what a full reset would lose to a finding that offers one."""
+        if FULL_RESET in finding.remedies and (loss := self.reset_loss()):
+            return replace(
+                finding, problem=f"{finding.problem}. Starting over has only the input that remains: {loss}"
+            )
+        return finding
+
+    def reset_loss(self) -> str | None:
+        """Describe the input that the stores include and that can no longer be read, if there is any."""
+        if recreated := [
+            each.name for each in compare(self.parts, self.facts) if each.kind is Kind.RECREATED
+        ]:
+            return f"the records of the old topic {recreated[0]!r} are gone"
+        nodes = upstream_of(self._program.topology.stores[name][1] for name in self.parts.stores)
+        obstacle = missing_input(self._program, self._cluster, self.parts, self.facts, nodes)
+        return None if obstacle is None else obstacle.reason
 
     def check(self) -> None:
         """Raise TopologyChangedError unless the program can run. Restore its offsets if they are missing."""
@@ -167,13 +186,15 @@ class Deployment:
         Raises:
             TopologyChangedError: Another version has replaced the manifest.
         """
+        if not self.has_same_inputs():  # first, because other processes may already have adapted to that
+            return False
         _, manifest, position, swap = read_recorded(self._cluster, self._name)
         if swap is not None or (manifest is not None and not is_same_version(self.parts, manifest)):
             problem = "another version with different stores or repartition topics has been started or reset"
             raise refusal(self._program, [Finding(Kind.RUNNING, self._name, problem)])
         if position.is_final:
             write_recorded(self._cluster, self._name, {POSITION: replace(position, is_final=False)})
-        return self.has_same_inputs()
+        return True
 
     def has_same_inputs(self) -> bool:
         """Return whether no input has been recreated or has gained partitions since the start."""

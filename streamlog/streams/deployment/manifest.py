@@ -43,6 +43,8 @@ class InputPart(msgspec.Struct, frozen=True, omit_defaults=True):
     """False if stores have results from records before those offsets, or from an earlier topic with this name."""
     may_be_compacted: bool = False
     """Whether the user has accepted that a rebuild sees only what compaction has left."""
+    first_partitions: int | None = None
+    """If it has gained partitions, how many it had when the stores were created."""
 
 
 class StorePart(msgspec.Struct, frozen=True, omit_defaults=True):

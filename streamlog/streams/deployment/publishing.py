@@ -6,33 +6,92 @@ differs from the topic is then written, so readers see no history, and publishin
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Collection, Mapping
+from typing import TYPE_CHECKING, Any
 
+from streamlog import pitfalls
 from streamlog.client.cluster.record_sizes import any_size
+from streamlog.record import Record
+from streamlog.streams.deployment.changes import has_windows
+from streamlog.streams.deployment.incomplete_windows import Cutoff, window_start
+from streamlog.streams.deployment.parts import tables_written_by
 from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.deployment.upgrade import read_changelog
-from streamlog.streams.rows.topology import Node, Operate, changelog_topic
+from streamlog.streams.deployment.window_events import WindowEvents
+from streamlog.streams.rows.topology import (
+    Node,
+    Operate,
+    changelog_topic,
+    children_of,
+    reached,
+    topics_of,
+    upstream_of,
+)
 from streamlog.streams.tasks.key_window_store import ENTRY_MARK
+from streamlog.streams.tasks.stream_time import UNLIMITED
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.deployment.manifest import Manifest
+    from streamlog.streams.program import Program
     from streamlog.streams.tasks.task import Task
-
-_WINDOW_START: Final = re.compile(rb"@(\d+)(?:-\d+)?\Z")
 
 
 class Publication:
-    """The latest results that some sinks have produced during a rebuild."""
+    """The latest results that the sinks of rebuilt tables have produced.
 
-    def __init__(self) -> None:
-        self.results: dict[str, dict[bytes, tuple[bytes | None, int, Any]]] = {}
-        """The value, timestamp and headers for each topic and key."""
+    Attributes:
+        sinks: The sinks that are corrected.
+    """
 
-    def collecting(self, sink: Node) -> Callable[[Task], Operate]:
-        """Return a replacement for the `open` of a sink."""
-        open_sink = sink.open
+    def __init__(self, program: Program, stores: Collection[str], is_wanted: bool) -> None:
+        """Choose the sinks after some stores. If publishing is wanted, name those that cannot be corrected."""
+        self._program, topology, is_sql = program, program.topology, program.hooks.is_sql
+        later = reached(
+            (topology.stores[name][1] for name in stores), children_of(topology.nodes).__getitem__
+        )
+        sinks = [node for node in topology.nodes if node.kind == "to" and (is_sql or node in later)]
+        self.sinks = [
+            sink for sink in sinks if is_wanted and (is_sql or set(tables_written_by(sink)) & set(stores))
+        ]
+        for sink in sinks if is_wanted else ():
+            if sink not in self.sinks:
+                self._report(sink.detail, "its records are events, which cannot be replaced")
+        self._steps = {
+            sink: reached([sink], lambda node: () if node.store else node.time_parents) for sink in self.sinks
+        }
+        """The steps from the nearest stores to each sink."""
+        self.writers = {
+            topic: own
+            for topic in program.outputs
+            if (own := {sink for sink in self.sinks if sink.detail == repr(topic)})
+        }
+        """The sinks that write each topic."""
+        self._results: dict[str, dict[bytes, Record]] = {}
+        self._window_events = WindowEvents()
+
+    def _report(self, output: str, reason: str) -> None:
+        message = f"it keeps records of the earlier version, because {reason}"
+        pitfalls.warn("output-not-corrected", f"{self._program.subject}, output {output}", message, count=0)
+
+    def opens(self) -> dict[Node, Callable[[Task], Operate]]:
+        """Return replacements for the `open` of the steps that collect the results."""
+        converters = [node for steps in self._steps.values() for node in steps if node.kind == "to_stream"]
+        return {node: self._window_events.marking(node) for node in converters} | {
+            sink: self._collecting(sink) for sink in self.sinks
+        }
+
+    def _has_step(self, sinks: Collection[Node], *kinds: str) -> bool:
+        return any(node.kind in kinds for sink in sinks for node in self._steps[sink])
+
+    def _collecting(self, sink: Node) -> Callable[[Task], Operate]:
+        open_sink, has_window_events = sink.open, self._has_step([sink], "to_stream")
+
+        def collect(record: Record) -> None:
+            if not has_window_events and record.key is not None:
+                self._results.setdefault(record.topic, {})[record.key] = record
+            elif not self._window_events.add(sink, record):
+                self._report(repr(record.topic), "its records do not show which row they belong to")
 
         def open(task: Task) -> Operate:
             write = open_sink(task)
@@ -41,50 +100,101 @@ class Publication:
                 count = len(task.sends)
                 write(rows)
                 for topic, keys, values, times, _, headers in task.sends[count:]:
+                    self.writers.setdefault(topic, set()).add(sink)
                     timestamps = [times] * len(keys) if isinstance(times, int) else times
-                    results = zip(values, timestamps, headers or [()] * len(keys), strict=True)
-                    pairs = zip(keys, results, strict=True)
-                    self.results.setdefault(topic, {}).update((k, r) for k, r in pairs if k is not None)
+                    for key, value, time, own in zip(
+                        keys, values, timestamps, headers or [()] * len(keys), strict=True
+                    ):
+                        collect(Record(topic, timestamp=time, key=key, value=value, headers=tuple(own or ())))
 
             return operate
 
         return open
 
-    def first_window_ms(self, topic: str) -> int | None:
-        """Return the start of the earliest window among a topic's results."""
-        return min(_window_starts(self.results.get(topic, {})).values(), default=None)
+    def write(self, manifest: Manifest, cutoffs: Mapping[str, Cutoff]) -> None:
+        """Make the topics agree with the results. `cutoffs` has the windows of each store that are left alone."""
+        program, cluster = self._program, self._program.cluster
+        shared = {
+            node.detail for node in program.topology.nodes if node.kind == "to" and node not in self.sinks
+        }
+        for topic, sinks in sorted(self.writers.items()):
+            stores = [node.store.name for node in upstream_of(sinks) if node.store]
+            cutoff = max((cutoffs[name] for name in stores if name in cutoffs), default=None)
+            if cutoff and not any(
+                node.store and node.store.windows for sink in sinks for node in self._steps[sink]
+            ):
+                cutoff = cutoff._replace(end_ms=-1)  # only a key can show that such a row belongs to a window
+            is_shared = repr(topic) in shared
+            may_delete = self._deletion_rule(topic, manifest, stores, is_shared)
+            records, has_stale = self._corrections(topic, may_delete, cutoff)
+            has_stale = has_stale and self._has_step(sinks, "rekey", "process", "convert_keys")
+            if self._has_step(sinks, "to_stream"):
+                events, has_stale = self._window_events.corrections(cluster, topic, cutoff)
+                records += events
+            if has_stale and not is_shared:
+                self._report(
+                    repr(topic), "the rows that no longer have a result cannot be deleted by their keys"
+                )
+            with cluster.producer(**any_size(cluster)) as producer:
+                for record in records:
+                    producer.send(
+                        topic, record.value, record.key, headers=record.headers, timestamp=record.timestamp
+                    )
+                producer.flush()
 
-    def write(
-        self, cluster: Cluster, topic: str, deletable: Collection[bytes] | None, since_ms: int | None
-    ) -> None:
-        """Make a topic agree with the results, and delete its other keys.
+    def _deletion_rule(
+        self, topic: str, manifest: Manifest, stores: list[str], is_shared: bool
+    ) -> Callable[[bytes], bool]:
+        """Return whether a key without a result may be deleted. Only a query owns its output, and may delete any.
 
-        Args:
-            deletable: The only keys that may be deleted, or None for all.
-            since_ms: If given, the windows that start at or after this time may be deleted too.
+        An application deletes the keys of its old stores. Those have evicted their old windows, which are therefore
+        recognized by their keys, unless another sink shares the topic or their input may have been deleted.
         """
-        results = self.results.get(topic, {})
+        program, sinks = self._program, self.writers[topic]
+        if program.hooks.is_sql or self._has_step(sinks, "to_stream"):
+            return lambda key: program.hooks.is_sql
+        old_keys = result_keys(program.cluster, program.name, stores)
+        tables = manifest.stores.keys() & {name for sink in sinks for name in tables_written_by(sink)}
+        is_named = any(sink.detail == repr(topic) for sink in sinks)
+        if (
+            is_shared
+            or not is_named
+            or not any(has_windows(manifest.stores[name].signature) for name in tables)
+        ):
+            return old_keys.__contains__
+        since_ms = 0
+        if any(
+            manifest.inputs[name].first_offsets
+            for name in manifest.inputs.keys() & topics_of(upstream_of(sinks))
+        ):
+            starts = map(window_start, self._results.get(topic, {}))
+            since_ms = min((start_ms for start_ms in starts if start_ms is not None), default=UNLIMITED)
+        return lambda key: (
+            key in old_keys or ((start_ms := window_start(key)) is not None and start_ms >= since_ms)
+        )
+
+    def _corrections(
+        self, topic: str, may_delete: Callable[[bytes], bool], cutoff: Cutoff | None
+    ) -> tuple[list[Record], bool]:
+        """Return the records that make a topic agree with the results, and whether it keeps keys without one."""
+        results = self._results.get(topic, {})
         written: dict[bytes | None, tuple[bytes | None, int]] = {}
-        for part in read_committed(cluster, topic, {}, ("key", "value", "timestamp")):
-            records = zip(part.values or (), part.timestamps or (), strict=True)
-            written.update(zip(part.keys or (), records, strict=True))
-        if deletable is not None and since_ms is not None:
-            starts = _window_starts(written)
-            deletable = {*deletable, *(key for key, start_ms in starts.items() if start_ms >= since_ms)}
-        with cluster.producer(**any_size(cluster)) as producer:
-            for key, (value, timestamp) in written.items():
-                is_stale = value is not None and key is not None and key not in results
-                if is_stale and (deletable is None or key in deletable):
-                    producer.send(topic, None, key=key, timestamp=timestamp)  # must not advance readers' time
-            for key, (value, timestamp, headers) in results.items():
-                if value != written.get(key, (None, 0))[0]:
-                    producer.send(topic, value, key=key, headers=headers, timestamp=timestamp)
-            producer.flush()
-
-
-def _window_starts(keys: Collection[bytes | None]) -> dict[bytes, int]:
-    """Return the start time in each key that names a window."""
-    return {key: int(match[1]) for key in keys if key and (match := _WINDOW_START.search(key))}
+        for part in read_committed(self._program.cluster, topic, {}, ("key", "value", "timestamp")):
+            rows = zip(part.values or (), part.timestamps or (), strict=True)
+            written.update(zip(part.keys or (), rows, strict=True))
+        records = [
+            Record(topic, timestamp=timestamp, key=key)  # a later timestamp would advance readers' time
+            for key, (value, timestamp) in written.items()
+            if value is not None and key is not None and key not in results
+        ]
+        records += [
+            record for key, record in results.items() if record.value != written.get(key, (None, 0))[0]
+        ]
+        records = [
+            record for record in records if not (cutoff and cutoff.covers(record.key, record.timestamp))
+        ]
+        allowed = [record for record in records if record.key in results or may_delete(record.key)]
+        return allowed, len(allowed) < len(records)
 
 
 def result_keys(cluster: Cluster, application: str, stores: Collection[str]) -> set[bytes]:

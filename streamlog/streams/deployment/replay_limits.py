@@ -30,7 +30,7 @@ class Obstacle(NamedTuple):
     @property
     def advice(self) -> str:
         if self.topic is None:
-            return "Give the store another name, or start over with app.reset()"
+            return "Give the store another name, or start over with app.reset(), from the input that remains"
         return (
             f"To rebuild it from the remaining records, first call app.accept({self.topic!r}) (streamlog streams "
             f"accept PROGRAM {self.topic})"
@@ -57,6 +57,13 @@ def find_obstacle(
         changes_state = node.kind == EVERY and not nodes.isdisjoint(node.parents)
         if changes_state or (node in nodes and (node.kind in (EVERY, CLOCK) or node.idle_ms)):
             return Obstacle(f"the effects of {node!r} cannot be repeated")
+    return missing_input(program, cluster, parts, facts, nodes)
+
+
+def missing_input(
+    program: Program, cluster: Cluster, parts: Parts, facts: Facts, nodes: set[Node]
+) -> Obstacle | None:
+    """Return the first input of some steps that has lost records which they have processed."""
     inputs = known_manifest(parts, facts).inputs
     for source in (node for node in program.topology.nodes if node in nodes and node.topic is not None):
         topic = str(source.topic)

@@ -14,6 +14,7 @@ only one of them succeeds, and the others find that nothing is left to do.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -39,6 +40,7 @@ from streamlog.streams.tasks.watermarks import clock_key
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.producing.producer import Producer
     from streamlog.streams.deployment.changes import StoreChange
     from streamlog.streams.deployment.parts import Parts
     from streamlog.streams.program import Program
@@ -76,19 +78,31 @@ def _is_upgraded(
     )
 
 
-def _upgrade(
-    program: Program, cluster: Cluster, parts: Parts, changes: Mapping[str, StoreChange], manifest: Manifest
-) -> None:
-    application, options = program.name, {"transaction_timeout_ms": TIMEOUT_MS, **any_size(cluster)}
-    renamed = [change.was for name, change in changes.items() if change.was != name]
+@contextmanager
+def upgrading(
+    cluster: Cluster, application: str
+) -> Iterator[tuple[Producer, dict[TopicPartition, OffsetAndMetadata]]]:
+    """Open a transaction that fences other upgrades. Yield its producer, and a dict for the offsets to commit."""
+    options = {"transaction_timeout_ms": TIMEOUT_MS, **any_size(cluster)}
     with (
         cluster.consumer(group_id=application, enable_auto_commit=False) as consumer,
         cluster.producer(transactional_id=f"{application}-upgrade", **options) as producer,
         producer.transaction() as transaction,
     ):
+        offsets: dict[TopicPartition, OffsetAndMetadata] = {}
+        yield producer, offsets
+        if offsets:
+            transaction.commit_offsets(consumer, offsets)
+
+
+def _upgrade(
+    program: Program, cluster: Cluster, parts: Parts, changes: Mapping[str, StoreChange], manifest: Manifest
+) -> None:
+    application = program.name
+    renamed = [change.was for name, change in changes.items() if change.was != name]
+    with upgrading(cluster, application) as (producer, offsets):
         if _is_upgraded(cluster, application, parts, changes):
             return
-        offsets: dict[TopicPartition, OffsetAndMetadata] = {}
         partials = dict(manifest.partials)
         for name, change in changes.items():
             times = stream_times(program, cluster, parts, name, change, offsets)
@@ -114,8 +128,6 @@ def _upgrade(
         }
         for key, value in entries.items():
             producer.send(stores_topic(application), value, key=key.encode())
-        if offsets:
-            transaction.commit_offsets(consumer, offsets)
     for was in renamed:
         cluster.delete_topic(changelog_topic(application, was))
 
@@ -208,7 +220,7 @@ def _changelog_records(
     limit = size_limit(cluster, target) or 2 * FRAGMENT_BYTES_MAX
     for partition, (entries, large_values) in read_changelog(cluster, source.name).items():
         if change.rearrangement is not None:
-            entries = _rearranged(program, name, entries, change.rearrangement)
+            entries = rearranged(program, name, entries, change.rearrangement)
         tombstones: Entries = {
             key: (None, time)
             for key, (_, time) in entries.items()
@@ -236,7 +248,7 @@ def read_changelog(cluster: Cluster, topic: str) -> dict[int, tuple[Entries, Lar
     return partitions
 
 
-def _rearranged(program: Program, name: str, entries: Entries, rearrange: Rearrangement) -> Entries:
+def rearranged(program: Program, name: str, entries: Entries, rearrange: Rearrangement) -> Entries:
     """Convert the entries of an aggregation. Those that are no longer needed get the value None."""
     spec, _ = program.topology.stores[name]
     format, has_boxes = spec.format.exact, isinstance(spec.windows, KeyWindows)

@@ -22,6 +22,7 @@ from streamlog.errors.wording import plural
 from streamlog.record import NO_OFFSET, Record, TopicPartition
 from streamlog.runtime.limited_log import LimitedLog
 from streamlog.streams.rows.async_calls import resolved
+from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.event_time import format_time
 from streamlog.streams.rows.typedefs import OnError
 
@@ -67,6 +68,8 @@ class Faults:
         """The number of records dropped because an aggregation, table or join requires a key."""
         self.late = 0
         """The number of records that arrived after all their windows had closed."""
+        self.has_matched: dict[object, bool] = {}
+        """For each join with a table that has got records, whether any of them has found a row."""
         self._dropped_late: dict[str, tuple[int, int]] = {}
         """The number of late records that the current batch has dropped, and the stream time, by step."""
 
@@ -187,6 +190,11 @@ class Faults:
 
     def leave_ungrouped(self, count: int) -> None:
         """Take note of new rows that an aggregation ignores because their group is None."""
+
+    def note_lookups(self, join: object, rows: Sequence[object]) -> None:
+        """Take note of the row, or None, that each of some lookups has found."""
+        if rows and not self.has_matched.get(join):
+            self.has_matched[join] = types_in(rows) != {type(None)}
 
     def drop(self, count: int) -> None:
         self.dropped += count

@@ -11,7 +11,8 @@ For each group of topics that must be co-partitioned (see `copartition_groups`):
 
 Invariants:
  1. State never changes partition. An origin is *pinned* once its records have reached a store. A pinned input
-    is not repartitioned, and a pinned repartition topic keeps its partitioner, by default CRC-32.
+    is repartitioned only to keep its keys in place (see `added_partitions`), and a pinned
+    repartition topic keeps its partitioner, by default CRC-32.
  2. Every choice that state or the set of topics depends on is recorded before it takes effect (see
     `decisions`), so all processes and later runs make the same choice.
 """
@@ -73,11 +74,12 @@ class InputDecision(msgspec.Struct, frozen=True):
 def restore_input_moves(program: Program, cluster: Cluster) -> Decisions:
     """Insert the repartition steps that earlier runs decided on, and return all recorded decisions."""
     decisions = Decisions(program, cluster)
-    _apply(program, decisions)
+    apply_input_moves(program, decisions)
     return decisions
 
 
-def _apply(program: Program, decisions: Decisions) -> None:
+def apply_input_moves(program: Program, decisions: Decisions) -> None:
+    """Insert the repartition steps that some decisions name."""
     partitions: dict[str, int] = {}
     for key, value in decisions.values.items():
         if key.startswith(INPUTS):
@@ -101,7 +103,7 @@ class Copartitioning:
                 self._decisions.catch_up()
             else:
                 self._decisions.propose(proposals)
-            _apply(program, self._decisions)
+            apply_input_moves(program, self._decisions)
             groups = self._find_groups()
         self._samples.clear()
         self._groups_of_input: dict[str, list[CopartitionGroup]] = {}
@@ -339,5 +341,5 @@ class Copartitioning:
             remedy=f"Write them with the same partitioner, or add .repartition({count}) after each input (for a "
             f"table: app.stream(topic).repartition({count}).to_table()). Alternatively, stop the application "
             "and call app.reset(); the next run then repartitions the inputs that need it and recomputes all "
-            "results",
+            "results from the input that remains",
         )

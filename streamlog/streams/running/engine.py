@@ -162,6 +162,7 @@ class Engine:
         self.restoring: Task | None = None
         self.readable: list[Task] = []
         self._has_been_assigned = False
+        self._move_names = program.topology.move_names
         self._traffic = EngineMetrics(self)
         run.profile = self._traffic.profile
         if run.disks is not None:
@@ -295,9 +296,17 @@ class Engine:
         }
         self.tasks, self.batches_applied = {}, self.batches_sent
         if self._recovery is Recovery.REPLAN:
-            plans = plan_topology(self.program, self.cluster)
-            self._deployment = checked_deployment(self.program, self.cluster, plans)
-            self._use(plans)
+            if self._deployment is not None:  # a rebuild keeps the steps of its application
+                self._deployment = checked_deployment(self.program, self.cluster)
+            has_new_steps = self.program.topology.move_names != self._move_names
+            if has_new_steps:
+                self._copartitioning = Copartitioning(self.program, self.cluster)
+            self._use(plan_topology(self.program, self.cluster))
+            if has_new_steps:
+                self._traffic.close()
+                self._traffic = EngineMetrics(self)
+                self.program.run.profile = self._traffic.profile
+                self._move_names = self.program.topology.move_names
             self._recovery, self._timers_due = Recovery.RESTORE, {}
         self._open()
 

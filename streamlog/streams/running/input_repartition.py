@@ -12,7 +12,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from streamlog.streams.rows.topology import Node, RepartitionNode, Topology
-from streamlog.streams.steps.repartition import moved
+from streamlog.streams.steps.repartition import repartition_node
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -47,16 +47,21 @@ def set_input_moves(program: Program, partitions: Mapping[str, int]) -> None:
         partitions: The partition count of each step to insert, by its name in `input_move_names`.
     """
     topology = program.topology
+    kept = set()  # a running engine refers to these
     for move in [node for node in topology.nodes if isinstance(node, RepartitionNode) and node.is_automatic]:
-        topology.nodes.remove(move)
-        _reconnect(topology, move, move.parents[0])
+        (source,) = move.parents
+        is_only_reader = all(node is move or source not in node.parents for node in topology.nodes)
+        if is_only_reader and partitions.get(move.name) == move.asked_partitions:
+            kept.add(source)
+        else:
+            topology.nodes.remove(move)
+            _reconnect(topology, move, source)
     for source, name in input_move_names(topology).items():
-        if name in partitions:
+        if name in partitions and source not in kept:
             stream = program.stream(source, program.format(None, "key"), source.format)
-            inserted = moved(stream, partitions[name], name).node
-            assert isinstance(inserted, RepartitionNode)
+            inserted = repartition_node(stream, partitions[name], name)
             inserted.is_automatic = True
-            topology.nodes.remove(inserted)
+            topology.name_move(inserted)
             _reconnect(topology, source, inserted)
             topology.nodes.insert(topology.nodes.index(source) + 1, inserted)
     topology.choose_table_logs()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from streamlog.errors import ConfigError, UnknownTopicOrPartitionError
 from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.rows.topology import Subtopology
-from streamlog.streams.running.copartitioning import restore_input_moves
+from streamlog.streams.running.added_partitions import keep_state, preview_kept_state
 from streamlog.streams.running.topics import input_topics, partition_counts
 
 if TYPE_CHECKING:
@@ -39,15 +39,14 @@ def plan_topology(program: Program, cluster: Cluster) -> list[Subtopology]:
 def deployment_of(program: Program, cluster: Cluster, plans: list[Subtopology] | None = None) -> Deployment:
     """Survey the cluster without changing it. A running program passes its `plans`."""
     if plans is None:
-        restore_input_moves(program, cluster)
+        preview_kept_state(program, cluster)
         plans = plan_topology(program, cluster)
     return Deployment(program, cluster, plans)
 
 
-def checked_deployment(
-    program: Program, cluster: Cluster, plans: list[Subtopology] | None = None
-) -> Deployment:
+def checked_deployment(program: Program, cluster: Cluster) -> Deployment:
     """Return the deployment of a program that is about to run, or raise TopologyChangedError."""
-    deployment = deployment_of(program, cluster, plans)
+    keep_state(program, cluster)
+    deployment = deployment_of(program, cluster, plan_topology(program, cluster))
     deployment.check()
     return deployment

@@ -56,6 +56,8 @@ class Profile:
         """Committed batches that `_summarize` has not seen yet."""
         self._unchanged_topics: dict[Node, str] = {}
         """The sources that pass on everything they read and need no measuring, with their topics."""
+        self._parents = {node: node.parents for node in engine.program.topology.nodes}
+        """A copy, because a step is inserted when an input gains partitions."""
         self._indexes = {node: 2 * number for number, node in enumerate(engine.program.topology.nodes)}
         self._totals = [0] * (2 * len(self._indexes))
         """For each node, its time in nanoseconds followed by its number of output records."""
@@ -215,14 +217,14 @@ class Profile:
         elif node.kind == "branch":
             records_in = self._output(node)
         else:
-            records_in = sum(map(self._output, node.parents))
+            records_in = sum(map(self._output, self._parents[node]))
         return StepReport(
             step_name(node), records_in, self._output(node), self._committed_totals[self._indexes[node]] / 1e9
         )
 
     def _output(self, node: Node) -> int:
         if _is_inline(node):
-            return self._output(node.parents[0])
+            return self._output(self._parents[node][0])
         if node in self._unchanged_topics:
             return self._read[self._unchanged_topics[node]]
         if node.kind == "split":

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.errors import (
     ConfigError,
     GroupIdNotFoundError,
@@ -28,10 +29,10 @@ from streamlog.errors import (
 from streamlog.record import TopicPartition
 from streamlog.streams.deployment.acceptance import accept
 from streamlog.streams.deployment.changelog_swap import finish_swap, swap_changelogs
-from streamlog.streams.deployment.changes import has_windows
 from streamlog.streams.deployment.comparison import known_manifest, retire, store_changes
 from streamlog.streams.deployment.findings import Kind, refusal
 from streamlog.streams.deployment.future_times import corrected_times
+from streamlog.streams.deployment.incomplete_windows import find_cutoff, keep_old_windows
 from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.deployment.manifest import (
     EVICTED,
@@ -43,8 +44,7 @@ from streamlog.streams.deployment.manifest import (
     read_recorded,
     write_recorded,
 )
-from streamlog.streams.deployment.parts import tables_written_by
-from streamlog.streams.deployment.publishing import Publication, result_keys
+from streamlog.streams.deployment.publishing import Publication
 from streamlog.streams.deployment.replay_limits import find_obstacle, rebuilt_together
 from streamlog.streams.deployment.survey import count_records, other_owners, repartition_topics
 from streamlog.streams.deployment.upgrade import stream_times
@@ -63,6 +63,7 @@ from streamlog.streams.rows.topology import (
     topics_of,
     upstream_of,
 )
+from streamlog.streams.running.added_partitions import keep_state
 from streamlog.streams.running.copartitioning import Copartitioning, restore_input_moves
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.main_loop import run
@@ -91,6 +92,16 @@ def accept_finding(program: Program, name: str, was: str | None) -> None:
     """Implement `app.accept`."""
     _check_stopped(program, "accept a change")
     accept(program, deployment_of(program, program.cluster), name, was)
+
+
+def warn_of_loss(program: Program) -> None:
+    """Warn if a full reset is about to delete results that cannot be computed again."""
+    _check_stopped(program, "reset it")
+    with suppress(ConfigError, UnknownTopicOrPartitionError):  # a program that cannot run can still be reset
+        if loss := deployment_of(program, program.cluster).reset_loss():
+            pitfalls.warn(
+                "reset-loses-results", program.subject, f"its new results will be incomplete: {loss}", count=0
+            )
 
 
 def reset(program: Program, store: str | None, publish: bool = False) -> None:
@@ -146,6 +157,7 @@ def rebuild(
         is_alone: Whether the stores after the named ones are known to stay right.
     """
     cluster, subject = program.cluster, f"store {stores[0]!r}" if stores else program.subject
+    keep_state(program, cluster)
     deployment = deployment_of(program, cluster)
     blocking = (Kind.OWNER, Kind.PARTITIONS, Kind.POSITION, Kind.RECREATED)
     if findings := tuple(finding for finding in deployment.plan().findings if finding.kind in blocking):
@@ -157,11 +169,8 @@ def rebuild(
     names = sorted(stores) if is_alone else names
     ends = _end_offsets(cluster, joined)
     lasts = [program.topology.stores[name][1] for name in names]
-    sinks = [
-        node
-        for node in program.topology.nodes
-        if publish and node.kind == "to" and (parts.is_sql or set(tables_written_by(node)) & set(names))
-    ]
+    publication = Publication(program, names, publish)
+    sinks, changes = publication.sinks, store_changes(parts, facts)
     if obstacle := find_obstacle(program, cluster, parts, facts, upstream_of([*lasts, *sinks])):
         message = f"cannot rebuild {subject}, because {obstacle.reason}. {obstacle.advice}"
         raise TopologyChangedError(message, store=stores[0] if stores else None)
@@ -178,17 +187,13 @@ def rebuild(
         again.options = msgspec.structs.replace(program.options, on_error="skip", dead_letters=None)
     # Published results are those of the new version. Otherwise it must continue where the old one has emitted.
     graces = {
-        name: change
-        for name, change in store_changes(parts, facts).items()
-        if name in names and change.grace_ms and not sinks
+        name: change for name, change in changes.items() if name in names and change.grace_ms and not sinks
     }
     _delete(again, cluster, part.stores)  # left over from an interrupted reset
-    publication = Publication()
-    opens = {
-        node: _open_nothing for node in part.nodes if node.kind == "peek"
-    }  # their effects must not repeat
+    # The effects of `peek` must not repeat.
+    opens = {node: _open_nothing for node in part.nodes if node.kind == "peek"}
     with (
-        _opened_by(opens | {sink: publication.collecting(sink) for sink in sinks}),
+        _opened_by(opens | publication.opens()),
         _keeping_longer(program, {name: -change.grace_ms for name, change in graces.items()}),
     ):
         again.run.engine = engine = ReplayEngine(again, cluster, {**committed, **ends}, copartitioning)
@@ -196,24 +201,36 @@ def rebuild(
     if engine.stopping:
         raise KeyboardInterrupt(f"the rebuild of {subject} was stopped, and has changed nothing")
     _check_unchanged(program, committed)
-    if sinks:
-        _publish(program, publication, sinks, part, engine.plans, manifest)
-        manifest.outputs.update(
-            (name, parts.outputs[name]) for name in parts.outputs.keys() & map(repr, sinks)
-        )
+    _check_lookups(program, engine, manifest, names)
+    cutoffs = {name: cutoff for name in names if (cutoff := find_cutoff(program, manifest, name))}
+    make_computed_outputs(program, cluster, engine.plans, set(publication.writers))
+    publication.write(manifest, cutoffs)
+    manifest.outputs.update((name, parts.outputs[name]) for name in parts.outputs.keys() & map(repr, sinks))
     offsets = corrected_times(program, again)
     for name, change in graces.items():
         stream_times(program, cluster, parts, name, change, offsets)
     if sources := {name: changelog_topic(again.name, name) for name in names}:
+        for name, cutoff in cutoffs.items():
+            keep_old_windows(program, name, changes.get(name), cutoff, sources[name])
         progress = [(*tp, commit.offset, commit.metadata) for tp, commit in offsets.items()]
         swap = Swap(sources, _with_rebuilt(manifest, deployment, names), skipped, progress)
         swap_changelogs(cluster, program.name, swap)
-        evictions: dict[str, object] = {
-            EVICTED + name: -1 if name in engine.evicting else None for name in names
+        evictions = {
+            EVICTED + name: -1 if name in engine.evicting else None for name in sources.keys() - cutoffs
         }
-        write_recorded(cluster, program.name, evictions)
+        write_recorded(cluster, program.name, {**evictions})
         delete_unused_files(program, cluster)
     _delete(again, cluster, part.stores)
+
+
+def has_replayable_input(program: Program) -> bool:
+    """Return whether the inputs still have any record that the application has processed."""
+    cluster = program.cluster
+    return any(
+        tp.topic in program.topology.inputs
+        and offset > cluster.topic(tp.topic)[tp.partition].log_start_offset
+        for tp, offset in cluster.consumer_group(program.name).offsets().items()
+    )
 
 
 def _check_unchanged(program: Program, committed: Mapping[TopicPartition, int]) -> None:
@@ -222,33 +239,30 @@ def _check_unchanged(program: Program, committed: Mapping[TopicPartition, int]) 
         raise IllegalStateError(f"application {program.name!r} ran during the rebuild; repeat the rebuild")
 
 
-def _publish(
-    program: Program,
-    publication: Publication,
-    sinks: list[Node],
-    part: Topology,
-    plans: list[Subtopology],
-    manifest: Manifest,
-) -> None:
-    """Write the results of a rebuild. Only a query owns its output, so that it may delete any other key.
-
-    An application deletes the keys of its old stores. Those have evicted their old windows, which are therefore
-    recognized by their keys, unless another sink shares the topic or their input may have been deleted.
-    """
+def _check_lookups(program: Program, engine: Engine, manifest: Manifest, names: list[str]) -> None:
+    """Raise TopologyChangedError if the results of a join in which no record found a row would replace others."""
     cluster = program.cluster
-    make_computed_outputs(program, cluster, plans, set(publication.results))
-    deletable = None if program.hooks.is_sql else result_keys(cluster, program.name, part.stores)
-    named = {topic for topic in program.outputs for sink in sinks if sink.detail == repr(topic)}
-    shared = {node.detail for node in program.topology.nodes if node.kind == "to" and node not in sinks}
-    windowed = {name for name, store in manifest.stores.items() if has_windows(store.signature)}
-    had_windows = {sink.detail for sink in sinks if windowed.intersection(tables_written_by(sink))}
-    inputs = [manifest.inputs[topic] for topic in manifest.inputs.keys() & part.inputs]
-    is_complete = not any(known.first_offsets for known in inputs)
-    for topic in sorted({*publication.results, *named}.intersection(cluster.topics)):
-        since_ms = 0 if is_complete else publication.first_window_ms(topic)
-        publication.write(
-            cluster, topic, deletable, since_ms if repr(topic) in had_windows - shared else None
-        )
+    changelogs = {changelog_topic(program.name, name): program.topology.stores[name][1] for name in names}
+    for join in (node for node in program.topology.nodes if engine.faults.has_matched.get(node) is False):
+        tables = [manifest.inputs.get(topic) for topic in topics_of(upstream_of(join.parents[1:]))]
+        if join.kind == "left_join" and all(known and not known.may_be_compacted for known in tables):
+            continue  # it has results regardless, and its table is as it was
+        later = [
+            topic
+            for topic, node in changelogs.items()
+            if join in upstream_of([node]) and topic in cluster.topics
+        ]
+        if any(count_records(cluster, topic, {}) for topic in later):
+            advice = (
+                "create a table that joins (SELECT * FROM name)"
+                if program.hooks.is_sql
+                else "join app.global_table(topic) and rebuild again"
+            )
+            raise TopologyChangedError(
+                f"the rebuild of {program.subject} was stopped, and has changed nothing: no record found a row in "
+                f"{join!r:.200}. A record sees a table as of its own time, and those rows may be gone. To use the "
+                f"current rows, {advice}"
+            )
 
 
 def _rebuilt_with_new_inputs(

@@ -17,7 +17,13 @@ if TYPE_CHECKING:
 
 
 def moved(stream: AnyStream, partitions: int | None = None, name: str | None = None) -> AnyStream:
-    """Repartition a stream.
+    """Repartition a stream."""
+    node = stream.program.add(repartition_node(stream, partitions, name))
+    return stream.program.stream(node, stream.key_format, stream.value_format)
+
+
+def repartition_node(stream: AnyStream, partitions: int | None, name: str | None) -> RepartitionNode:
+    """Create the step that repartitions a stream.
 
     Values are sent in their named format. Without one, they keep their types if a later step reads them, and
     are otherwise sent as the bytes that a sink would write.
@@ -56,8 +62,7 @@ def moved(stream: AnyStream, partitions: int | None = None, name: str | None = N
     )
     node.asks = frozenset() if is_named else frozenset({VALUES})
     node.reuses_bytes, node.arguments = is_named, described(partitions=partitions)
-    program.add(node)
-    return program.stream(node, stream.key_format, stream.value_format)
+    return node
 
 
 def settled(stream: AnyStream) -> AnyStream:

@@ -253,7 +253,9 @@ class Life:
             self.deploy(self.previous)
         elif can_accept and self.random.random() < 0.6:
             self.accept_loss(app, finding.name)
-        elif "rebuild" in finding.remedies:
+        elif "rebuild" in finding.remedies or (
+            finding.remedies == ("accept",) and "To rebuild it" in finding.problem
+        ):
             self.rebuild(app, finding.name)
         else:
             assert "reset" in finding.remedies

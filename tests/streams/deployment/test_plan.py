@@ -296,16 +296,17 @@ def test_recreated_table_topic_needs_a_reset(cluster):
     assert rows(run(cluster, by_page), "n") == {"/cart": 6}
 
 
-def test_added_partitions_stop_a_running_application_and_a_reset_reunites_the_keys(cluster):
+def test_running_application_survives_added_partitions_and_a_reset_uses_them(cluster):
     send(cluster)
     app = built(cluster, counting)
-    with pytest.raises(TopologyChangedError, match="now has 5 partitions instead of 2"), app:
+    with app:
         until(lambda: rows(app, "n") == each(1))
         cluster.topic("clicks").add_partitions(5)
         send(cluster)
-        until(lambda: app.error is not None)
+        until(lambda: rows(app, "n") == each(2))
     app.reset()
     assert rows(run(cluster, counting), "n") == each(2)
+    assert len(cluster.topic("app-n-changelog")) == 5
 
 
 def test_state_from_a_release_without_manifests_resumes(cluster):
@@ -411,7 +412,7 @@ def test_query_gets_advice_in_terms_of_sql(cluster):
     cluster.sql("CREATE STREAM visits (id STRING KEY, page STRING) WITH (partitions=2)")
     for statement in (create, insert, "SELECT * FROM totals", "PAUSE totals"):
         cluster.sql(statement)
-    cluster.topic("visits").add_partitions(5)
+    cluster.topic(next(topic for topic in cluster.topics if topic.endswith("-changelog"))).add_partitions(5)
     cluster.sql(insert)
     with pytest.raises(StreamlogError, match="DROP its stream or table") as caught:
         cluster.sql("RESUME totals")
@@ -511,7 +512,7 @@ def test_changelog_without_offsets_or_records_of_a_deployment_is_refused(cluster
     assert refused(cluster, counting)[1] == ["offsets lost"]
 
 
-def test_join_after_a_repartitioning_needs_a_reset_when_both_inputs_grow(cluster):
+def test_join_after_a_repartitioning_keeps_its_state_when_both_inputs_grow(cluster):
     def build(app, clicks):
         joining(app, clicks.rekey(col.user))
 
@@ -520,10 +521,8 @@ def test_join_after_a_repartitioning_needs_a_reset_when_both_inputs_grow(cluster
     run(cluster, build)
     for topic in ("clicks", "users"):
         cluster.topic(topic).add_partitions(3)
-    app, kinds = refused(cluster, build)
-    assert set(kinds) == {"partitions added"}
-    app.reset()
-    assert rows(run(cluster, build), "n") == each(5)
+    send(cluster)
+    assert rows(run(cluster, build), "n") == each(10)
 
 
 def test_deleted_output_is_created_again_with_a_warning(cluster, caplog):

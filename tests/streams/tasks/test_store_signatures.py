@@ -49,23 +49,6 @@ def test_unused_stores_are_listed_and_kept(cluster):
     assert "app-old-changelog" in cluster.topics
 
 
-def test_added_partitions_are_rejected_if_keys_would_lose_their_state(cluster):
-    def by_key(clicks):
-        clicks.group_by_key().count("by-key")
-
-    def moved(clicks):
-        clicks.group_by(col.page).count("moved")
-
-    run(cluster, by_key)
-    run(cluster, moved)
-    cluster.topic("in").add_partitions(3)
-    with pytest.raises(
-        TopologyChangedError, match=r"(?s)'in' now has 3 partitions instead of 2.*app.reset\(\)"
-    ):
-        run(cluster, by_key)
-    run(cluster, moved)  # the repartition topic keeps its partition count
-
-
 PROGRAM = """
 import functools, streamlog
 from streamlog.streams import Streams, col

@@ -281,7 +281,7 @@ def flow_of(
         app.program.table_topics.add(source.name)
         if side.keys.captured_table is not None:
             stream = stream.process(_of_table(source.declared_name, side.keys.captured_table), value="bytes")
-    moves = partitions not in (None, source.partitions)
+    moves = partitions not in (None, source.joined_partitions)
     converts = _needs_plain_keys(side, is_joined=key is not None) or (side.respells_keys and keeps)
     if converts or not keeps:
         side = msgspec.structs.replace(side, checks_keys=False)
@@ -308,7 +308,7 @@ def flow_of(
         if not (converts or rewrites_keys):
             app.program.declare_input(source.name, store=store)
     keys = frozenset([key or side.key or ""] if side.is_keyed else ())
-    return RowFlow(of, schema, side.is_table, keys, None if moves else source.partitions)
+    return RowFlow(of, schema, side.is_table, keys, None if moves else source.joined_partitions)
 
 
 def count_tombstones(flow: RowFlow, sides: Sequence[QuerySource]) -> None:
@@ -401,7 +401,7 @@ class RowDecoder:
         ):
             what = (
                 f"{MISREAD}the key of {self._side.source.name}, which this query compares as bytes; if its "
-                "spellings differ, DROP the query and create it again"
+                "spellings differ, DROP the query with DELETE TOPIC and create it again"
             )
             report_nulls(what, len(rows), keys[rows[0]], _position(batch, rows[0]))
 

@@ -15,7 +15,7 @@ from streamlog.streams.rows.topology import upstream_of
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.main_loop import run
 from streamlog.streams.running.planning import deployment_of
-from streamlog.streams.running.reset import accept_finding, rebuild, reset
+from streamlog.streams.running.reset import accept_finding, has_replayable_input, rebuild, reset
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -66,8 +66,8 @@ class StoredState:
         for name in dict.fromkeys(finding.name for finding in findings if ACCEPT in finding.remedies):
             accept_finding(self.program, name, None)
 
-    def rebuild(self, allows_loss: bool) -> None:
-        """Compute all stores again, and correct the query's table."""
+    def rebuild(self, allows_loss: bool) -> bool:
+        """Compute all stores again, and correct the query's table. Return False if there was nothing to compute."""
         if (swap := self.deployment().facts.recorded.swap) is not None:
             reset(self.program, min(swap.sources))
         accepted: set[str | None] = set()
@@ -75,8 +75,10 @@ class StoredState:
             accepted.add(obstacle.topic)
             accept_finding(self.program, str(obstacle.topic), None)
         stores = list(self.deployment().parts.stores)
-        if stores or self.owns_table:
-            rebuild(self.program, stores, publish=self.owns_table)
+        if not stores and not self.owns_table:
+            return False
+        rebuild(self.program, stores, publish=self.owns_table)
+        return has_replayable_input(self.program)
 
     def drain(self) -> None:
         """Process the records that wait in repartition topics, without reading more input."""

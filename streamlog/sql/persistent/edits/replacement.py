@@ -113,23 +113,23 @@ class Replacement:
         if conflicts or self.rebuilds:
             self._check_decision(conflicts)
 
-    def apply(self) -> None:
-        """Stop the old query, and prepare its state for the new one."""
+    def apply(self) -> bool:
+        """Stop the old query, and prepare its state for the new one. Return whether anything was computed again."""
         self._context.finish(self._before)
         if not self.is_edited and not self.rebuilds and not self._reloaded:
-            return
+            return False
         with restoring_on_error(self._context, self._before):
             if any(finding.kind is Kind.WAITING for finding in self._new.refusals()):
                 self._old.drain()
             if self.rebuilds:
-                self._new.rebuild(self._decision.allow_loss)
-                return
+                return self._new.rebuild(self._decision.allow_loss)
             if self._old_names:
                 rename_fields(self._context.cluster, self._before.declared.topic, self._old_names)
             if self._reloaded:
                 rebuild(self._new.program, self._reloaded, is_alone=True)
             if self._decision.on_change == ACCEPT:
                 self._new.accept(Kind.CHANGED, Kind.RENAMED, Kind.STALE)
+        return False
 
     def _fail(self, message: str) -> NoReturn:
         raise error_at(self._text, self._statement.at, self._statement.width, message)
@@ -137,7 +137,7 @@ class Replacement:
     def _reject(self, message: str) -> NoReturn:
         """Raise the error for a change that no option makes possible."""
         statement, before = self._statement, self._before
-        drop = f"DROP {statement.kind} {statement.name}{' DELETE TOPIC' if before.query else ''}"
+        drop = f"DROP {before.declared.kind} {statement.name}{' DELETE TOPIC' if before.query else ''}"
         message += f". Run {drop} and create it again, or give the new query another name"
         for topic, count in deleted_input(self._context, self._context.planner.inputs(self._after)).items():
             message += f". It will lack the up to {count:,} records that have been deleted from {topic}"

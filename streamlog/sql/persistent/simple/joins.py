@@ -39,7 +39,7 @@ class JoinedSources:
         self._text, self._plan, self._parameters = text, plan, parameters
         self._joins, self.sides, self._expressions = plan.joins, plan.sides, plan.expressions
         self.table, self.named, self.columns = self, plan.named, plan.columns
-        self.partitions = max(side.source.partitions for side in plan.sides)
+        self.partitions = max(side.source.joined_partitions for side in plan.sides)
         self.topics = list(dict.fromkeys(side.source.name for side in plan.sides))
         self.is_table = all(side.is_table for side in plan.sides)
         self.in_keys: Sequence[str] = ()
@@ -83,7 +83,7 @@ class JoinedSources:
         meeting = flow.partitions if first.is_key and second.is_key else None
         # Repartition the stream instead of the table, so that lookups come after the table's updates.
         if side.is_table and not flow.is_table and meeting is not None:
-            if meeting != (count := side.source.partitions):
+            if meeting != (count := side.source.joined_partitions):
                 flow = replace(flow, of=flow.stream.repartition(count), partitions=count)
             meeting = None
         left, right = flow, self._source(app, number, wanted, meeting)
@@ -118,7 +118,7 @@ class JoinedSources:
         partitions = (
             (first.is_key and left.partitions)
             or (second.is_key and right.partitions)
-            or max(side.source.partitions for side in self.sides[: number + 1])
+            or max(side.source.joined_partitions for side in self.sides[: number + 1])
         )
         is_table, keys = left.is_table and right.is_table, self._plan.keys_after(step)
         return RowFlow(of, schema, is_table, keys, None if is_foreign else partitions)

@@ -157,6 +157,7 @@ def join_global(
                 check.add(1, stored_keys(store))
                 check.check()
             others = entries.values_of(keys)
+            task.faults.note_lookups(node, others)
             if needs_table and has_none(others):
                 task.faults.drop(keys.count(None))
                 rows = rows.where([other is not None for other in others])

@@ -170,6 +170,7 @@ def join_table(
                 rows = rows.where([value is not None for value in rows.shown])
             others = as_of.values(rows.keys, rows.order, changes)
             sample.add(rows.keys, others)
+            task.faults.note_lookups(node, others)
             if condition is not None:
                 others = _satisfying(task, condition, rows, others, node)
             if needs_table and has_none(others):

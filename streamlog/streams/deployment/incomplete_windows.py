@@ -1,0 +1,128 @@
+"""Keep the windows that a rebuild cannot compute, because their input is partly or wholly deleted.
+
+The times of deleted records are not known. They are taken to end at the first remaining record of their partition,
+plus the disorder that is seen after it, up to the grace period.
+"""
+
+from __future__ import annotations
+
+import re
+from operator import sub
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from streamlog import pitfalls
+from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.client.cluster.record_sizes import any_size, size_limit
+from streamlog.columns import Columns
+from streamlog.streams.deployment.upgrade import Entries, newest_changes, read_changelog, rearranged
+from streamlog.streams.rows.batch import running_max
+from streamlog.streams.rows.event_time import format_time
+from streamlog.streams.rows.topology import SourceNode, changelog_topic, reached
+from streamlog.streams.rows.windows import TimeWindows
+from streamlog.streams.steps.sessions import session
+from streamlog.streams.tasks.large_values import FRAGMENT_BYTES_MAX, LargeValues
+from streamlog.streams.tasks.progress import decode_progress
+from streamlog.streams.tasks.store import ChangelogRecords
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streamlog.streams.deployment.changes import StoreChange
+    from streamlog.streams.deployment.manifest import Manifest
+    from streamlog.streams.program import Program
+
+SAMPLED_RECORDS: Final = 10_000
+_WINDOW_START: Final = re.compile(rb"@(\d+)(?:-\d+)?\Z")
+
+
+class Cutoff(NamedTuple):
+    """The latest start that an incomplete window of a store can have, and the end of that window."""
+
+    start_ms: int
+    end_ms: int
+
+    def covers(self, key: bytes, timestamp: int) -> bool:
+        """Return whether a result belongs to an incomplete window. Its timestamp decides if its key has none."""
+        start_ms = window_start(key)
+        return timestamp < self.end_ms if start_ms is None else start_ms <= self.start_ms
+
+
+def window_start(key: bytes) -> int | None:
+    """Return the start time in a key that names a window."""
+    return int(match[1]) if (match := _WINDOW_START.search(key)) else None
+
+
+def find_cutoff(program: Program, manifest: Manifest, store: str) -> Cutoff | None:
+    """Return the cutoff of a windowed store that has results from deleted input, and warn of it."""
+    windows = program.topology.stores[store][0].windows
+    if windows is None or store not in manifest.stores:
+        return None
+    last_ms = max(_last_deleted_times(program, manifest, store, windows.grace_ms), default=-1)
+    if last_ms < 0:
+        return None
+    if isinstance(windows, TimeWindows):
+        cutoff = Cutoff(last_ms, windows.end_ms(windows.starts(last_ms)[-1]))
+    else:  # a session that starts within the gap may continue a deleted one
+        cutoff = Cutoff(
+            last_ms + windows.size_ms * isinstance(windows, session), last_ms + windows.size_ms + 1
+        )
+    message = f"the windows that start up to {format_time(cutoff.start_ms)} are not rebuilt, because input was deleted"
+    pitfalls.warn("windows-not-rebuilt", f"{program.subject}, store {store!r}", message, count=0)
+    return cutoff
+
+
+def _last_deleted_times(program: Program, manifest: Manifest, store: str, grace_ms: int) -> Iterator[int]:
+    """Estimate the highest deleted event time in each partition whose loss the user has accepted."""
+    cluster = program.cluster
+    committed = backend_of(cluster).coordinator.committed(program.name, None)
+    has_changelog = changelog_topic(program.name, store) in cluster.topics
+    for source in reached([program.topology.stores[store][1]], lambda node: node.time_parents):
+        known = manifest.inputs.get(topic := source.topic or "")
+        if not isinstance(source, SourceNode) or known is None or not known.may_be_compacted:
+            continue
+        for number, first in known.first_offsets.items():
+            partition = cluster.topic(topic)[number]
+            if (commit := committed.get(partition.topic_partition)) is None:
+                continue
+            records = [
+                each for each in partition.read(0, SAMPLED_RECORDS) if first <= each.offset < commit.offset
+            ]
+            times = [record.timestamp for record in records]
+            if records and source.time_rule is not None:
+                keys, values, headers = (
+                    [getattr(record, name) for record in records] for name in ("key", "value", "headers")
+                )
+                columns = Columns(topic, number, range(len(records)), times, keys, values, headers)
+                times = source.time_rule.extract(columns, runtime_of(cluster).clock.wall_ms()).times
+            if times := [time for time in times if time >= 0]:
+                yield times[0] + min(grace_ms, max(map(sub, running_max(times, -1), times)))
+            elif (time_ms := decode_progress(commit.metadata, False).time_ms) >= 0:
+                yield time_ms
+            elif has_changelog:  # a task that commits no time has the store's partition with the same number
+                yield newest_changes(cluster, program.name, store).get(number, -1)
+
+
+def keep_old_windows(
+    program: Program, store: str, change: StoreChange | None, cutoff: Cutoff, target: str
+) -> None:
+    """Replace the incomplete windows in the rebuilt changelog `target` by the old ones, if those can be read."""
+    cluster, source = program.cluster, changelog_topic(program.name, store)
+    if source not in cluster.topics or (change is not None and not change.can_accept):
+        return
+    old, new = read_changelog(cluster, source), read_changelog(cluster, target)
+    limit = size_limit(cluster, target) or 2 * FRAGMENT_BYTES_MAX
+    with cluster.producer(**any_size(cluster)) as producer:
+        for partition in sorted(old.keys() | new.keys()):
+            rebuilt, splitter = new.get(partition, ({}, LargeValues()))
+            kept = old[partition][0] if partition in old else {}
+            if change is not None and change.rearrangement is not None:
+                kept = rearranged(program, store, kept, change.rearrangement)
+            entries: Entries = {key: (None, time) for key, (_, time) in rebuilt.items()}
+            entries = {key: entry for key, entry in (entries | kept).items() if cutoff.covers(key, entry[1])}
+            if entries:
+                values, times = map(list, zip(*entries.values(), strict=True))
+                records = splitter.split(ChangelogRecords([*entries], values, times), lambda: limit)
+                producer.send_columns(
+                    target, records.values, records.keys, timestamps=records.timestamps, partition=partition
+                )
+        producer.flush()
