@@ -26,7 +26,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "key-field-added",
         "The class of a store's keys has gained a field, so new records do not join the stored groups.",
-        "Rebuild the store with `app.reset()`, or group by a dict of the stored fields.",
+        "Rebuild the store with `app.reset(store, publish=True)`, or group by a dict of the stored fields.",
     ),
     Pitfall(
         "merged-keys-never-match",

@@ -209,7 +209,7 @@ class SchemaValues(ValueDecoder):
             if what.startswith(CHANGED) and name in self.fixed:
                 raise SerializationError(
                     f"the column {name} was {type} when the query was created, and cannot hold "
-                    f"{given[indexes[0]]!r:.80}; DROP the query and create it again to widen its result"
+                    f"{given[indexes[0]]!r:.80}; DROP the query with DELETE TOPIC and create it again to widen it"
                 )
             report(what, indexes, given)
 

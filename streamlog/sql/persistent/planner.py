@@ -19,8 +19,9 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.rare_fields import find_fractions, find_other_spellings, with_rare_fields
-from streamlog.sql.columns.topic_source import SAMPLE_RECORDS, TopicSource
+from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.formats.described import Reading
+from streamlog.sql.formats.inference import SAMPLE_RECORDS
 from streamlog.sql.functions.registry import user_defined
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
@@ -293,7 +294,7 @@ class Planner:
                 message = f"semantics={KSQLDB!r} is not available for this query, because {obstacle}"
                 raise error_at(text, query.at, query.width, message)
             if before is not None and not semantics.nested_queries:
-                message = f"{before.name} was created by an earlier version; DROP it to give it a query of this form"
+                message = f"{before.name} was created by an earlier version; DROP it with DELETE TOPIC to use this form"
                 raise error_at(text, query.at, query.width, message)
             return NestedQuery(
                 self._cluster, text, query, lambda node: by_name[node.name.upper()], parameters

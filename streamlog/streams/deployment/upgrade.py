@@ -108,8 +108,8 @@ def _upgrade(
             times = stream_times(program, cluster, parts, name, change, offsets)
             evicted = _evicted_starts(program, cluster, name, change)
             if evicted:
-                key = (EVICTED + name).encode()
-                producer.send(stores_topic(application), b"%d" % max(evicted.values()), key=key)
+                key = EVICTED + name
+                producer.send(stores_topic(application), b"%d" % max(evicted.values()), key=key.encode())
             for partition, records in _changelog_records(program, cluster, name, change, times, evicted):
                 keys, values, timestamps, _ = records
                 target = changelog_topic(application, name)

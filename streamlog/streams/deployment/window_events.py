@@ -56,7 +56,13 @@ class WindowEvents:
                     b"-" in (rows.keys[0] or b"").rpartition(b"@")[2]
                 )  # sessions and sliding windows
                 events.headers = [
-                    ((HEADER, b"%d %d %d %b" % (next(self._updates), start_ms, end_ms + is_inclusive, key)),)
+                    (
+                        (
+                            HEADER,
+                            b"%d %d %d %b"
+                            % (next(self._updates), start_ms, end_ms + is_inclusive, key or b""),
+                        ),
+                    )
                     for key, (start_ms, end_ms, _) in zip(rows.keys, events.shown, strict=True)
                 ]
                 return events

@@ -42,7 +42,7 @@ class Faults:
 
     _late_remedy: str | None = None
     idle_remedy: str | None = None
-    _future_remedy = (
+    future_remedy = (
         "To reject such records, pass max_ahead='5m' to app.stream() and on_error='skip' to Streams. Then call "
         "app.reset(store, publish=True) to recover the dropped ones"
     )
@@ -89,7 +89,7 @@ class Faults:
             remedy = self._late_remedy
             if stream_ms > runtime_of(self._cluster).clock.wall_ms() + CLOCK_SKEW_MS:
                 message += f" ({format_time(stream_ms)}), because a record had a time in the future"
-                remedy = self._future_remedy
+                remedy = self.future_remedy
             pitfalls.warn("late-records", self.subject, message, count=count, remedy=remedy)
 
     def finish_run(self) -> None:

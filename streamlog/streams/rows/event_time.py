@@ -58,12 +58,12 @@ class TimeRule:
         times: list[Any] = list(columns.timestamps or ())
         if self._column is not None:
             times = self._select(self._column, columns.values or [], errors)
-        self._check_all(times, errors, wall_ms)
+        self.check_all(times, errors, wall_ms)
         if self._column is not None:
             check_unit(f"topic {columns.topic!r}", times)
         return EventTimes(times, {columns.offsets[index]: error for index, error in errors.items()})
 
-    def _check_all(self, times: list[Any], errors: dict[int, Exception], wall_ms: int) -> None:
+    def check_all(self, times: list[Any], errors: dict[int, Exception], wall_ms: int) -> None:
         """Convert times to milliseconds in place. An invalid one becomes -1, and gets an error under its index."""
         last_ms = LAST_MS if self.max_ahead_ms is None else wall_ms + self.max_ahead_ms
         if types_in(times) != {int} or min(times) < 0 or max(times) > last_ms:

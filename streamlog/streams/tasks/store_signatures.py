@@ -10,7 +10,6 @@ digests of their code. Keys that contain a colon are not store names; see `runni
 from __future__ import annotations
 
 import re
-from difflib import SequenceMatcher
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
@@ -102,6 +101,8 @@ def unused(program: Program) -> list[str]:
 
 def difference(previous: str, current: str) -> str:
     """Describe the first edit that turns one signature into another."""
+    from difflib import SequenceMatcher
+
     old_steps, new_steps = (DECODER.sub("", text).split(THEN) for text in (previous, current))
     for edit, *bounds in SequenceMatcher(None, old_steps, new_steps, autojunk=False).get_opcodes():
         old, new = THEN.join(old_steps[slice(*bounds[:2])]), THEN.join(new_steps[slice(*bounds[2:])])

@@ -164,10 +164,10 @@ class QueryFaults(Faults):
         super().__init__(cluster, name, "skip", topic)
         self.subject = f"query {name}" if name else "a push query"
         self.log = LimitedLog("streamlog.sql", self.subject, runtime_of(cluster).clock)
-        self._future_remedy = (
+        self.future_remedy = (
             "To reject such records, use CREATE OR REPLACE STREAM ... WITH (max_ahead='5 MINUTES')"
         )
-        self._future_remedy += f". Then run REBUILD {name} to recover the dropped ones" if name else ""
+        self.future_remedy += f". Then run REBUILD {name} to recover the dropped ones" if name else ""
         statement = f"run RESUME {name}" if name else "create a persistent query"
         self.idle_remedy = (
             f"To release them, {statement} WITH (skip_idle_partitions=true); older records that the partition "
