@@ -78,7 +78,8 @@ class Program:
     """
 
     def __init__(self, name: str, cluster: Cluster | str | None, options: Options, hooks: Hooks) -> None:
-        self._directory, cluster = (cluster, None) if isinstance(cluster, str) else (None, cluster)
+        self._directory = cluster if isinstance(cluster, str) else None
+        cluster = None if isinstance(cluster, str) else cluster
         self.name, self._cluster, self.options, self.hooks = name, cluster, options, hooks
         self._schema_cluster: Cluster | None = None
         self.run = RunState()

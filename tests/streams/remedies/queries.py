@@ -1,0 +1,341 @@
+"""Scenarios that follow the warnings and errors of SQL."""
+
+from __future__ import annotations
+
+import gc
+from uuid import uuid4
+
+from msgspec.structs import replace
+
+from streamlog.sql.exports import Export
+from streamlog.sql.persistent.catalogue.entries import Catalogue
+from tests.streams.remedies.applications import future_ms
+from tests.streams.remedies.shop import follows, hourly, quoted, totals
+from tests.streams.scenes import DAY, KEYS, START, latest, send, written
+
+SALES = "STREAM sales (id STRING KEY, n INT)"
+SUMS = "AS SELECT id, SUM(n) AS n FROM sales GROUP BY id"
+LARGE_SUMS = SUMS.replace("GROUP", "WHERE n >= 50 GROUP")
+HOURS = SUMS.replace("GROUP", "WINDOW TUMBLING (SIZE 1 HOUR, GRACE PERIOD 0 SECONDS) GROUP")
+COPY = "SELECT id, n FROM sales"
+DROP = r"DROP \w+ \w+ DELETE TOPIC"
+
+
+def start(shop, script=f"CREATE TABLE totals {SUMS}", result="totals"):
+    shop.sql(f"CREATE {SALES}; {script}; SELECT * FROM {result}")
+    shop.age()
+
+
+def rebuild(shop, message):
+    """Run the REBUILD in a message. If input has expired, add the option that the refusal names."""
+    statement = quoted(message, r"REBUILD \w+")
+    if shop.expires:
+        statement += quoted(shop.error(shop.sql, statement), r" WITH \(.*?\)")
+    assert shop.sql(statement).message.startswith("rebuilt")
+
+
+def check_stream(shop, sales, name="copy"):
+    assert sorted(map(tuple, shop.sql(f"SELECT id, n FROM {name}"))) == sorted(
+        (key, row["n"]) for key, row, _ in sales
+    )
+
+
+def check_hours(shop):
+    _ = shop.sql("SELECT * FROM totals").warnings
+    assert {key: row["n"] for key, row in latest(shop.cluster, "totals").items()} == hourly(shop.sales)
+
+
+# -- edits ---------------------------------------------------------------------------------------------------
+
+
+@follows("[query-differs]", "To compute it again from its input, add WITH", expires=True)
+def edit_and_rebuild(shop):
+    start(shop)
+    shop.sql(f"CREATE TABLE IF NOT EXISTS totals {LARGE_SUMS}")
+    message = shop.error(shop.sql, f"CREATE OR REPLACE TABLE totals {LARGE_SUMS}")
+    assert ("records that remain" in message) == shop.expires
+    shop.sql(f"CREATE OR REPLACE TABLE totals {quoted(message, 'input, add (WITH .*)')} {LARGE_SUMS}")
+    shop.check_table(totals(shop.remaining, 50))
+
+
+@follows(
+    "To keep the state and apply", "[replaced-table-keeps-rows]", "to compute all rows again", expires=True
+)
+def edit_and_accept(shop):
+    start(shop)
+    message = shop.error(shop.sql, f"CREATE OR REPLACE TABLE totals {LARGE_SUMS}")
+    shop.sql(f"CREATE OR REPLACE TABLE totals {quoted(message, 'records, add (WITH .*?[)])')} {LARGE_SUMS}")
+    shop.check_table(totals([*shop.sales, *shop.sell()[1::2]]))
+    rebuild(shop, shop.warning("replaced-table-keeps-rows"))
+    shop.check_table(totals(shop.remaining, 50))
+
+
+@follows("come from its query", "is filled by a query", "from its input, run REBUILD", expires=True)
+def column_added(shop):
+    start(shop, "CREATE TABLE totals AS SELECT id, COUNT(*) AS c FROM sales GROUP BY id")
+    shop.error(shop.sql, "ALTER TABLE totals ADD COLUMN n INT")
+    shop.error(shop.sql, "CREATE OR REPLACE TABLE totals (id STRING PRIMARY KEY, n INT)")
+    shop.sql(
+        f"CREATE OR REPLACE TABLE totals {SUMS.replace('id,', 'id, COUNT(*) AS c,')}; SELECT * FROM totals"
+    )
+    rebuild(shop, shop.warning("aggregate-starts-empty"))
+    shop.check_table(totals(shop.remaining))
+
+
+@follows("DROP {} {}{}", "is a {}: DROP {} it", expires=True)
+def stream_replaced_by_a_table(shop):
+    start(shop, f"CREATE STREAM totals AS {COPY}")
+    shop.error(shop.sql, "DROP TABLE totals")
+    message = shop.error(shop.sql, f"CREATE OR REPLACE TABLE totals {SUMS}")
+    assert ("It will lack" in message) == shop.expires
+    shop.sql(f"{quoted(message, DROP)}; CREATE TABLE totals {SUMS}")
+    shop.check_table(totals(shop.remaining))
+
+
+@follows("[star-omits-field]", expires=True)
+def field_added(shop):
+    send(shop.cluster, "sales", shop.sell() * 300)  # more than the sample from which columns are inferred
+    for _ in range(2):
+        shop.sql("CREATE OR REPLACE STREAM copy AS SELECT * FROM sales WHERE n = 0")
+        send(shop.cluster, "sales", [("a", {"n": 0, "coupon": "SPRING"})])
+        shop.sql("SELECT * FROM copy"), shop.age()
+    assert written(shop.cluster, "copy") == [("a", {"n": 0}), ("a", {"n": 0, "coupon": "SPRING"})]
+
+
+@follows("are inferred; use CREATE OR REPLACE", "DROP it without DELETE TOPIC", "DROP TYPE it first")
+def declarations(shop):
+    shop.error(shop.sql, "CREATE TYPE amount AS STRING; CREATE TYPE amount AS INT")
+    shop.sql("DROP TYPE amount; CREATE TYPE amount AS INT")
+    shop.error(shop.sql, f"CREATE SOURCE {SALES}; DROP STREAM sales DELETE TOPIC")
+    shop.error(
+        shop.sql,
+        "DROP STREAM sales; CREATE STREAM sales WITH (partitions=2); ALTER STREAM sales ADD COLUMN m INT",
+    )
+    shop.sql("CREATE OR REPLACE STREAM sales (id STRING KEY, n amount, m INT)")
+    check_stream(shop, shop.sales, "sales")
+
+
+# -- DROP and TERMINATE --------------------------------------------------------------------------------------
+
+
+@follows("already exists; DROP it first", "so add DELETE TOPIC", "[stream-topic-has-rows]", expires=True)
+def stream_recreated(shop):
+    create = f"CREATE STREAM copy WITH (kafka_topic='copies') AS {COPY}"
+    start(shop, create, "copy")
+    shop.error(shop.sql, create)
+    shop.sql(f"DROP STREAM copy; {create}; DROP STREAM copy DELETE TOPIC; {create}")
+    check_stream(shop, shop.remaining)
+
+
+@follows("[table-topic-has-rows]", "[query-input-incomplete]", "To rebuild it regardless")
+def table_recreated(shop):
+    shop.expires = True
+    start(shop), rebuild(shop, "REBUILD totals")
+    shop.sql(
+        f"DROP TABLE totals; CREATE TABLE totals {SUMS}; DROP TABLE totals DELETE TOPIC; CREATE TABLE totals {SUMS}"
+    )
+    shop.check_table(expected := totals(shop.remaining))
+    shop.delete_before(START + DAY)
+    shop.sql(f"CREATE OR REPLACE TABLE totals {SUMS} HAVING SUM(n) > 0")
+    shop.check_table(expected)
+
+
+@follows("TERMINATE it first", "freezes its results", "[query-missing]", expires=True)
+def table_terminated(shop):
+    script = f"CREATE STREAM IF NOT EXISTS copy AS {COPY};"
+    script += f"CREATE TABLE IF NOT EXISTS totals {SUMS.replace('sales', 'copy')}"
+    start(shop, script)
+    message = shop.error(shop.sql, "DROP STREAM copy DELETE TOPIC")
+    shop.sql(f"TERMINATE totals; DROP STREAM copy DELETE TOPIC; {script}; {quoted(message, DROP)}; {script}")
+    shop.sell()
+    shop.check_table(totals(shop.remaining))
+
+
+@follows("[insert-query-repeated]", "To have each row once, TERMINATE", expires=True)
+def insert_repeated(shop):
+    script = f"CREATE STREAM IF NOT EXISTS copy (id STRING KEY, n INT); INSERT INTO IF NOT EXISTS copy {COPY}"
+    start(shop, f"{script}; INSERT INTO copy {COPY}", "copy")
+    shop.sql(f"TERMINATE `insert-copy-2`; {script}")
+    check_stream(shop, shop.sales * 2 + shop.sell())
+    shop.sql(f"TERMINATE ALL; {script}")
+    message = shop.warning("stream-topic-has-rows")
+    shop.sql(f"{quoted(message, 'TERMINATE [^,]*')}; {quoted(message, DROP)}; {script}")
+    check_stream(shop, shop.remaining)
+
+
+@follows("[query-resumes-group]", expires=True)
+def group_exists(shop):
+    shop.run(lambda app, sales: sales.to("other"), name="totals")
+    start(shop)
+    shop.sql(f"DROP TABLE totals DELETE TOPIC; CREATE TABLE totals {SUMS}")
+    shop.check_table(totals(shop.remaining))
+
+
+# -- queries that stop or wait -------------------------------------------------------------------------------
+
+
+def refusal(shop, change):
+    start(shop), shop.sql("PAUSE totals")
+    change(shop.cluster.topic(next(topic for topic in shop.cluster.topics if topic.endswith("-changelog"))))
+    return shop.error(shop.sql, "RESUME totals; SELECT * FROM totals")
+
+
+@follows("To compute its state again", expires=True)
+def state_lost_and_rebuilt(shop):
+    rebuild(shop, refusal(shop, lambda changelog: changelog.delete()))
+    shop.check_table(totals(shop.remaining))
+
+
+@follows("To continue regardless", expires=True)
+def state_lost_and_accepted(shop):
+    shop.sql(quoted(refusal(shop, lambda changelog: changelog.delete()), r"ACCEPT \w+"))
+    shop.check_table(totals(shop.sell()))
+
+
+@follows("DROP its stream or table with DELETE TOPIC", expires=True)
+def changelog_grown(shop):
+    refusal(shop, lambda changelog: changelog.add_partitions(3))
+    shop.sql(f"DROP TABLE totals DELETE TOPIC; CREATE TABLE totals {SUMS}")
+    shop.check_table(totals(shop.remaining))
+
+
+@follows("RESUME {} WITH (on_error='skip')", "to skip such records, run")
+def function_fails(shop):
+    shop.sql.function(lambda n: 1 // (n - 2), name="fails_at_two", returns="INT")
+    message = shop.error(start, shop, f"CREATE STREAM copy AS {COPY} WHERE fails_at_two(n) < 9", "copy")
+    shop.sql(quoted(message, r"RESUME .*?\)"))
+    check_stream(shop, [sale for sale in shop.sales if sale[1]["n"] != 2])
+
+
+@follows("To release them, {} WITH", "run RESUME {}", expires=True)
+def query_with_an_idle_partition(shop):
+    send(shop.cluster, "sales", [("a", {"n": 1}, START + DAY)])
+    start(shop, f"CREATE TABLE totals {HOURS} EMIT FINAL")
+    shop.sql(quoted(shop.warning("idle-partition-holds-results"), r"RESUME .*?\)"))
+    check_hours(shop)
+
+
+@follows("use CREATE OR REPLACE STREAM ... WITH", "Then run REBUILD", expires=True)
+def query_with_a_wrong_clock(shop):
+    send(shop.cluster, "sales", [("a", {"n": 1}, future_ms())]), shop.sell()
+    start(shop, f"CREATE TABLE totals {HOURS}")
+    message = shop.warning("late-records")
+    shop.sql(f"CREATE OR REPLACE {SALES} {quoted(message, 'WITH .*?[)]')}")
+    rebuild(shop, message), shop.sell()
+    check_hours(shop)
+
+
+@follows("RESUME or TERMINATE it")
+def upstream_paused(shop):
+    start(
+        shop, f"CREATE STREAM copy AS {COPY}; CREATE TABLE totals {HOURS.replace('sales', 'copy')} EMIT FINAL"
+    )
+    shop.sql("PAUSE copy")
+    send(shop.cluster, "sales", [(key, {"n": 1}, START + DAY) for key in KEYS])
+    shop.messages += [warning.message for warning in shop.sql("SELECT * FROM totals").warnings]
+    shop.sql("RESUME copy")
+    check_hours(shop)
+
+
+@follows("To match the latest rows, create a table")
+def lookups_in_a_computed_table(shop):
+    start(shop)
+    rows = shop.sql(
+        "CREATE STREAM s AS SELECT s.id, t.n FROM sales s JOIN totals t ON s.id = t.id; SELECT * FROM s"
+    )
+    shop.messages += [warning.message for warning in rows.warnings]
+    table = quoted(shop.messages[-1], r"\(SELECT.*\)")
+    shop.sql(f"CREATE TABLE copy AS SELECT s.id AS id, t.n AS n FROM sales s JOIN {table} t ON s.id = t.id")
+    check_stream(shop, [(key, {"n": totals(shop.sales)[key]}, time) for key, _, time in shop.sales])
+
+
+@follows("if its spellings differ, DROP the query")
+def key_spelled_differently(shop):
+    create = "CREATE TABLE totals AS SELECT id, COUNT(*) AS n FROM items GROUP BY id"
+    start(shop, f"CREATE TABLE items (item INT PRIMARY KEY, id STRING) WITH (partitions=2); {create}")
+    send(shop.cluster, "items", [("42", {"id": "a"}), ("042", {"id": "a"})])
+    shop.messages += [warning.message for warning in shop.sql("SELECT * FROM totals").warnings]
+    shop.sql(f"DROP TABLE totals DELETE TOPIC; {create}")
+    shop.check_table({"a": 1})
+
+
+@follows("[query-behind]", "Run the statement RESUME")
+def export_of_a_paused_query(shop):
+    start(shop), shop.sql("PAUSE totals"), shop.sell()
+    Export(shop.cluster, ["totals"]).check_queries()
+    shop.sql(quoted(shop.warning("query-behind"), r"RESUME \w+"))
+    shop.check_table(totals(shop.sales))
+
+
+def edit_entry(shop, name, **changes):
+    """Change a paused query as if another process or release had stored it."""
+    catalogue = Catalogue(shop.cluster)
+    catalogue.put(name, replace(catalogue.find(name), is_paused=False, **changes))
+
+
+@follows("[query-not-started]")
+def function_missing(shop):
+    name = f"same_{uuid4().hex}"
+    query = f"{COPY} WHERE {name}(n) = n"
+    start(shop, f"CREATE STREAM copy AS {COPY}", "copy"), shop.sql("PAUSE copy")
+    edit_entry(shop, "copy", query=query), shop.sell()
+    shop.sql(f"CREATE STREAM IF NOT EXISTS copy AS {query}")
+    shop.sql.function(lambda n: n, name=name, returns="INT")
+    shop.sql(f"CREATE STREAM IF NOT EXISTS copy AS {query}")
+    check_stream(shop, shop.sales)
+
+
+@follows(
+    "To recompute it from its input",
+    "DROP {} {} DELETE TOPIC",
+    "TERMINATE it, {} and create both",
+    "created by an earlier version",
+    expires=True,
+)
+def rules_of_an_earlier_release(shop):
+    query = f"{COPY} WHERE TIMESTAMPDIFF(DAY, FROM_UNIXTIME(n), FROM_UNIXTIME(n)) = 0"
+    script = f"CREATE STREAM copy AS {query}; INSERT INTO copy WITH (query_id='more') {query}"
+    start(shop, script, "copy"), shop.sql("PAUSE ALL")
+    for name in ("copy", "more"):
+        edit_entry(shop, name, semantics_version=1)
+    shop.error(shop.sql, f"CREATE OR REPLACE STREAM copy AS SELECT * FROM ({query})")
+    shop.messages += [warning.message for warning in shop.sql("SELECT * FROM copy").warnings]
+    shop.sql(f"TERMINATE more; {quoted(shop.messages[-1], DROP)}; {script}")
+    check_stream(shop, shop.remaining * 2)
+
+
+# -- joins and declarations ----------------------------------------------------------------------------------
+
+
+@follows("[untyped-join-key]", "whenever the table changes")
+def table_key_without_a_type(shop):
+    declare = "CREATE TABLE rates (n {} PRIMARY KEY, rate INT)"
+    join = "AS SELECT s.id AS id, s.n AS n FROM sales s JOIN rates r ON CAST(s.n AS DOUBLE) = r.n"
+    send(shop.cluster, "rates", [("2", {"rate": 1}, START)])
+    start(shop, f"{declare.format('ANY')}; CREATE STREAM copy {join}", "copy")
+    shop.sql(
+        f"DROP STREAM copy DELETE TOPIC; DROP TABLE rates; {declare.format('INT')}; CREATE STREAM copy {join}"
+    )
+    check_stream(shop, [sale for sale in shop.sales if sale[1]["n"] == 2])
+    join = join.replace("r.n", "r.rate")
+    table = quoted(shop.error(shop.sql, f"CREATE TABLE other {join}"), r"join (\(SELECT.*?\))")
+    shop.sql(f"CREATE TABLE other {join.replace('rates', table)}")
+    check_stream(shop, [sale for sale in shop.sales if sale[1]["n"] == 1], "other")
+
+
+@follows("DROP TABLE {} DELETE TOPIC; ")
+def history_of_a_compacted_topic(shop):
+    shop.cluster.create_topic("stock", partitions=2, cleanup_policy="compact")
+    send(shop.cluster, "stock", [(key, {"id": key, **row}) for key, row, _ in shop.sales])
+    create = f"CREATE TABLE totals {SUMS.replace('sales', 'stock')}"
+    shop.messages += [warning.message for warning in shop.sql(create).warnings]
+    shop.sql(f"{quoted(shop.messages[-1], 'after: (.*); for the history')}; {create}")
+    shop.check_table({key: row["n"] for key, row, _ in shop.sales})
+
+
+@follows("[unread-sql-warnings]")
+def failed_cast(shop):
+    shop.sql(f"CREATE {SALES}")
+    list(shop.sql("SELECT CAST(id AS INT) FROM sales")), gc.collect(0)
+    rows = shop.sql("SELECT TRY_CAST(id AS INT) FROM sales")
+    assert [row[0] for row in rows] == [None] * len(shop.sales) and not rows.warnings

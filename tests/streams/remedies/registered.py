@@ -1,0 +1,94 @@
+"""Scenarios that follow the advice about data with registered schemas."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from decimal import Decimal
+
+from streamlog import col, serde
+from tests.schemas.samples import field, proto, record
+from tests.streams.remedies.applications import start_over
+from tests.streams.remedies.shop import follows
+
+
+@dataclass
+class Sale:
+    price: Decimal
+
+
+def write(shop, value, key="a", keys="str", values="json"):
+    shop.cluster.create_topic("t", partitions=2, exist_ok=True)
+    with shop.cluster.producer(key_serializer=keys, value_serializer=values) as producer:
+        producer.send("t", value, key=key, partition=0)
+
+
+def count_keys(format, by_value):
+    def build(app, _):
+        rows = app.stream("t", key=format, value="json")
+        rows = rows.rekey(lambda key, _: key, "json", with_key=True) if by_value else rows
+        rows.group_by_key().count("n").to("out")
+
+    return build
+
+
+@follows("have the schema ids")
+def two_key_schemas(shop):
+    versions = [serde.avro(record(field("id", type))) for type in ("int", "long")]
+    for keys in versions:
+        write(shop, 1, {"id": 1}, keys)
+    shop.error(shop.run, count_keys(versions[1], False))
+    assert start_over(shop, count_keys(versions[1], True)) == {'{"id":1}': 2}
+
+
+@follows("[key-schema-ids-mixed]")
+def ids_in_headers_and_prefixes(shop):
+    formats = [serde.avro(int), serde.avro(int, id_in="header")]
+    for keys in formats:
+        write(shop, 1, 7, keys)
+    shop.run(count_keys(formats[0], False))
+    assert start_over(shop, count_keys(formats[0], True)) == {"7": 2}
+
+
+@follows("[decimals-read-as-text]")
+def decimals(shop):
+    def build(format):
+        return lambda app, _: app.stream("t", value=format).map(col.price * 2).to("out", value="json")
+
+    write(shop, Sale(Decimal("1.5")), values=serde.json_schema(Sale))
+    shop.run(build("schema"))
+    assert start_over(shop, build(serde.json_schema(Sale))) == {"a": "3.0"}
+
+
+@follows("when the query was created, and cannot hold")
+def column_widened(shop):
+    create = "CREATE STREAM copy WITH (on_error='raise') AS SELECT n FROM t"
+    write(shop, {"n": 1}, values=serde.avro(record(field("n", "int"))))
+    shop.sql(f"{create}; SELECT * FROM copy")
+    write(shop, {"n": 1.5}, values=serde.avro(record(field("n", "double"))))
+    shop.error(shop.sql, "SELECT * FROM copy")
+    assert [row.n for row in shop.sql(f"DROP STREAM copy DELETE TOPIC; {create}; SELECT * FROM copy")] == [
+        1,
+        1.5,
+    ]
+
+
+@follows("has other field numbers")
+def fields_renumbered(shop):
+    declare, insert = (
+        "CREATE OR REPLACE STREAM t WITH (value_format='PROTOBUF', partitions=2)",
+        "INSERT INTO t (n) VALUES (5)",
+    )
+    shop.cluster.schemas.register("t-value", proto("int64 n = 1;"), type="PROTOBUF")
+    shop.sql(declare)
+    shop.cluster.schemas.register("t-value", proto("int64 old = 1; int64 n = 2;"), type="PROTOBUF")
+    shop.error(shop.sql, insert)
+    assert [row.n for row in shop.sql(f"{declare}; {insert}; SELECT n FROM t")] == [5]
+
+
+@follows("[only-key-columns]")
+def key_schema_without_values(shop):
+    write(shop, None, {"id": 1}, serde.avro(record(field("id", "int"))))
+    for columns in ("", "(n INT)"):
+        shop.sql(f"CREATE OR REPLACE STREAM t {columns} WITH (key_format='AVRO')")
+    write(shop, {"n": 5}, {"id": 1}, serde.avro(record(field("id", "int"))))
+    assert shop.sql("SELECT SUM(n) FROM t")[0][0] == 5
