@@ -77,7 +77,7 @@ def record_for(group_id: str | None, record: Record) -> Record | None:
 
 def records_for(group_id: str, records: list[Record]) -> list[Record]:
     """Apply `record_for` to a list of records."""
-    if not [record for record in records if record.headers]:
+    if not [record for record in records if record.headers and record.headers[-1][0] == TOPIC]:
         return records
     return [own for record in records if (own := record_for(group_id, record)) is not None]
 

@@ -139,8 +139,11 @@ class Expression:
             "(" + pattern.format(*sides) + ")", self._fields + fields, self._constants + constants, text
         )
 
-    def _compiled(self, by_item: bool, reads_tags: bool = False) -> ComputeColumn:
+    def _compiled(self, by_item: bool) -> ComputeColumn:
         """Compile the loop over a column, reading fields as items if `by_item` and else as attributes."""
+        return self._comprehension(by_item, reads_tags=False)
+
+    def _comprehension(self, by_item: bool, reads_tags: bool) -> ComputeColumn:
         names: dict[str, object] = {f"c{number}": value for number, value in enumerate(self._constants)}
         readers = {}
         for number, field in enumerate(self._fields):
@@ -375,9 +378,8 @@ class ColumnFunction:
         except AttributeError as error:
             if not isinstance(error.obj, Struct) or error.obj.__struct_config__.tag_field != error.name:
                 raise
-        self._loops[by_item] = self._expression._compiled(
-            by_item, reads_tags=True
-        )  # slower, so only when needed
+        # Reading tags is slower, so it is done only where it is needed.
+        self._loops[by_item] = self._expression._comprehension(by_item, reads_tags=True)
         return self._loops[by_item](values)
 
 

@@ -56,7 +56,7 @@ class StreamExpression(Expression):
         super().__init__("{r}{r}", (), (), text)  # Not a single field: the whole value is needed.
         self.compute = compute
 
-    def _compiled(self, by_item: bool, reads_tags: bool = False) -> Compute:
+    def _compiled(self, by_item: bool) -> Compute:
         return self.compute
 
 
