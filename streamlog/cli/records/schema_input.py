@@ -13,13 +13,12 @@ import msgspec
 from streamlog.cli.failures import CommandError, about
 from streamlog.errors import InvalidSchemaError, SerializationError
 from streamlog.files import content_of
-from streamlog.files.column_types import SCHEMA_TYPES, types_of
+from streamlog.files.column_types import types_of
 from streamlog.files.json_records import BadLine
 from streamlog.record import Headers
 
 if TYPE_CHECKING:
-    from streamlog.values.descriptions import Encoding
-    from streamlog.values.shapes import TypeShape
+    pass
 
 TYPES: Final = ("AVRO", "PROTOBUF", "JSON")
 _AVRO_TYPES: Final = ("record", "enum", "fixed", "map", "int", "long", "float", "double", "bytes")
@@ -89,6 +88,8 @@ def _type_of(path: str, text: str) -> str:
 
 def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode | None:
     """Return the function that converts a key or value, as an option or a declaration asks. It raises BadLine."""
+    from streamlog.files.declared_input import declared_encoder, typed_cells
+
     given = arguments.key_schema if is_key else arguments.schema
     if given is None:
         from streamlog.client.cluster.descriptions import (
@@ -101,7 +102,7 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
             return (
                 None
                 if encoding is None
-                else _declared_encoder(encoding, is_key, arguments.format == "csv" and not is_key)
+                else declared_encoder(encoding, is_key, arguments.format == "csv" and not is_key)
             )
     subject, version = f"{arguments.topic}-{'key' if is_key else 'value'}", "latest"
     if given and (Path(given).is_file() or given.endswith((".avsc", ".json"))):
@@ -121,7 +122,7 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
         if is_key and shape.kind in ("string", "uuid") and not data.startswith(b'"'):
             data = msgspec.json.encode(data.decode(errors="replace"))
         elif not is_key and (types := types_of(row_headers)) and not types.is_native:
-            data = _typed_cells(msgspec.json.decode(data), types.specs, shape)
+            data = typed_cells(msgspec.json.decode(data), types.specs, shape)
         try:
             encoded: bytes = encode(data)
         except SerializationError as error:
@@ -131,45 +132,3 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
         return encoded
 
     return convert
-
-
-def _declared_encoder(encoding: Encoding, is_key: bool, is_csv: bool) -> Encode | None:
-    """Return the function that writes a key or value as the program that declared the topic would."""
-    from streamlog.values.described_values import BINARY_FORMATS, from_text
-
-    kinds = {field.name: field.shape.kind for field in encoding.shape.fields}
-    declared = {name: SCHEMA_TYPES[kind] for name, kind in kinds.items() if kind in SCHEMA_TYPES}
-    booleans = {
-        name: spec for name, spec in declared.items() if spec == "boolean"
-    }  # the file may have 0 and 1
-
-    def convert(data: bytes, row_headers: Headers) -> bytes:
-        if is_csv:
-            types = types_of(row_headers)  # the file has no type for a column whose cells are all empty
-            data = _typed_cells(
-                msgspec.json.decode(data),
-                declared | (types.specs if types else {}) | booleans,
-                encoding.shape,
-            )
-        try:
-            return from_text(data, encoding, is_key=is_key)
-        except ValueError as error:
-            raise BadLine(str(error)) from None
-
-    return convert if is_key or encoding.shape.fields or encoding.format in BINARY_FORMATS else None
-
-
-def _typed_cells(row: dict[str, Any], specs: dict[str, str], shape: TypeShape) -> bytes:
-    """Convert the cells of a CSV row to their inferred types, unless the schema wants their text or digits."""
-    from streamlog.files.column_types import converter
-    from streamlog.values.shapes import to_json
-
-    strings = {field.name for field in shape.fields if field.shape.kind in ("string", "uuid", "bytes")}
-    exact = {field.name for field in shape.fields if field.shape.kind == "decimal"}
-    for name in (row.keys() & specs.keys()) - strings:
-        row[name] = converter(specs[name].replace("double", "decimal") if name in exact else specs[name])(
-            row[name]
-        )
-    # An empty cell leaves a field its default, since the field may not accept null.
-    defaults = {field.name for field in shape.fields if field.default is not None}
-    return to_json({name: cell for name, cell in row.items() if cell is not None or name not in defaults})

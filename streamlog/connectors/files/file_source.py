@@ -103,6 +103,7 @@ class FileSource(Source):
         self.unfinished: set[str] = set()
         self.earlier_reads: EarlierReads | None = None
         self.has_generated_name = False
+        self.has_cells = options.format == "csv" or options.pattern is not None
         self.reporter = self
         self._repeated_keys: RepeatedKeys | None = None
         self.topic_config = TABLE_TOPIC if options.format else None

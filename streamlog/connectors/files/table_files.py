@@ -42,6 +42,8 @@ class TableFiles(FileSource):
     """A source that reads its files completely whenever they change, and emits the differences."""
 
     has_own_schedule = True
+    needs_conversion = False
+    """The rows are converted before they are compared with those of the topic."""
 
     def attach(self, destination: Destination) -> None:
         self.destination = destination
@@ -50,7 +52,7 @@ class TableFiles(FileSource):
         return True
 
     def origin(self, record: Record) -> str:
-        return f"{os.fsdecode(file_of(record) or b'')}, row {(record.key or b'').decode()}"
+        return f"{os.fsdecode(file_of(record) or b'')}, row {(record.key or b'').decode(errors='replace')}"
 
     def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         destination = self.destination
@@ -79,13 +81,19 @@ class TableFiles(FileSource):
             pitfalls.warn("file-not-read", subject, "the topic keeps its rows", count=0)
             return
         earlier, numbers = self._topic_rows(destination), count(1)
+        declared = destination.declared_rows(destination.topic)
         keys: set[bytes] = set()
         with TemporaryFile() as spool:
             sizes = []
             for file in sorted(listing.files, key=lambda file: file.path):
                 try:
                     for rows in self._file_rows(file, numbers):
-                        if changed := list(_changed(rows, earlier, keys)):
+                        stored = (
+                            rows
+                            if declared is None
+                            else [declared.convert(row, self.has_cells) for row in rows]
+                        )
+                        if changed := list(_changed(stored, earlier, keys)):
                             sizes.append(spool.write(msgspec.msgpack.encode(changed)))
                 except (OSError, StreamlogError, ValueError, RecursionError) as error:
                     self._skip(file, error)
@@ -145,7 +153,9 @@ def _changed(rows: list[Record], earlier: Mapping[bytes, bytes], keys: set[bytes
     for row in rows:
         assert row.key is not None
         if row.key in keys:
-            raise ValueError(f"repeats the key {row.key.decode()!r}, so no rows were replaced")
+            raise ValueError(
+                f"repeats the key {row.key.decode(errors='replace')!r}, so no rows were replaced"
+            )
         keys.add(row.key)
         if row.key not in earlier or earlier[row.key] != _digest(row):
             yield replace(row, headers=(("__op", b"u" if row.key in earlier else b"r"), *row.headers))

@@ -15,10 +15,12 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import describe, descriptions_of
+from streamlog.client.cluster.descriptions import declaration_of, describe, descriptions_of
 from streamlog.connectors.running.committed_records import read_records
+from streamlog.connectors.running.declared_rows import DeclaredRows
 from streamlog.connectors.running.positions import stored_positions
 from streamlog.connectors.running.row_descriptions import FILES, could_have_written, file_of
+from streamlog.errors import ConnectorError
 from streamlog.values.descriptions import Description, Encoding
 
 if TYPE_CHECKING:
@@ -54,6 +56,21 @@ class Destination:
         self.is_transformed = is_transformed
         self._described: dict[str, Description | None] = {}
         """The latest argument of `describe` for each topic ID."""
+        self._declared: dict[str, DeclaredRows | None] = {}
+
+    def declared_rows(self, topic: str) -> DeclaredRows | None:
+        """Return the conversion that a topic's declaration requires, if any. Raise if rows cannot be converted."""
+        if topic not in self._declared:
+            self._declared[topic], declared = None, declaration_of(self.cluster, topic)
+            if declared and declared.key and declared.value:
+                if declared.value.format in ("json", "msgpack"):
+                    self._declared[topic] = DeclaredRows(declared.key, declared.value)
+                elif declared.value.format == "schema" and not self.is_transformed:
+                    raise ConnectorError(
+                        f"topic {topic!r} is declared with a registered schema, which sources do not write; use "
+                        "`streamlog produce` or another topic"
+                    )
+        return self._declared[topic]
 
     def open_table(self, name: str) -> str:
         """Create or check a topic that must keep all rows of a table, and return its ID."""
@@ -82,7 +99,9 @@ class Destination:
         if (topic_id, rows) in self._described.items():
             return
         stored = descriptions_of(self.cluster, topic)
-        if rows is not None:
+        if rows is not None and self.declared_rows(topic):
+            self._store(topic, replace(rows, key=None, value=None), stored, deletes_old_keys)
+        elif rows is not None:
             self._store(topic, rows, stored, deletes_old_keys)
         elif any(other.source for other in stored) and not any(other.is_declared for other in stored):
             describe(self.cluster, topic, _OTHER_RECORDS)

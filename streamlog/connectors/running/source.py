@@ -39,6 +39,10 @@ class Source:
     """Whether a retry would fetch the latest batch again, so that it resets neither the backoff nor the timeout."""
     closes_when_paused = False
     """Whether pausing closes the iterator of batches. Resuming then calls the source again."""
+    needs_conversion = True
+    """Whether the connector converts the rows for a declared topic. Otherwise the source is responsible."""
+    has_cells = False
+    """Whether the fields of the rows are text, as in a CSV file."""
     reporter: ReportsOversized | None = None
     """The object that reports oversized records, if they are skipped by default."""
     destination: Destination | None = None
@@ -59,6 +63,7 @@ class Source:
 class CustomSource(Source):
     """A user's function or object. Any members of `Source` that it has replace the defaults."""
 
+    needs_conversion = False
     _MEMBERS = ("topic_config", "names_topics", "has_own_schedule", "closes_when_paused", "report_unread")
 
     def __init__(self, source: Any) -> None:

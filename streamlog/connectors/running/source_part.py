@@ -126,6 +126,7 @@ class SourcePart:
     def write(self, records: list[Record], position: Position | None) -> None:
         """Write records and store the position in one transaction."""
         self.skipped = 0
+        self._originals = {}
         refused: list[Refusal] = []
         if not self._refusals.is_passthrough:
             pairs = list(self._refusals.changed(records, refused))
@@ -134,6 +135,8 @@ class SourcePart:
         if self._typed is not None:
             records = list(_serialized(self._typed, records, refused))
             refused = [(_as_letter(self._typed, record), error) for record, error in refused]
+        elif self.source.needs_conversion and self.source.destination is not None:
+            records = self._converted(self.source.destination, records, refused)
         self._refusals.check(refused, TRANSFORMATION)
         changes = self._positions.changes(position)
         if not (records or refused or changes):
@@ -151,6 +154,25 @@ class SourcePart:
         self._positions.stored(position)
         self.skipped = 0 if self._refusals.has_policy else len(rejected)
         self._refusals.count += len(refused) + len(rejected) - self.skipped
+
+    def _converted(
+        self, destination: Destination, records: list[Record], refused: list[Refusal]
+    ) -> list[Record]:
+        """Convert the rows for declared topics, and add those that do not fit to `refused`."""
+        names_topics = self.source.names_topics
+        topics = {record.topic for record in records} if names_topics else {self._topic}
+        if not any(map(destination.declared_rows, topics)):
+            return records
+        converted, originals = [], {}
+        for record in records:
+            rows = destination.declared_rows(record.topic if names_topics else self._topic)
+            try:
+                converted.append(record if rows is None else rows.convert(record, self.source.has_cells))
+                originals[id(converted[-1])] = self._originals.get(id(record), record)
+            except SerializationError as error:
+                refused.append((record, error))
+        self._originals = originals
+        return converted
 
     def _oversized(self, records: list[Record]) -> list[Refusal]:
         """Find the values that exceed the producer's limit, which is much cheaper than bisecting."""

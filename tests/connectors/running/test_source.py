@@ -2,6 +2,7 @@
 
 from contextlib import closing
 from dataclasses import dataclass
+from decimal import Decimal
 
 import pytest
 
@@ -13,6 +14,7 @@ from streamlog.connectors.files.earlier_reads import SHARES_FIELD
 from streamlog.connectors.mirror.mirror_run import Mirror
 from tests import waiting
 from tests.connectors.conftest import values
+from tests.connectors.databases.helpers import run
 
 
 @dataclass
@@ -35,11 +37,37 @@ def test_function_yields_typed_records_for_a_handle(cluster):
     assert values(cluster, "letters") == [b"Order(total='many')"]
 
 
-def test_built_in_source_writes_its_own_bytes_to_a_handle(cluster, tmp_path):
-    (tmp_path / "a.json").write_text('{"total": 5}')
+@dataclass
+class Gift:
+    id: int
+    price: Decimal
+    is_wrapped: bool
+
+
+@pytest.mark.parametrize("kind", ["csv", "replace", "table"])
+def test_imported_rows_get_the_declared_types(cluster, tmp_path, kind):
+    gifts = cluster.declare_topic("t", key=int, value=Gift, table=True, partitions=2)
+    (tmp_path / "a.csv").write_text("id;price;is_wrapped\n7;9,50;1\n")
+    source = connectors.files(tmp_path / "a.csv", format="csv", key="id", replace=kind == "replace")
+    if kind == "table":
+        url = f"sqlite:///{tmp_path}/a.db"
+        run(url, "CREATE TABLE t (id INT PRIMARY KEY, price, is_wrapped)", "INSERT INTO t VALUES (7, 9.5, 1)")
+        source = connectors.tables(url, "t")
+    assert [copy(cluster, source, to).copied for to in ("t", gifts)] == [1, 0]
+    assert [(record.key, record.value) for record in gifts.read()] == [(7, Gift(7, Decimal("9.5"), True))]
+    assert cluster.sql("SELECT price FROM t WHERE key = 7 AND is_wrapped")[0][0] == Decimal("9.5")
+
+
+def test_imported_row_that_contradicts_the_declaration_is_rejected(cluster, tmp_path):
+    (tmp_path / "a.csv").write_text("total\n5\nmany\n")
     orders = cluster.declare_topic("t", value=Order)
-    copy(cluster, connectors.files(tmp_path / "a.json", format="json"), orders)
+    copy(
+        cluster,
+        connectors.files(tmp_path / "a.csv", format="csv"),
+        errors_deadletterqueue_topic_name="letters",
+    )
     assert [record.value for record in orders.read()] == [Order(5)]
+    assert values(cluster, "letters") == [b'{"total":"many"}']
 
 
 def test_running_mirror_copies_descriptions(cluster):
