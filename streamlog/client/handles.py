@@ -37,8 +37,9 @@ class Handle(Generic[K_co, V_co]):
 
     __slots__ = ("name", "_formats")
 
-    name: str
-    _formats: Formats | None
+    def __init__(self, name: str, formats: Formats | None) -> None:
+        self.name = name
+        self._formats = formats
 
 
 TopicList: TypeAlias = str | Handle | Iterable[str | Handle]

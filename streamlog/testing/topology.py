@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.backends.local.opening import open_cluster
+from streamlog.client.cluster.internals import use_registry_of
 from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX, any_size
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.record_serdes import RecordSerializer
@@ -78,7 +79,7 @@ class TopologyDriver:
             cleanup.callback(setattr, app.program, "options", app.program.options)
             app.program.options = replace(app.program.options, state_dir=None)
             if app.program.schema_formats and not app.program.has_unopened_directory:
-                self._cluster._schemas = app.cluster.schemas  # the test may have registered schemas there
+                use_registry_of(self._cluster, app.cluster)  # the test may have registered schemas there
             app.program.use_schemas_of(self._cluster)
             cleanup.callback(app.program.use_schemas_of, None)
             if commit_records is not None:

@@ -107,6 +107,11 @@ def renew_after_fork(cluster: Cluster) -> list[list[Producer]]:
     return kept
 
 
+def use_registry_of(cluster: Cluster, other: Cluster) -> None:
+    """Make a cluster use the schema registry of another."""
+    cluster._schemas = other.schemas
+
+
 def stop_queries(cluster: Cluster) -> None:
     """Stop the SQL queries that this process runs on the cluster."""
     if cluster._sql is not None and not cluster._backend.closed and not cluster._backend.is_foreign:

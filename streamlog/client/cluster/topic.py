@@ -329,11 +329,10 @@ class TopicInfo(Handle[K, V]):
         formats: Formats | None = None,
     ) -> None:
         """Create a handle. Use `Cluster.topic` instead of calling this directly."""
-        self.name = name
+        super().__init__(name, formats)
         self._backend = backend
         self._make_consumer = make_consumer
         self._cluster = cluster
-        self._formats = formats
         self._records: TopicRecords | None = None
 
     def __repr__(self) -> str:

@@ -20,7 +20,6 @@ from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.rare_fields import find_fractions, find_other_spellings, with_rare_fields
 from streamlog.sql.columns.topic_source import TopicSource
-from streamlog.sql.formats.described import Reading
 from streamlog.sql.formats.inference import SAMPLE_RECORDS
 from streamlog.sql.functions.registry import user_defined
 from streamlog.sql.lexer import error_at
@@ -40,6 +39,7 @@ from streamlog.sql.persistent.common.join_keys import check_windowed_keys
 from streamlog.sql.persistent.common.rules import KSQLDB, STANDARD
 from streamlog.sql.persistent.common.subquery_order import check_subquery_order
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
+from streamlog.sql.persistent.described import Reading
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.readings import reading_of
 from streamlog.sql.persistent.simple.join_plan import JoinPlan
