@@ -23,7 +23,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -69,6 +70,27 @@ class Position(msgspec.Struct, frozen=True):
         )
 
 
+class Recovery(Enum):
+    """The state in which a sink finds a partition that is assigned to it."""
+
+    NEW = auto()
+    """The target has no position, so it needs all records."""
+    RESET = auto()
+    """A user or a mirror has set the group's offset, which replaces the target's position."""
+    INTACT = auto()
+    """The topic still has the history that the target has seen, so delivery resumes at the target's position."""
+    REWOUND = auto()
+    """The target is ahead of a restored topic, so delivery resumes where their histories part."""
+
+
+class _Commit(NamedTuple):
+    """A partition's latest commit, or its start if it has none."""
+
+    place: str
+    offset: int
+    mark: int
+
+
 def current_positions(stored: Mapping[str, int]) -> dict[str, Position]:
     """Return the position with the highest generation for each place."""
     positions = [
@@ -91,11 +113,12 @@ def resume_offset(
         starts: The partition's first offset in each timeline, oldest first.
         end: The log end offset.
     """
+    # Each of these is an offset up to which the topic and the target are known to have the same history.
     shared = [] if mark is None else [mark]
     timelines, offsets = ["", *starts], list(starts.values())
-    if stored.timeline in timelines[:-1]:
+    if stored.timeline in timelines[:-1]:  # the topic was restored after the position was stored
         shared.append(min(offsets[timelines.index(stored.timeline) :]))
-    if not shared and stored.offset <= end:
+    if not shared and stored.offset <= end:  # nothing suggests a restore
         return stored.offset
     for timeline in starts.keys() & {stored.timeline, stored.parent}:  # one backup may be restored twice
         shared.append(min(offsets[timelines.index(timeline) - 1 :]))
@@ -116,11 +139,11 @@ class SinkPositions:
     def __init__(self, cluster: Cluster, name: str, sink: Sink, timelines: Timelines) -> None:
         self._cluster, self._name, self._sink, self._timelines = cluster, name, sink, timelines
         self._stored: dict[str, Position] = {}
-        self._commits: dict[TopicPartition, tuple[str, int, int]] = {}
-        """The place, offset and mark of each partition's latest commit, or of the start of a new partition."""
+        self._commits: dict[TopicPartition, _Commit] = {}
         self._unmarked: dict[TopicPartition, OffsetAndMetadata] = {}
         """The positions of partitions whose commit lacks a mark."""
         self._assignments = 0
+        """The number of calls of `resume`, by which `offer` notices a rebalance during its commit."""
         self._can_register = True
 
     def load(self) -> None:
@@ -157,45 +180,55 @@ class SinkPositions:
     ) -> None:
         """Seek to the loaded positions, after correcting them for resets and restores."""
         self._assignments += 1
-        resets = {
-            tp: self._reset_offset(tp, commit)
-            for tp, commit in commits.items()
-            if commit.metadata.startswith(RESET)
-        }
         marks = self._marks(partitions, commits)
         firsts, ends = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
-        branches, rewound = {}, {}
+        resets, rewound, branches = {}, {}, {}
         for tp in partitions:
-            place = self._place(tp)
-            stored, committed = self._stored.get(place), commits[tp].offset if tp in commits else firsts[tp]
+            place, commit = self._place(tp), commits.get(tp)
+            state, offset = self._recovery(tp, commit, marks.get(tp), firsts[tp], ends[tp])
             self._unmarked.pop(tp, None)
-            if tp in resets:
-                offset = resets[tp]
-            elif stored is None:
-                offset = min(committed, firsts[tp])  # a gap is reported
-            else:
-                if ends[tp] < stored.offset:  # an open transaction or a new leader may hide records
-                    ends[tp] = self._cluster.topic(tp.topic)[tp.partition].log_end_offset
-                starts = self._timelines.starts(*tp)
-                offset = resume_offset(stored, marks.get(tp), committed, starts, ends[tp])
-                if offset < stored.offset:
-                    rewound[tp] = stored.offset, offset
-                if tp not in commits or _mark_of(commits[tp]) is None:
-                    self._unmarked[tp] = OffsetAndMetadata(offset)
-            if stored and (tp in rewound or self._latest_timelines(tp)[0] not in ("", stored.timeline)):
+            if state is Recovery.RESET:
+                resets[tp] = offset
+            elif state is not Recovery.NEW and (commit is None or _mark_of(commit) is None):
+                self._unmarked[tp] = OffsetAndMetadata(offset)
+            if state is Recovery.REWOUND:
+                rewound[tp] = self._stored[place].offset, offset
+            # After a restore, offsets are used again. They need new keys, and the old mark does not apply to them.
+            if state is Recovery.REWOUND or self._has_new_timeline(tp):
                 branches[tp] = offset
-            self._commits[tp] = place, offset, offset if tp in branches else max(offset, marks.get(tp, 0))
-            if stored is not None or tp in commits:
+            mark = offset if tp in branches else max(offset, marks.get(tp, 0))
+            self._commits[tp] = _Commit(place, offset, mark)
+            if state is not Recovery.NEW or commit is not None:
                 consumer.seek(tp, offset)
         if rewound:
             self._warn(rewound)
         if branches:
+            # A key needs a mark before it is stored. A reset keeps its commit until the target has its offset.
             self._commit(consumer, {tp: OffsetAndMetadata(branches[tp]) for tp in branches.keys() - resets})
             self._branch(branches)
         if resets:
             self._sink.write([], self.keys(resets))
             # Commit before any record is written, so that the reset applies only once.
             self._commit(consumer, {tp: OffsetAndMetadata(offset) for tp, offset in resets.items()})
+
+    def _recovery(
+        self, tp: TopicPartition, commit: OffsetAndMetadata | None, mark: int | None, first: int, end: int
+    ) -> tuple[Recovery, int]:
+        """Return a partition's state, and the offset from which to deliver it."""
+        if commit is not None and commit.metadata.startswith(RESET):
+            return Recovery.RESET, self._reset_offset(tp, commit)
+        stored, committed = self._stored.get(self._place(tp)), first if commit is None else commit.offset
+        if stored is None:
+            return Recovery.NEW, min(committed, first)  # the consumer reports a gap before `first`
+        if end < stored.offset:  # an open transaction or a new leader may hide records
+            end = self._cluster.topic(tp.topic)[tp.partition].log_end_offset
+        offset = resume_offset(stored, mark, committed, self._timelines.starts(*tp), end)
+        return Recovery.REWOUND if offset < stored.offset else Recovery.INTACT, offset
+
+    def _has_new_timeline(self, tp: TopicPartition) -> bool:
+        """Return whether the topic was restored since its key was created, even if no record was lost."""
+        stored = self._stored.get(self._place(tp))
+        return stored is not None and self._latest_timelines(tp)[0] not in ("", stored.timeline)
 
     def offer(self, consumer: Consumer, partitions: Collection[TopicPartition]) -> dict[str, int]:
         """Commit the consumer's positions as marks, and return them by key for the sink to store.
@@ -210,7 +243,7 @@ class SinkPositions:
             if place != self._place(tp):  # the topic was recreated
                 place, offset, mark = self._place(tp), 0, 0
             raised[tp] = OffsetAndMetadata(offset)
-            self._commits[tp] = place, offset, max(mark, end)
+            self._commits[tp] = _Commit(place, offset, max(mark, end))
         self._commit(consumer, raised)
         if assignments != self._assignments or not offsets.keys() <= set(consumer.assignment):
             raise CommitFailedError("the group rebalanced before a batch was written; it will be read again")
@@ -227,7 +260,7 @@ class SinkPositions:
         for tp, commit in offsets.items():
             place, _, mark = self._commits[tp]
             marked[tp] = msgspec.structs.replace(commit, metadata=f"{MARK}{max(mark, commit.offset)}")
-            self._commits[tp] = place, commit.offset, mark
+            self._commits[tp] = _Commit(place, commit.offset, mark)
         if marked:
             consumer.commit(marked)
         for tp in marked:
