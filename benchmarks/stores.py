@@ -48,3 +48,5 @@ KAFKA: Store = {
 POSTGRESQL: Store = {"off": "PostgreSQL with `fsync=off`"}
 MEMORY: Store = {"off": "memory only"}
 """A system that stores nothing is paired with streamlog's weakest mode, which still survives a killed process."""
+DUCKDB: Store = {"full": "DuckDB's defaults, which sync each commit"}
+SQLITE_DEFAULTS: Store = {"full": "rollback journal, `synchronous=FULL`"}

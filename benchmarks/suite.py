@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from benchmarks import (
+    bulk_data,
     connector_databases,
     connector_files,
     connector_search,
@@ -53,6 +54,7 @@ MODULES = (
     connector_databases,
     connector_files,
     connector_search,
+    bulk_data,
 )
 BENCHES: list[Bench] = [bench for module in MODULES for bench in module.BENCHES]
 GROUPS: list[str] = list(dict.fromkeys(bench.group for bench in BENCHES))
