@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from itertools import groupby
+from operator import attrgetter
+
 from streamlog import pitfalls
 from streamlog.record import Headers, Record
 
@@ -29,6 +32,7 @@ def warn_of_truncation(subject: str) -> None:
 
 def warn_of_exported_history(records: list[Record]) -> None:
     """Warn if records that are appended to files update or delete rows."""
-    for topic in {record.topic for record in records if record.headers and replaces_rows(record.headers)}:
+    runs = groupby(records, attrgetter("topic", "headers"))
+    for topic in {topic for (topic, headers), _ in runs if replaces_rows(headers)}:
         message = "rows were updated or deleted, but the export keeps their earlier versions"
         pitfalls.warn("export-keeps-history", f"topic {topic!r}", message, count=0)

@@ -10,7 +10,8 @@ Sources: RFC 4180 (CSV); OWASP, CSV Injection.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from types import NoneType
 from typing import Any, Final
 
 import msgspec
@@ -24,12 +25,34 @@ _QUOTED: Final = re.compile(r'[",;\t\r\n]|^\s|\s$')
 
 def csv_row(values: Iterable[Any], end: str = "\r\n", delimiter: str = ",") -> str:
     """Format JSON-compatible values as one CSV line. None becomes an empty cell."""
-    cells = [csv_cell(value) for value in values]
-    written = [f'"{cell.replace(chr(34), chr(34) * 2)}"' if _QUOTED.search(cell) else cell for cell in cells]
-    return (delimiter.join(written) if written != [""] else '""') + end  # readers skip an empty line
+    return _line([_quoted(csv_cell(value)) for value in values], end, delimiter)
 
 
-def csv_cell(value: Any) -> str:
+def csv_rows(columns: Iterable[list[Any]], end: str, delimiter: str, escape_formulas: bool) -> str:
+    """Format columns of equal length as CSV lines."""
+    written = [_column(values, escape_formulas) for values in columns]
+    return "".join([_line(cells, end, delimiter) for cells in zip(*written, strict=True)])
+
+
+def _column(values: list[Any], escape_formulas: bool) -> list[str]:
+    classes = set(map(type, values))
+    if classes <= {int, float}:
+        return list(map(str, values))
+    if classes <= {str, NoneType}:
+        written = {value: _quoted(csv_cell(value, escape_formulas)) for value in set(values)}
+        return list(map(written.__getitem__, values))
+    return [_quoted(csv_cell(value, escape_formulas)) for value in values]
+
+
+def _line(cells: Sequence[str], end: str, delimiter: str) -> str:
+    return (delimiter.join(cells) or '""' * len(cells)) + end  # readers skip an empty line
+
+
+def _quoted(cell: str) -> str:
+    return f'"{cell.replace(chr(34), chr(34) * 2)}"' if _QUOTED.search(cell) else cell
+
+
+def csv_cell(value: Any, escape_formulas: bool = True) -> str:
     """Return the text of the cell for a value."""
     if value is None:
         return ""
@@ -40,4 +63,4 @@ def csv_cell(value: Any) -> str:
     if not isinstance(value, str):
         return str(value)
     is_safe = not value.startswith(_FORMULA) or _NUMBER.fullmatch(value)
-    return value if is_safe else f"'{value}"
+    return value if is_safe or not escape_formulas else f"'{value}"

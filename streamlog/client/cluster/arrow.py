@@ -41,7 +41,9 @@ from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import invalid_argument
+from streamlog.files.arrow_columns import validate_json
 from streamlog.files.change_headers import is_truncation, warn_of_truncation
+from streamlog.files.typed_columns import BatchTypes
 from streamlog.record import Headers, TopicPartition
 from streamlog.values.described_values import decoder_of
 from streamlog.values.descriptions import Description
@@ -60,7 +62,6 @@ _ADVICE: Final = {
     "str": 'pass value="bytes" to read values as raw bytes',
     "bytes": 'pass key="bytes" to read keys as raw bytes',
 }
-_check_json = msgspec.json.Decoder(msgspec.Raw).decode
 _decode_verbatim = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 
 Newest = dict[int, set[int]]
@@ -102,6 +103,8 @@ class TopicView:
         self._cluster, self._topic_ids = cluster, topic_ids(cluster, [name]) if cluster is not None else {}
         self._latest, self._partitions = latest, count
         self._csv, self._has_rounded = CsvColumns(self._arrow), False
+        self._has_times = False
+        self._repeated: tuple[Headers, Any] | None = None
         self._mixed: set[Path] = set()
         self._conversion_errors = (self._arrow.ArrowException, msgspec.MsgspecError, ValueError)
         self._registered: Any = None
@@ -219,7 +222,7 @@ class TopicView:
         try:
             for part in parts():
                 blocks.append(block := self._convert(part))
-                self._csv.observe(block.column("value"), part.headers or ())
+                self._csv.observe(block.column("value"), BatchTypes(part.headers or ()))
         except DeserializationError:
             if self._mixed or self._value != "json" or not (mixed := _mixed_paths(parts())):
                 raise
@@ -281,11 +284,6 @@ class TopicView:
 
     def _block(self, part: Columns) -> Any:
         arrow, count = self._arrow, len(part)
-        header = arrow.struct([("key", arrow.string()), ("value", arrow.binary())])
-        headers = [
-            headers and [{"key": name, "value": data} for name, data in headers]
-            for headers in part.headers or ()
-        ]
         registered = self._registered
         keys = registered.keys(part) if registered and self._key == "str" else part.keys
         if self._value != "json":
@@ -298,10 +296,20 @@ class TopicView:
                 "partition": arrow.repeat(arrow.scalar(part.partition, arrow.int32()), count),
                 "timestamp": arrow.array(part.timestamps, arrow.timestamp("ms", "UTC")),
                 "key": self._keys(keys or []),
-                "headers": arrow.array(headers, arrow.list_(header)),
+                "headers": self._headers(part.headers or []),
                 "value": values,
             }
         )
+
+    def _headers(self, column: list[Headers]) -> Any:
+        arrow = self._arrow
+        kind = arrow.list_(arrow.struct([("key", arrow.string()), ("value", arrow.binary())]))
+        if not column or column.count(column[0]) < len(column):
+            return arrow.array(column, kind)
+        # The records of an import have equal headers, which are half of their size. Their blocks share one array.
+        if self._repeated is None or self._repeated[0] != column[0] or len(self._repeated[1]) < len(column):
+            self._repeated = column[0], arrow.repeat(arrow.scalar(column[0], kind), len(column))
+        return self._repeated[1].slice(0, len(column))
 
     def _keys(self, keys: list[bytes | None]) -> Any:
         declared = self._declared.get("key")
@@ -326,24 +334,34 @@ class TopicView:
         if declared := self._declared.get("value"):  # it may be MessagePack
             documents = list(map(ENCODER.encode, declared.decoded(values)))
         elif types is None:
-            deque(map(_check_json, documents), maxlen=0)
+            deque(map(validate_json, documents), maxlen=0)
         if self._mixed:
             documents = [
                 ENCODER.encode(_with_text(_decode_verbatim(data), self._mixed)) for data in documents
             ]
         data = b'{"value":' + b'}\n{"value":'.join(documents) + b"}\n"
-        table = self._json.read_json(
-            self._arrow.BufferReader(data),
-            read_options=self._json.ReadOptions(use_threads=False, block_size=len(data) + 1),
-            parse_options=self._json.ParseOptions(newlines_in_values=True, explicit_schema=types),
-        )
-        column = table.column("value")
-        as_text = self._without_times(column.type)
-        if as_text != column.type:
-            return self._parsed(values, self._arrow.schema([("value", as_text)]))
+        column = self._read_json(data, types)
         if not self._has_rounded and any(map(self._has_large_doubles, column.chunks)):
             self._warn_of_rounding(documents, column.to_pylist())
         return column
+
+    def _read_json(self, data: bytes, types: Any) -> Any:
+        """Parse documents with the given schema, or else infer one in which times are strings."""
+        if (
+            types is None and self._has_times
+        ):  # the types of the earlier blocks usually save the second attempt
+            with suppress(self._arrow.ArrowException):
+                return self._read_json(data, self._arrow.schema([self._schema.field("value")]))
+        column = self._json.read_json(
+            self._arrow.BufferReader(data),
+            read_options=self._json.ReadOptions(use_threads=False, block_size=len(data) + 1),
+            parse_options=self._json.ParseOptions(newlines_in_values=True, explicit_schema=types),
+        ).column("value")
+        as_text = self._without_times(column.type)
+        if as_text == column.type:
+            return column
+        self._has_times = True
+        return self._read_json(data, self._arrow.schema([("value", as_text)]))
 
     def _has_large_doubles(self, array: Any) -> bool:
         types = self._arrow.types
@@ -386,12 +404,12 @@ class TopicView:
             return table
         columns = {name: table.column(name) for name in RECORD_COLUMNS}
         if self._arrow.types.is_struct(kind):
-            names = {field.name for field in kind}
+            names, types = {field.name for field in kind}, BatchTypes(headers)
             for field, column in zip(kind, table.column("value").flatten(), strict=True):
                 name = field.name
                 while name in RECORD_COLUMNS or (name != field.name and name in names):
                     name = f"value_{name}"
-                columns[name] = self._csv.convert(field.name, column, headers)
+                columns[name] = self._csv.convert(field.name, column, types)
         return self._arrow.table(columns)
 
 

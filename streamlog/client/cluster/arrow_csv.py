@@ -7,17 +7,13 @@ any is converted. A column whose records do not agree on a type keeps its origin
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
-from decimal import Decimal
-from importlib import import_module
-from math import isfinite
 from typing import Any, Final
 
-from streamlog.files.column_types import ARROW_TYPES, ColumnTypes, types_of
-from streamlog.record import Headers
+from streamlog.files.arrow_columns import type_of_kind, typed_array
+from streamlog.files.column_types import ColumnTypes
+from streamlog.files.typed_columns import BatchTypes, typed_column
 from streamlog.values.inference import MIXED, common_kind, promoted
-from streamlog.values.numbers import is_altered
+from streamlog.values.numbers import digits_of, is_altered
 
 _DECIMAL128_DIGITS: Final = 38
 _DECIMAL256_DIGITS: Final = 76
@@ -35,15 +31,15 @@ class CsvColumns:
         self._digits: dict[str, tuple[int, int]] = {}
         """For each decimal column, the most digits before and after the point."""
 
-    def observe(self, values: Any, headers: Sequence[Headers]) -> None:
+    def observe(self, values: Any, types: BatchTypes) -> None:
         """Merge in the types of a block, given its column of parsed JSON values."""
         if not self._arrow.types.is_struct(values.type):
             return
-        for types, rows in _groups(headers):
-            selected = values if rows is None else values.take(rows)
+        for header, rows in types.rows.items():
+            selected = values if len(rows) == len(values) else values.take(rows)
             for field, cells in zip(values.type, selected.flatten(), strict=True):
                 if field.type == self._arrow.string() and cells.null_count < len(cells):
-                    kind = self._kind_of(field.name, cells, types)
+                    kind = self._kind_of(field.name, cells, header)
                     kind = common_kind({self._kinds.get(field.name, kind), kind}, is_exact=False)
                     self._kinds[field.name] = "string" if kind == MIXED else kind
 
@@ -51,15 +47,15 @@ class CsvColumns:
         if types is None or name not in types.types:
             return "string"
         self._typed.add(name)
-        if self._cast(cells, types, name) is not None:
+        if typed_array(self._arrow, name, types, cells) is not None:
             return types.types[name]
-        for value in map(types.converters[name], cells.unique().to_pylist()):
-            if isinstance(value, str):
-                return "string"
-            if isinstance(value, Decimal):
-                before, after = self._digits.get(name, (_INTEGER_DIGITS, 0))
-                scale = -int(value.as_tuple().exponent)
-                self._digits[name] = max(before, value.adjusted() + 1), max(after, scale)
+        values = typed_column(name, types, cells.unique().to_pylist())
+        if str in set(map(type, values)):
+            return "string"
+        if types.types[name] == "decimal":
+            before, after = digits_of(value for value in values if value is not None)
+            known = self._digits.get(name, (_INTEGER_DIGITS, 0))
+            self._digits[name] = max(before, known[0]), max(after, known[1])
         return "string" if sum(self._digits.get(name, ())) > _DECIMAL256_DIGITS else types.types[name]
 
     def warn_of_conflicts(self) -> None:
@@ -71,44 +67,33 @@ class CsvColumns:
                 stacklevel=5,
             )
 
-    def convert(self, name: str, cells: Any, headers: Sequence[Headers]) -> Any:
+    def convert(self, name: str, cells: Any, types: BatchTypes) -> Any:
         """Return the field `name` of an observed block with its final type."""
         if self._kinds.get(name, "string") == "string":
             return cells
         arrow, target = self._arrow, self._target(name)
         chunks = []
         order: list[int] = []
-        for types, rows in _groups(headers):
-            selected = cells.combine_chunks() if rows is None else cells.take(rows).combine_chunks()
-            chunks.append(self._converted(name, selected, types, target))
-            order += rows or ()
+        for header, rows in types.rows.items():
+            is_whole = len(rows) == len(cells)
+            selected = (cells if is_whole else cells.take(rows)).combine_chunks()
+            chunks.append(self._converted(name, selected, header, target))
+            order += () if is_whole else rows
         column = arrow.chunked_array(chunks, target)
         return column.take(sorted(range(len(order)), key=order.__getitem__)) if order else column
 
     def _converted(self, name: str, cells: Any, types: ColumnTypes | None, target: Any) -> Any:
         if types is None or name not in types.types:
             return self._arrow.nulls(len(cells), target)  # otherwise the column would be a string
-        if (cast := self._cast(cells, types, name)) is not None and cast.type == target:
-            return cast
+        if (array := typed_array(self._arrow, name, types, cells)) is not None and array.type == target:
+            return array
         encoded = cells.dictionary_encode()
-        values = list(map(types.converters[name], encoded.dictionary.to_pylist()))
+        values = typed_column(name, types, encoded.dictionary.to_pylist())
         if self._kinds[name] != types.types[name]:
             exact, values = values, [promoted(value, self._kinds[name]) for value in values]
             if is_altered(exact, values):
                 warnings.warn(f"Arrow rounds numbers of the CSV column {name!r} to doubles", stacklevel=1)
         return self._arrow.array(values, target).take(encoded.indices)
-
-    def _cast(self, cells: Any, types: ColumnTypes, name: str) -> Any:
-        """Convert plain numbers with Arrow, which is faster. Return None if that is not possible."""
-        target = {"integer": self._arrow.int64(), "double": self._arrow.float64()}.get(types.specs[name])
-        if target is not None:
-            with suppress(self._arrow.ArrowInvalid):
-                cast = cells.cast(target)
-                if isfinite(
-                    import_module("pyarrow.compute").sum(cast).as_py() or 0
-                ):  # the converters reject NaN and infinity
-                    return cast
-        return None
 
     def _target(self, name: str) -> Any:
         arrow = self._arrow
@@ -117,19 +102,4 @@ class CsvColumns:
             if before + after <= _DECIMAL128_DIGITS:
                 return arrow.decimal128(_DECIMAL128_DIGITS, after)
             return arrow.decimal256(_DECIMAL256_DIGITS, after)
-        kind = self._kinds[name]
-        return (
-            arrow.timestamp("us", "UTC") if kind == "timestamptz" else arrow.type_for_alias(ARROW_TYPES[kind])
-        )
-
-
-def _groups(headers: Sequence[Headers]) -> Iterator[tuple[ColumnTypes | None, list[int] | None]]:
-    """Yield the distinct types of a block with their row indexes, or with None if they apply to all rows."""
-    by_headers = {header: types_of(header) for header in dict.fromkeys(headers)}
-    if len(distinct := set(by_headers.values())) == 1:
-        yield distinct.pop(), None
-        return
-    rows: dict[ColumnTypes | None, list[int]] = {}
-    for index, header in enumerate(headers):
-        rows.setdefault(by_headers[header], []).append(index)
-    yield from rows.items()
+        return type_of_kind(arrow, self._kinds[name])

@@ -18,11 +18,13 @@ from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Context, Decimal, InvalidOperation
 from functools import partial
+from math import isfinite
 from typing import Any, Final
 from uuid import UUID
 
 from streamlog import pitfalls
 from streamlog.connectors.databases.sql_types import is_number_type, sa
+from streamlog.values.inference import kinds_of
 from streamlog.values.numbers import ENCODER, FLOAT_DIGITS, NON_FINITE, is_exact
 from streamlog.values.times import in_utc, time_of, timestamp_of, without_date_zone
 
@@ -86,6 +88,20 @@ def converter_for(kind: Any, holds_nan: bool = False, default: Converter | None 
     if isinstance(kind, sa.Time):
         return partial(to_time_text, bool(kind.timezone))
     return default or to_literal
+
+
+def converted_column(convert: Converter, values: list[Any]) -> list[Any]:
+    """Apply a converter to the values that are not null, unless it would change none. Raises `ValueError`."""
+    function, kinds = getattr(convert, "func", convert), kinds_of(values)
+    if kinds <= {{to_text: "string", _boolean: "boolean", to_timestamp: "timestamp"}.get(function)}:
+        return values
+    if function is to_integer and kinds == {"integer"}:
+        for extreme in (min, max):
+            convert(extreme(filter(None, values), default=0))
+        return values
+    if function is to_double and kinds == {"double"} and isfinite(sum(filter(None, values))):
+        return values
+    return [None if value is None else convert(value) for value in values]
 
 
 def to_literal(value: Any) -> str:

@@ -61,6 +61,8 @@ class Constraints(NamedTuple):
     """For each foreign key that references the table, whether a delete changes the referencing rows."""
     allows_copy: bool = False
     allows_upsert: bool = True
+    sequences: Sequence[Any] = ()
+    """The sequences that do not follow the values written to their columns; see `postgres_sequences.py`."""
 
 
 class Database:
@@ -83,7 +85,7 @@ class Database:
     alters_key_types = False
     holds_nan = False
     can_copy = False
-    """Whether `postgres_copy.py` can load rows."""
+    """Whether `copy` is implemented."""
     can_list_keys = True
     deletes_by_list = False
     """Whether foreign keys are checked at the end of a statement, so that one can delete rows in any order."""
@@ -301,6 +303,10 @@ class Database:
     def insert(self, table: Any) -> Any:
         """Return an INSERT statement that can also set identity columns."""
         return self._dialect.insert(table)
+
+    def copy(self, connection: Any, table: Any, columns: dict[str, list[Any]], keys: list[str]) -> None:
+        """Write converted columns through the driver. Rows replace those with the same `keys`, if there are any."""
+        raise NotImplementedError
 
     def for_many_rows(self, insert: Any) -> Any:
         """Adapt an INSERT statement to a list of rows."""

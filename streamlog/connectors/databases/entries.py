@@ -18,7 +18,7 @@ from streamlog.connectors.running.schema_headers import (
     key_versions,
     value_schema,
 )
-from streamlog.files.column_types import types_of
+from streamlog.files.column_types import ColumnTypes, types_of
 from streamlog.files.json_numbers import LOSSLESS, quote_non_finite
 from streamlog.record import Record
 from streamlog.values.numbers import DECODER
@@ -147,9 +147,14 @@ def entry_of(record: Record) -> RowEntry:
         if not types.is_native:
             return RowEntry(record, types.convert(dict(fields)), key, table, fields)
         for name, kind in types.types.items():
-            if kind == "decimal" and type(cell := fields.get(name)) is str and not NUMBER.fullmatch(cell):
-                fields[name] = types.converters[name](cell)  # without its type, "1.250" is ambiguous
+            if kind == "decimal" and name in fields:
+                fields[name] = native_decimal(name, types, fields[name])
     return RowEntry(record, fields, key, table)
+
+
+def native_decimal(name: str, types: ColumnTypes, cell: Any) -> Any:
+    """Convert a cell of a native decimal column if it is ambiguous without its type, as "1.250" is."""
+    return types.converters[name](cell) if type(cell) is str and not NUMBER.fullmatch(cell) else cell
 
 
 def _decoded(content: bytes | None, record: Record) -> str | None:

@@ -58,16 +58,22 @@ class KeyEquality:
 
         The results of one call are equal exactly if the table considers the keys equal.
         """
+        return self.keys_in({name: [row.get(name) for row in rows] for name in self._keys}) or [None] * len(
+            rows
+        )
+
+    def keys_in(self, by_name: Mapping[str, list[Any]]) -> list[object | None]:
+        """Like `keys_of`, but for columns. The result is empty if the table has no key."""
         columns = []
         for name in self._keys:
-            values = [row.get(name) for row in rows]
+            values = by_name[name]
             if name in self._weighers:
                 weights = _weights(self._weighers[name], list({v for v in values if isinstance(v, str)}))
                 values = [weights.get(value, value) if isinstance(value, str) else value for value in values]
             columns.append([json_text(v) if isinstance(v, (dict, list)) else v for v in values])
         if len(columns) == 1:
             return columns[0]
-        return [None if None in key else key for key in zip(*columns, strict=True)] or [None] * len(rows)
+        return [None if None in key else key for key in zip(*columns, strict=True)]
 
 
 def _weights(weigh: Weigher, values: list[str]) -> dict[str, object]:

@@ -10,19 +10,11 @@ catalog. COPY requires psycopg 3; with other drivers the sink uses INSERT.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import Any
 from zlib import crc32
 
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.sql_types import sa
-
-ROWS_MIN: Final = 50
-"""The smallest batch to load with COPY. For fewer rows, INSERT is just as fast."""
-
-
-def copies(database: Database, count: int) -> bool:
-    """Return whether `count` rows should be loaded with COPY."""
-    return count >= ROWS_MIN and database.can_copy
 
 
 def copy_rows(

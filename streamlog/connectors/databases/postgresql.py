@@ -17,6 +17,8 @@ from streamlog.connectors.databases.databases import (
     Weigher,
     identity_columns,
 )
+from streamlog.connectors.databases.postgres_copy import copy_rows
+from streamlog.connectors.databases.postgres_sequences import SEQUENCES, ColumnSequence
 from streamlog.connectors.databases.postgres_values import SETTINGS, adapt
 from streamlog.connectors.databases.sql_types import is_money, is_number_type, sa, without_domains
 from streamlog.errors import ConnectorError
@@ -155,7 +157,8 @@ class PostgreSql(Database):
         allows_copy = not self.catalog(connection, _ROW_SECURITY, table).scalar()
         allows_upsert = not self.catalog(connection, _WRITE_RULES, table).scalar()  # they forbid ON CONFLICT
         triggers = self.catalog(connection, _TRIGGERS, table).scalars().all()
-        return Constraints(triggers, foreign_keys, cascades, allows_copy, allows_upsert)
+        sequences = [ColumnSequence(*row) for row in self.catalog(connection, SEQUENCES, table)]
+        return Constraints(triggers, foreign_keys, cascades, allows_copy, allows_upsert, sequences)
 
     def converter(self, kind: Any) -> Converter:
         base, type_name = without_domains(kind), type(kind).__name__
@@ -229,6 +232,10 @@ class PostgreSql(Database):
 
     def insert(self, table: Any) -> Any:
         return super().insert(table).execution_options(**{_OVERRIDES_IDENTITY: bool(identity_columns(table))})
+
+    def copy(self, connection: Any, table: Any, columns: dict[str, list[Any]], keys: list[str]) -> None:
+        upsert = self.upsert(table, keys, list(columns)) if keys else None
+        copy_rows(self, connection, table, list(columns), zip(*columns.values(), strict=True), upsert)
 
     def for_many_rows(self, insert: Any) -> Any:
         # RETURNING makes SQLAlchemy send one statement. psycopg's `executemany` logs each failure.

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from streamlog.connectors.databases.databases import Database, RowConflictError
 from streamlog.connectors.databases.entries import Fields
-from streamlog.connectors.databases.postgres_copy import copies, copy_rows
 from streamlog.connectors.databases.row_changes import (
     DELETE,
     INSERT,
@@ -25,6 +24,8 @@ from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.tables import Target
 from streamlog.connectors.running.refusals import Refusal
 
+ROWS_MIN: Final = 50
+"""The smallest batch to write as columns. Fewer rows are written just as fast one by one."""
 KEYS_MAX: Final = 500
 """The maximum number of keys in one condition."""
 
@@ -65,6 +66,22 @@ class RowWriter:
                 self._delete(target, [change.row for change in run])
             else:
                 self._write(target, [change.row for change in run], operation == UPSERT)
+            for sequence in target.constraints.sequences if operation != DELETE else ():
+                rows = (change.new_key or change.row for change in run)
+                sequence.advance(self._connection, (row.get(sequence.column) for row in rows))
+
+    def write_columns(self, target: Target, columns: dict[str, list[Any]]) -> None:
+        """Insert or upsert the result of `table_columns`."""
+        if self._can_copy(target, bool(target.keys)):
+            self._database.copy(self._connection, target.table, columns, target.keys)
+        else:
+            rows = [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
+            self._write(target, rows, bool(target.keys))
+        for sequence in target.constraints.sequences:
+            sequence.advance(self._connection, columns.get(sequence.column, ()))
+
+    def _can_copy(self, target: Target, is_upsert: bool) -> bool:
+        return self._database.can_copy and (is_upsert or target.constraints.allows_copy)
 
     def apply_valid(self, changes: list[Change]) -> list[Refusal]:
         """Apply the changes that the database accepts, and return the records of the others.
@@ -200,16 +217,16 @@ class RowWriter:
 
     def _write(self, target: Target, rows: list[Fields], is_upsert: bool) -> None:
         names = target.written_columns(rows[0])
+        if names and len(rows) >= ROWS_MIN and self._can_copy(target, is_upsert):
+            columns = {name: [row.get(name) for row in rows] for name in names}
+            self._database.copy(self._connection, target.table, columns, target.keys if is_upsert else [])
+            return
         upsert = None
         if is_upsert:
             signature = (target, *names)
             if signature not in self._upserts:
                 self._upserts[signature] = self._database.upsert(target.table, target.keys, names)
             upsert = self._upserts[signature]
-        if names and (is_upsert or target.constraints.allows_copy) and copies(self._database, len(rows)):
-            values = (tuple(map(row.get, names)) for row in rows)
-            copy_rows(self._database, self._connection, target.table, names, values, upsert)
-            return
         if set(map(len, rows)) != {len(names)} or target.computed_keys:
             rows = [{name: row.get(name) for name in names} for row in rows]
         has_other_index = [index.keys() for index in target.unique_indexes] not in ([], [set(target.keys)])

@@ -45,10 +45,9 @@ from streamlog.connectors.databases.entries import (
     table_of,
 )
 from streamlog.connectors.databases.moved_keys import MovedKeys
-from streamlog.connectors.databases.postgres_copy import copies, copy_rows
 from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, orders_to_try
 from streamlog.connectors.databases.row_identity import Identified, RowIdentity
-from streamlog.connectors.databases.row_statements import RowWriter
+from streamlog.connectors.databases.row_statements import ROWS_MIN, RowWriter
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_checks import (
     ErasedColumns,
@@ -57,16 +56,15 @@ from streamlog.connectors.databases.table_checks import (
     is_empty,
     row_key,
 )
+from streamlog.connectors.databases.table_columns import table_columns
 from streamlog.connectors.databases.table_definitions import TableDefinitions
 from streamlog.connectors.databases.table_names import NameSource, TableName, resolve, split
 from streamlog.connectors.databases.tables import ColumnTypeError, Target, has_marker
 from streamlog.connectors.running.refusals import Refusal, Refused
-from streamlog.connectors.running.schema_headers import WINDOW
 from streamlog.connectors.running.sink import Batches, Sink
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.errors.wording import invalid_argument
-from streamlog.files.column_types import types_of
 from streamlog.record import Record
 
 OFFSETS: Final = "streamlog_offsets"
@@ -112,6 +110,8 @@ class SqlSink(Sink):
     keeps_positions = True
     waits_for_records = True
     reads = "columns"
+    first_records_max = 2_000
+    records_max = 10_000
 
     def __init__(self, database: Database, table: str | None, key: str | None, auto_evolve: bool) -> None:
         self._database = database
@@ -196,16 +196,13 @@ class SqlSink(Sink):
         self, records: list[Record], originals: list[Record], positions: Mapping[str, int]
     ) -> list[Record]:
         """Note the tables of a batch. During a refill, omit the records that their tables already have."""
-        routes = [
-            (original.topic, original.partition, self._table or table_of(record) or record.topic)
-            for record, original in zip(records, originals, strict=True)
-        ]
+        names = self._table_names(records)
+        routes = [(one.topic, one.partition, name) for one, name in zip(originals, names, strict=True)]
         by_partition = {at.place.split(" ")[1]: at for at in current_positions(positions).values()}
         firsts, self._destinations = {}, set()
-        for route, (record, last) in dict(
-            zip(routes, zip(records, originals, strict=True), strict=True)
-        ).items():
-            position, name = by_partition[f"{last.topic}-{last.partition}"], route[2]
+        for route, index in dict(zip(routes, range(len(routes)), strict=True)).items():
+            record, last, name = records[index], originals[index], names[index]
+            position = by_partition[f"{last.topic}-{last.partition}"]
             is_refill = position.key in self._positions and refills.refill_end(
                 self._positions, position.place
             )
@@ -294,7 +291,7 @@ class SqlSink(Sink):
 
     def _write(self, records: list[Record], positions: Mapping[str, int], may_wait: bool) -> bool:
         moved = self._moved_keys.find(records)
-        if moved or not self._bulk_load(records, positions):
+        if moved or not self._write_columns(records, positions):
             markers: dict[str, int] = {}
             changes = self._changes(records, markers, moved)
             if not self._write_changes(records, changes, self._with_tables(positions) | markers, may_wait):
@@ -378,6 +375,9 @@ class SqlSink(Sink):
             order = {id(record): index for index, record in enumerate(records)}
             changes.sort(key=lambda change: order[id(change.record)])
         return changes
+
+    def _table_names(self, records: list[Record]) -> list[str]:
+        return [self._table or (record.key and table_of(record)) or record.topic for record in records]
 
     def _by_table(self, records: list[Record]) -> dict[str, list[RowEntry]]:
         by_table: dict[str, list[RowEntry]] = {}
@@ -471,31 +471,23 @@ class SqlSink(Sink):
 
     # -- transactions ----------------------------------------------------------------------------------------
 
-    def _bulk_load(self, records: list[Record], positions: Mapping[str, int]) -> bool:
-        """Bulk-load the records if all match their table. Otherwise write nothing and return `False`."""
-        if not copies(self._database, len(records)):
+    def _write_columns(self, records: list[Record], positions: Mapping[str, int]) -> bool:
+        """Write the records if all are plain rows of one table. Otherwise write nothing and return `False`."""
+        if len(records) < ROWS_MIN:
             return False
-        name, *others = {self._table or table_of(record) or record.topic for record in records}
+        name, *others = set(self._table_names(records))
         target = None if others else self._existing(name, records[0])
-        if target is None or target.decoder is None:
+        if target is None:
             return False
-        needs_keys = target.event_key or not target.types.keys().isdisjoint(WINDOW)
-        if needs_keys and any(record.key is not None for record in records):
+        is_by_fields = _marker(target) in self._positions
+        ignores_keys = self._identity.is_unkeyed(target) and (not target.keys or is_by_fields)
+        columns = table_columns(target, records, is_by_fields, ignores_keys)
+        if columns is None:
             return False
-        declared = {types_of(record.headers) for record in records} if target.untyped else ()
-        if any(types and not target.untyped.isdisjoint(types.types) for types in declared):
-            return False
-        ignores_keys = self._identity.is_unkeyed(target) and (
-            not target.keys or _marker(target) in self._positions
-        )
-        rows, columns = target.decoder.rows(records, ignores_keys), target.decoder.names
-        if rows is None:
-            return False
-        upsert = self._database.upsert(target.table, target.keys, columns) if target.keys else None
         self._check_erased_columns(name, records)
         try:
             with self._transaction(self._with_tables(positions), defers=False) as connection:
-                copy_rows(self._database, connection, target.table, columns, rows, upsert)
+                RowWriter(self._database, connection).write_columns(target, columns)
         except ValueError:  # the database rejected a row
             return False
         return True

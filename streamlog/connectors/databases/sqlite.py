@@ -13,6 +13,8 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Final
 
+import msgspec
+
 from streamlog import pitfalls
 from streamlog.connectors.databases import column_values
 from streamlog.connectors.databases.column_values import Converter
@@ -66,6 +68,7 @@ class Sqlite(Database):
     lowercases_ascii_only = True
     alters_types = False
     can_list_keys = False
+    can_copy = True
 
     def __init__(self, url: Any) -> None:
         super().__init__(url)
@@ -116,7 +119,7 @@ class Sqlite(Database):
             for kind, definition in self.catalog(connection, _DEFINITIONS, table)
             if kind == "trigger" or _ON_CONFLICT.search(definition)  # which also reacts to each statement
         ]
-        return Constraints(triggers)
+        return Constraints(triggers, allows_copy=True)
 
     def converter(self, kind: Any) -> Converter:
         if isinstance(kind, AnyValue):
@@ -181,6 +184,28 @@ class Sqlite(Database):
             *dependents,
         ):
             execute_raw(statement, connection)
+
+    def copy(self, connection: Any, table: Any, columns: dict[str, list[Any]], keys: list[str]) -> None:
+        names = ", ".join(map(self.quoted, columns))
+        statement = f"INSERT INTO {self.qualified(table)} ({names}) VALUES ({', '.join('?' * len(columns))})"
+        if keys:
+            changed = [self.quoted(name) for name in columns if name not in keys]
+            action = "UPDATE SET " + ", ".join(f"{name} = excluded.{name}" for name in changed)
+            statement += (
+                f" ON CONFLICT ({', '.join(map(self.quoted, keys))}) DO {action if changed else 'NOTHING'}"
+            )
+        parameters = [self._parameters(table.columns[name].type, values) for name, values in columns.items()]
+        connection.connection.driver_connection.executemany(statement, zip(*parameters, strict=True))
+
+    def _parameters(self, kind: Any, values: list[Any]) -> list[Any]:
+        """Return converted values as SQLAlchemy sends them, but without a call for each timestamp or boolean."""
+        if isinstance(kind, sa.DateTime):
+            strings = msgspec.to_builtins(values)  # which omits a fraction of zero
+            return [text and f"{text[:10]} {text[11:19]}.{text[20:] or '000000'}" for text in strings]
+        if isinstance(kind, sa.Boolean):
+            return list(map({False: 0, True: 1}.get, values))
+        encode = kind.dialect_impl(self.engine.dialect).bind_processor(self.engine.dialect)
+        return values if encode is None else list(map(encode, values))
 
     def wider_types(self, column: Any, kind: Any, values: list[Any], may_be_text: bool) -> Iterator[Any]:
         is_float = isinstance(kind, sa.Float)

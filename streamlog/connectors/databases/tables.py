@@ -20,7 +20,6 @@ from streamlog.connectors.databases.databases import (
 )
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, Fields, RowEntry, hides_key
 from streamlog.connectors.databases.key_equality import KeyEquality
-from streamlog.connectors.databases.row_decoder import ExactRowDecoder, decoder_for
 from streamlog.connectors.databases.sql_types import is_parsed_type, sa
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.connectors.running.schema_headers import key_schema, value_schema
@@ -101,8 +100,6 @@ class Target(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     has_quoted_keys: bool
     unique_indexes: list[_Index]
     constraints: Constraints
-    decoder: ExactRowDecoder | None
-    """The fast path, if the table can be bulk-loaded."""
 
     @property
     def rows_name(self) -> str:
@@ -231,8 +228,6 @@ def read_target(
     generated = {column for column in writable if _is_generated(writable[column], reflection.rowid)}
     not_null = {column for column in writable if not writable[column].nullable}
     with_default = {column for column in writable if writable[column].server_default is not None}
-    can_upsert_many = constraints.allows_upsert and not constraints.triggers
-    is_loadable = constraints.allows_copy and (not keys or can_upsert_many)
     return Target(
         name=name,
         table=table,
@@ -260,7 +255,6 @@ def read_target(
         has_quoted_keys=len(keys) == 1 and _has_quotes(database, connection, table.columns[keys[0]]),
         unique_indexes=indexes,
         constraints=constraints,
-        decoder=decoder_for(table, keys, converters) if is_loadable else None,
     )
 
 

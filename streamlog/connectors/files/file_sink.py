@@ -5,7 +5,7 @@ is missing, all records are written again. If it was edited, new records are app
 
 A record's value is parsed as JSON, or else treated as a string. In CSV its fields are the columns, which come
 from the file's header or, for a new file, from the first records. Strings that a spreadsheet would interpret
-as a formula are prefixed with `'`.
+as a formula are prefixed with `'` by default.
 
 Sources: https://jsonlines.org; RFC 4180 (CSV); OWASP, CSV Injection.
 """
@@ -14,8 +14,7 @@ from __future__ import annotations
 
 import csv
 import os
-from collections.abc import Callable, Mapping
-from functools import partial
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -32,25 +31,28 @@ from streamlog.connectors.files.output_formats import (
 )
 from streamlog.connectors.files.parquet_sink import ParquetFormat
 from streamlog.connectors.files.stores import PLACES, S3, store_at
-from streamlog.connectors.running.refusals import Refusal, Refused
+from streamlog.connectors.running.refusals import Refused
 from streamlog.connectors.running.schema_headers import value_schema
 from streamlog.connectors.running.sink import Sink
 from streamlog.errors import ConfigError
 from streamlog.errors.redacting import without_passwords
+from streamlog.errors.wording import invalid_argument
 from streamlog.files import FilePath, local_path, open_binary, open_text
 from streamlog.files.change_headers import is_change, warn_of_exported_history
-from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_row
+from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_rows
 from streamlog.files.json_numbers import LOSSLESS
+from streamlog.files.typed_columns import examples, read_cells
 from streamlog.record import Record
 from streamlog.values.numbers import ENCODER
 
 _FLOATS: Final = msgspec.json.Decoder()
 
-Encode = Callable[[list[Record], str, bool], tuple[bytes, list[Refusal]]]
-"""A function `(records, path, is_empty)` that returns the bytes to append and the rejected records."""
+_SEPARATORS: Final = {"csv": (",", "\r\n"), "tsv": ("\t", "\n")}
+"""The delimiter and the line ending of each format that has columns."""
+FORMATS: Final = ("jsonl", *_SEPARATORS, "text")
 
 
-def file(path: FilePath, format: str | None = None) -> FileSink | LakeSink:
+def file(path: FilePath, format: str | None = None, *, escape_formulas: bool = True) -> FileSink | LakeSink:
     """Create a sink that appends records to a file.
 
     Args:
@@ -59,11 +61,15 @@ def file(path: FilePath, format: str | None = None) -> FileSink | LakeSink:
             ends in `.gz`, `.bz2`, `.xz` or `.zst` selects compression.
         format: `"jsonl"`, `"csv"`, `"tsv"` or `"text"` (each value unchanged, followed by a newline). By default it
             follows the extension: CSV for `.csv`, TSV for `.tsv`, text for `.log` and `.txt`, and JSON Lines otherwise.
+        escape_formulas: Whether to prefix a CSV or TSV cell with `'` if a spreadsheet would evaluate it, such as
+            `=1+1` or `@ann`. Turn it off for files that only programs read.
 
     Raises:
         ConfigError: `format` is unknown, or is omitted for a path with a spreadsheet extension, or
             `path` is a URL with another scheme.
     """
+    if not isinstance(escape_formulas, bool):
+        raise invalid_argument("escape_formulas", escape_formulas, "True or False")
     name = os.path.expanduser(os.fspath(path))
     ending, compression = endings_of(name)
     if ending in SPREADSHEETS and format is None:
@@ -83,8 +89,10 @@ def file(path: FilePath, format: str | None = None) -> FileSink | LakeSink:
         message = f"the file sink cannot write {ending} files, so it writes JSON Lines"
         remedy = "Use a name such as .jsonl, .csv or .csv.gz"
         pitfalls.warn("output-format-differs", without_passwords(name), message, count=0, remedy=remedy)
-    named = OutputFormat(chosen, compression)
-    earlier = OutputFormat(format or ("jsonl" if compression or chosen == "tsv" else chosen))
+    named = OutputFormat(chosen, compression, escape_formulas)
+    earlier = OutputFormat(
+        format or ("jsonl" if compression or chosen == "tsv" else chosen), "", escape_formulas
+    )
     if name.startswith(S3):
         return BucketSink(name, named, earlier, may_be_parquet=format is None)
     return FileSink(local_path(name, "path", PLACES), named, earlier)
@@ -129,7 +137,7 @@ class _WholeFiles:
 
     def encode(self, records: list[Record], columns: Mapping[str, str]) -> Encoded:
         # The columns come from these records, so none is rejected.
-        content, _ = FORMATS[self._format.name](records, "", True)
+        content = _encoded(self._format, records, "", True)
         return {"": self._format.compress(content)}, {}
 
 
@@ -168,9 +176,7 @@ class FileSink(Sink):
         with self._output.locked() as file:
             start = self._output.recover(file)
             _check_encoding(path, COMPRESSIONS.get(self._format.compression))
-            content, refused = FORMATS[self._format.name](records, path, start == 0)
-            if refused:
-                raise Refused(refused)
+            content = _encoded(self._format, records, path, start == 0)
             self._output.append(file, start, content, positions, self._format)
         warn_of_exported_history(records)
 
@@ -202,8 +208,13 @@ def value_of(record: Record) -> Any:
         return record.value.decode("utf-8", "replace")
 
 
-def _json_lines(records: list[Record], path: str, is_new: bool) -> tuple[bytes, list[Refusal]]:
-    return b"".join(_json_line(record.value) + b"\n" for record in records), []
+def _encoded(format: OutputFormat, records: list[Record], path: str, is_new: bool) -> bytes:
+    """Return the bytes to append to a file, before their compression. Raises `Refused`."""
+    if format.name in _SEPARATORS:
+        return _csv_rows(format, records, path, is_new).encode()
+    if format.name == "text":
+        return b"".join((record.value or b"") + b"\n" for record in records)
+    return b"".join(_json_line(record.value) + b"\n" for record in records)
 
 
 def _json_line(value: bytes | None) -> bytes:
@@ -217,51 +228,38 @@ def _json_line(value: bytes | None) -> bytes:
     return ENCODER.encode(decoded) if is_multiline else value
 
 
-def _text_lines(records: list[Record], path: str, is_new: bool) -> tuple[bytes, list[Refusal]]:
-    return b"".join((record.value or b"") + b"\n" for record in records), []
-
-
-def _csv_rows(
-    delimiter: str, end: str, records: list[Record], path: str, is_new: bool
-) -> tuple[bytes, list[Refusal]]:
-    rows: list[bytes] = []
-    refused: list[Refusal] = []
-    columns: list[str] = []
+def _csv_rows(format: OutputFormat, records: list[Record], path: str, is_new: bool) -> str:
+    (delimiter, end), header = _SEPARATORS[format.name], list[str]()
     if not is_new:
         with open_text(path, errors="replace", newline="") as file:
-            columns = next(filter(None, csv.reader(file, delimiter=delimiter)), [])
+            header = next(filter(None, csv.reader(file, delimiter=delimiter)), [])
     # The deletion of a database row has no cells. The sink warns that the file keeps the row.
     records = [record for record in records if record.value is not None or not is_change(record.headers)]
-    cells_of = [_cells(record) for record in records]
-    if not columns and records:
-        described = [map(csv_cell, schema.described) for schema in map(value_schema, records) if schema]
-        columns = list(dict.fromkeys(name for cells in (*described, *cells_of) for name in cells))
-        if not columns:  # all objects are empty, so the columns are not known yet
-            return b"", []
-        rows.append(csv_row(columns, end, delimiter).encode())
-    for record, cells in zip(records, cells_of, strict=True):
-        unknown = [name for name in cells if name not in columns]
-        if unknown:
-            message = f"{path} has no column {unknown[0]!r}; it has {', '.join(columns)}"
-            refused.append((record, ValueError(message)))
-        else:
-            rows.append(csv_row(map(cells.get, columns), end, delimiter).encode())
-    return b"".join(rows), refused
-
-
-def _cells(record: Record) -> dict[str, Any]:
-    """Return a record's fields by column name."""
-    value = value_of(record)
-    fields = value if isinstance(value, dict) else {"value": value}
-    return {
-        csv_cell(name): ENCODER.encode(field).decode() if isinstance(field, (dict, list)) else field
-        for name, field in fields.items()
+    rows = (value if isinstance(value, dict) else {"value": value} for value in map(value_of, records))
+    cells = read_cells([record.value for record in records], LOSSLESS, rows)
+    described = [
+        name for schema in map(value_schema, examples(records)) if schema for name in schema.described
+    ]
+    fields = {csv_cell(name, format.escape_formulas): name for name in (*described, *cells.columns)}
+    unknown = {
+        row: title
+        for title in reversed(fields)
+        if header and title not in header
+        for row in cells.rows_with(fields[title])
     }
-
-
-FORMATS: Final[Mapping[str, Encode]] = {
-    "jsonl": _json_lines,
-    "csv": partial(_csv_rows, ",", "\r\n"),
-    "tsv": partial(_csv_rows, "\t", "\n"),
-    "text": _text_lines,
-}
+    if unknown:
+        titles = ", ".join(header)
+        advice = "To continue with the new column, rename the file and create an empty one in its place"
+        raise Refused(
+            (records[row], ValueError(f"{path} has no column {unknown[row]!r}; it has {titles}. {advice}"))
+            for row in sorted(unknown)
+        )
+    columns = []
+    for title in header or fields:
+        column = cells.columns.get(fields.get(title, title)) or [None] * len(records)
+        if not {dict, list}.isdisjoint(map(type, column)):
+            column = [
+                ENCODER.encode(cell).decode() if isinstance(cell, (dict, list)) else cell for cell in column
+            ]
+        columns.append(column if header else [title, *column])
+    return csv_rows(columns, end, delimiter, format.escape_formulas)

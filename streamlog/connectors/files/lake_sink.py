@@ -9,8 +9,8 @@ and the next offset is recorded once all of them exist. If the process is killed
 deletes the recorded files and writes them again. Readers therefore never see duplicate rows, and other tools
 may merge, move or delete the files.
 
-Readers such as DuckDB take a column's type from the first file and cast the other files to it. Before a column
-is widened, the topic's earlier files are therefore converted, each one atomically.
+Readers such as DuckDB take the columns from the first file and cast the other files to them. Before a column
+is added or widened, the topic's earlier files are therefore converted, each one atomically.
 
 Invariants:
  1. `offset` never advances past a record that has not been written to a file.
@@ -23,8 +23,10 @@ between reading the position and writing may duplicate its successor's output.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from hashlib import blake2b
+from itertools import groupby
+from operator import attrgetter
 from typing import Final, Protocol, runtime_checkable
 
 import msgspec
@@ -80,8 +82,11 @@ class TypedFormat(Protocol):
     def wider(self, first: str, second: str) -> str:
         """Return the wider of two column types."""
 
-    def widened(self, content: bytes, columns: Mapping[str, str]) -> bytes | None:
-        """Return a file converted to these types, or `None` if it has them. Raise `WideningError` on loss."""
+    def widening(self, columns: Mapping[str, str], records: list[Record]) -> Callable[[bytes], bytes | None]:
+        """Return a function that converts a file to the columns that a topic's new `records` need.
+
+        The function returns `None` if the file has them, and raises `WideningError` if a value would change.
+        """
 
 
 class LakePosition(msgspec.Struct, frozen=True):
@@ -128,7 +133,7 @@ class LakeSink(Sink):
             for name in self._store.names(POSITIONS):  # another worker may have widened a column
                 self._merge_columns(self._read(name))
         files, columns = self._encode_all(records, list(positions))
-        while not self._widen_all(columns, list(positions)):
+        while not self._widen_all(columns, list(positions), records):
             files, columns = self._encode_all(records, list(positions))
         for place, offset in positions.items():
             self._write(LakePosition(place, offset, columns=columns[_topic(place)]), files[place])
@@ -139,10 +144,10 @@ class LakeSink(Sink):
     ) -> tuple[dict[str, Files], dict[str, Columns]]:
         """Return the files by place and the column types by topic."""
         parts: dict[str, list[Record]] = {}
-        for record in records:
-            parts.setdefault(f"{record.topic}-{record.partition}", []).append(record)
+        for (topic, partition), run in groupby(records, attrgetter("topic", "partition")):
+            parts.setdefault(f"{topic}-{partition}", []).extend(run)
         columns = {_topic(place): self._columns.get(_topic(place), {}) for place in places}
-        while True:  # repeat if one partition widens a column that an earlier one has used
+        while True:  # repeat if one partition adds or widens a column after another was encoded
             files: dict[str, Files] = {}
             used: dict[str, Columns] = {}
             refused: list[Refusal] = []
@@ -160,7 +165,7 @@ class LakeSink(Sink):
                 }
             if refused:
                 raise Refused(refused)
-            if not any(_has_changed_types(used[place], columns[_topic(place)]) for place in places):
+            if not any(_has_changed(used[place], columns[_topic(place)]) for place in places):
                 return files, columns
 
     def _encode(self, place: str, records: list[Record], columns: Columns) -> Encoded:
@@ -170,12 +175,12 @@ class LakeSink(Sink):
             return self._typed.encode(records, columns, self._fixed.get(_topic(place), ()))
         return self._format.encode(records, columns)
 
-    def _widen_all(self, columns: dict[str, Columns], places: list[str]) -> bool:
+    def _widen_all(self, columns: dict[str, Columns], places: list[str], records: list[Record]) -> bool:
         """Convert earlier files to the new types. If a column does not permit it, fix its type and return `False`."""
         for topic in columns:
             try:
                 self._widen_files(
-                    topic, columns[topic], [place for place in places if _topic(place) == topic]
+                    topic, columns[topic], [place for place in places if _topic(place) == topic], records
                 )
             except WideningError as error:
                 [name], fixed = error.args, self._fixed.setdefault(topic, set())
@@ -190,16 +195,16 @@ class LakeSink(Sink):
                 )
         return True
 
-    def _widen_files(self, topic: str, columns: Columns, places: list[str]) -> None:
+    def _widen_files(self, topic: str, columns: Columns, places: list[str], records: list[Record]) -> None:
         """Convert the topic's files if `columns` differs from their types. Check them all before changing any."""
         if not self._typed:
             return
-        if _has_changed_types(self._columns.get(topic, {}), columns):
+        if _has_changed(self._columns.get(topic, {}), columns):
             stored = [self._read(name) for name in self._store.names(POSITIONS)]
             places = [written.place for written in stored if _topic(written.place) == topic]
         else:  # a file may have been written while another worker was converting the others
             stored = [self._progress[place] for place in places if place in self._progress]
-            places = [written.place for written in stored if _has_changed_types(written.columns, columns)]
+            places = [written.place for written in stored if _has_changed(written.columns, columns)]
         if not places:
             return
         marks = set(map(_mark, places))
@@ -207,10 +212,14 @@ class LakeSink(Sink):
         names = [
             name for name in self._store.walk() if (match := pattern.fullmatch(name)) and match[1] in marks
         ]
-        for is_trial in (True, False):
+        widened = self._typed.widening(columns, [record for record in records if record.topic == topic])
+        may_fail = any(
+            columns.get(name, kind) != kind for one in stored for name, kind in one.columns.items()
+        )
+        for is_trial in (True, False) if may_fail else (False,):
             for name in names:
                 content = self._store.get(name)
-                converted = content and self._typed.widened(content, columns)
+                converted = content and widened(content)
                 if converted and not is_trial:
                     self._store.put(name, converted)
 
@@ -246,8 +255,8 @@ class LakeSink(Sink):
                 columns[name] = self._typed.wider(columns[name], kind) if self._typed else kind
 
 
-def _has_changed_types(old: Mapping[str, str], new: Mapping[str, str]) -> bool:
-    return any(new.get(name, kind) != kind for name, kind in old.items())
+def _has_changed(old: Mapping[str, str], new: Mapping[str, str]) -> bool:
+    return any(old.get(name) != kind for name, kind in new.items())
 
 
 def _partition(place: str) -> str:

@@ -27,10 +27,11 @@ _MODULES: Final = {"bzip2": "bz2", "xz": "lzma", "zstd": "zstandard"}
 
 
 class OutputFormat(NamedTuple):
-    """The name of a format, and the ending of its compression or an empty string."""
+    """The name of a format, the ending of its compression or an empty string, and its option for CSV."""
 
     name: str
     compression: str = ""
+    escape_formulas: bool = True
 
     def compress(self, content: bytes) -> bytes:
         """Return a complete member or frame. Readers treat several in one file as one stream."""

@@ -45,7 +45,7 @@ def inferred_type(values: list[Any], known: str | None = None) -> str | None:
 
     The `known` type of an existing column is only widened. Values that no widening accommodates are ignored.
     """
-    if not (kinds := kinds_of(values)):
+    if known == STRING or not (kinds := kinds_of(values)):
         return known
     kind = common_kind(_compatible(known, kinds) if known else kinds)
     if kind != "decimal":
@@ -123,22 +123,26 @@ def arrow_type(arrow: Any, kind: str) -> Any:
 
 def array_of(arrow: Any, values: list[Any], kind: str) -> Any:
     """Build an Arrow array. Raise `ValueError` if the type cannot hold every value exactly."""
-    own = _kind_of_type(kind)
-    if kind in STRINGS:
-        if kinds_of(values) - {own}:
-            values = [value if value is None or type(value) is str else _string(value) for value in values]
-    elif kind in (TIMESTAMP, TIMESTAMPTZ):
-        values = [None if value is None else _timestamp(value, kind == TIMESTAMPTZ) for value in values]
-    elif common_kind({own, *kinds_of(values)}) != own:
-        if kind not in (INT64, DOUBLE):
-            raise ValueError
-        values = [None if value is None else _narrowed(value, kind) for value in values]
-    elif kind.startswith(DECIMAL):
-        values = [promoted(value, own) for value in values]
+    if others := kinds_of(values) - {_kind_of_type(kind)}:
+        values = _converted(values, others, kind)
     try:
         return arrow.array(values, arrow_type(arrow, kind))
     except (arrow.ArrowException, OverflowError):
         raise ValueError from None
+
+
+def _converted(values: list[Any], others: set[str], kind: str) -> list[Any]:
+    """Convert the values of a column that has other kinds than that of its type."""
+    own = _kind_of_type(kind)
+    if kind in STRINGS:
+        return [value if value is None or type(value) is str else _string(value) for value in values]
+    if kind in (TIMESTAMP, TIMESTAMPTZ):
+        return [None if value is None else _timestamp(value, kind == TIMESTAMPTZ) for value in values]
+    if common_kind({own, *others}) == own:
+        return [promoted(value, own) for value in values] if kind.startswith(DECIMAL) else values
+    if kind not in (INT64, DOUBLE):
+        raise ValueError
+    return [None if value is None else _narrowed(value, kind) for value in values]
 
 
 def _string(value: Any) -> str:

@@ -4,7 +4,7 @@
 
 The fields of a JSON object become columns, and any other value goes into the column `value`. A column keeps
 the type of its first values, but may be widened (see `parquet_columns.py`). Other values that do not fit are
-rejected. A new field adds a column to all later files. Lists and objects are stored as JSON strings. Once a
+rejected. A new field adds a column to all files. Lists and objects are stored as JSON strings. Once a
 value has its own, different field named `key`, record keys go into the column `_key`.
 
 Sources: Apache Parquet and pyarrow; Hive's `field=value` directories and its name for missing values.
@@ -12,9 +12,12 @@ Sources: Apache Parquet and pyarrow; Hive's `field=value` directories and its na
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from array import array
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import date, datetime, timezone
+from functools import partial
 from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
@@ -51,12 +54,22 @@ from streamlog.connectors.running.schema_headers import ValueSchema, key_schema,
 from streamlog.connectors.running.sink import BatchLimits
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath
-from streamlog.files.column_types import ColumnTypes, converter, types_of
+from streamlog.files.arrow_columns import text_arrays, typed_array
+from streamlog.files.column_types import ARROW_TYPES, ColumnTypes, converter
 from streamlog.files.json_numbers import LOSSLESS, may_be_inexact
+from streamlog.files.typed_columns import (
+    BatchTypes,
+    Cells,
+    Row,
+    examples,
+    field_reader,
+    read_cells,
+    typed_column,
+)
 from streamlog.record import NO_TIMESTAMP, Record
 from streamlog.values.keys import unquoted
 from streamlog.values.numbers import parse_fraction
-from streamlog.values.shapes import TypeShape
+from streamlog.values.shapes import from_json
 
 DAY: Final = "day"
 MISSING: Final = "__HIVE_DEFAULT_PARTITION__"
@@ -64,8 +77,6 @@ FOLDER_BYTES_MAX: Final = 250
 
 _FLOATS: Final = msgspec.json.Decoder(dict[str, Any])
 _EXACT: Final = msgspec.json.Decoder(dict[str, Any], float_hook=parse_fraction)
-
-Row = dict[str, Any]
 
 
 def parquet(
@@ -144,34 +155,31 @@ class ParquetFormat:
         """
         refused: dict[int, ValueError] = {}
         kinds = dict(columns)
-        schemas = {
-            id(found): found for record in records if record.headers and (found := value_schema(record))
-        }
-        rows = self._rows(records, _decoded(records, schemas.values()), kinds, refused)
-        folders = self._folders(records, rows, refused)
-        typed = [
-            (index, types)
-            for index, record in enumerate(records)
-            if record.headers and (types := types_of(record.headers))
-        ]
+        schemas = _schemas(records)
+        types = BatchTypes([record.headers for record in records])
+        fields = self._text_cells(records, types, schemas) or _cells(records, schemas)
+        by_name = fields.columns | _key_columns(records, fields, kinds, refused)
+        folders = self._folders(records, fields, by_name, refused)
+        omitted = dict.fromkeys(name for schema in schemas for name in schema.omitted)
+        for name in self._partition_by:
+            by_name.pop(name, None)
+            omitted.pop(name, None)
         arrays = {}
-        layouts = dict.fromkeys(map(tuple, rows))  # usually only a few
-        omitted = [
-            name for schema in schemas.values() for name in schema.omitted if name not in self._partition_by
-        ]
-        for name in dict.fromkeys(chain(columns, [_key_column(kinds)], *layouts, omitted)):
+        for name in dict.fromkeys(chain(columns, [_key_column(kinds)], by_name, omitted)):
             if name in ORIGIN:
-                refused.update({index: _reserved(name) for index, row in enumerate(rows) if name in row})
+                refused.update(dict.fromkeys(fields.rows_with(name), _reserved(name)))
                 continue
-            cells = [row.get(name) for row in rows]
-            declared = [schema.shapes[name] for schema in schemas.values() if name in schema.shapes]
+            cells = by_name.get(name) or [None] * len(records)
             known = None if kinds.get(name) == UNTYPED else kinds.get(name)
-            is_described = any(name in schema.described for schema in schemas.values())
-            column = self._column(name, cells, typed, declared, known, name in fixed, is_described, refused)
+            column = self._column(name, cells, types, schemas, known, name in fixed, refused)
             if column is not None:
                 kinds[name], arrays[name] = column
-            elif name in kinds or _is_field(name, records, rows):
-                kinds[name], arrays[name] = UNTYPED, array_of(self._arrow, cells, STRING)
+            elif name in kinds or _is_field(name, records, fields):
+                kinds[name], arrays[name] = (
+                    UNTYPED,
+                    array_of(self._arrow, cells, STRING) if isinstance(cells, list) else cells,
+                )
+        arrays = {name: arrays[name] for name in kinds}  # the order of all other files
         if refused:
             raise Refused((records[number], error) for number, error in sorted(refused.items()))
         if _has_plain_keys(columns) and kinds.get(_key_column(kinds)) in STRINGS:
@@ -181,82 +189,99 @@ class ParquetFormat:
             return {folder: self._file(table) for folder in folders}, kinds
         return {folder: self._file(table.take(numbers)) for folder, numbers in folders.items()}, kinds
 
-    def widened(self, content: bytes, columns: Mapping[str, str]) -> bytes | None:
-        """Return a file converted to these column types, or `None` if it has them already.
+    def _text_cells(
+        self, records: list[Record], types: BatchTypes, schemas: list[ValueSchema]
+    ) -> Cells | None:
+        """Return the fields of CSV rows as Arrow arrays, or None for other records."""
+        if schemas or any(header is None or header.is_native for header in types.rows):
+            return None
+        arrays = text_arrays(self._arrow, [record.value or b"" for record in records])
+        reserved = {KEY, ALTERNATE_KEY, *ORIGIN, *[DAY] * self._by_day}
+        if not arrays or reserved & arrays.keys():  # for these, a null field differs from a missing one
+            return None
+        return Cells(
+            len(records),
+            arrays | {name: arrays[name].to_pylist() for name in arrays.keys() & self._partition_by},
+        )
 
-        Raises:
-            WideningError: The file has a value that the new type would change.
-        """
+    def _regular_column(
+        self, name: str, cells: Any, types: BatchTypes, known: str | None
+    ) -> tuple[str, Any] | None:
+        """Return the type and the values of an Arrow array, unless a cell is irregular or the type must change."""
+        header, *others = types
+        if cells.null_count == len(cells) or any(
+            other.specs.get(name) != header.specs.get(name) for other in others
+        ):
+            return None
+        if known == STRING or (known is None and name not in header.specs):
+            return STRING, cells
+        kind = ARROW_TYPES.get(header.specs.get(name, ""))
+        if kind is None or known not in (None, kind):
+            return None
+        values = typed_array(self._arrow, name, header, cells)
+        return None if values is None else (kind, values)
+
+    def widening(self, columns: Mapping[str, str], records: list[Record]) -> Callable[[bytes], bytes | None]:
+        """Return the conversion of earlier files. New columns get the defaults that the class of `records` has."""
+        defaults = {name: schema for schema in _schemas(records) for name in schema.defaults}
+        return partial(self._widened, columns, defaults)
+
+    def _widened(
+        self, columns: Mapping[str, str], defaults: Mapping[str, ValueSchema], content: bytes
+    ) -> bytes | None:
         arrow = self._arrow
         try:
             file = arrow.parquet.ParquetFile(arrow.BufferReader(content))
         except arrow.ArrowInvalid:  # another tool has replaced it
             return None
-        schema = file.schema_arrow
+        types = {field.name: field.type for field in file.schema_arrow}
         names = [
             name
             for name, kind in columns.items()
-            if kind != UNTYPED and name in schema.names and schema.field(name).type != arrow_type(arrow, kind)
+            if name not in types or (kind != UNTYPED and types[name] != arrow_type(arrow, kind))
         ]
         if not names:
             return None
         table = file.read()
+        arrays = dict.fromkeys(columns) | dict(zip(types, table.columns, strict=True))
         for name in names:
+            values = table[name].to_pylist() if name in types else _defaults(table, name, defaults.get(name))
             try:
-                values = array_of(arrow, table[name].to_pylist(), columns[name])
+                arrays[name] = array_of(arrow, values, columns[name])
             except ValueError:
                 raise WideningError(name) from None
-            table = table.set_column(schema.get_field_index(name), name, values)
-        return self._file(table)
-
-    def _rows(
-        self, records: list[Record], rows: list[Row], kinds: dict[str, str], refused: dict[int, ValueError]
-    ) -> list[Row]:
-        """Add the record keys to the rows. If those move to the column `_key`, record that in `kinds`."""
-        keys = [
-            None if key is None else key.decode("utf-8", "backslashreplace")
-            for key in map(_plain_key if _has_plain_keys(kinds) else attrgetter("key"), records)
-        ]
-        hidden = [at for at, row in enumerate(rows) if KEY in row and hides_key(row, keys[at])]
-        if hidden:
-            kinds.setdefault(ALTERNATE_KEY, RECORD_KEY)
-        name = _key_column(kinds)
-        if name == ALTERNATE_KEY:
-            hidden = [at for at, row in enumerate(rows) if name in row]
-        refused.update({index: _reserved(name) for index in hidden})
-        for record, row, key in zip(records, rows, keys, strict=True):
-            if key is not None and (schema := key_schema(record)).is_described:
-                key = converter(schema.types.get("", "string"))(key)
-                row |= schema.window(record.key, row)
-            row.setdefault(name, key)
-        return rows
+        return self._file(arrow.table(arrays))
 
     def _folders(
-        self, records: list[Record], rows: list[Row], refused: dict[int, ValueError]
-    ) -> dict[str, list[int]]:
+        self,
+        records: list[Record],
+        fields: Cells,
+        columns: dict[str, list[Any]],
+        refused: dict[int, ValueError],
+    ) -> Mapping[str, Sequence[int]]:
         """Group record indexes by destination directory."""
         if not self._partition_by and not self._by_day:
-            return {"": [*range(len(rows))]}
+            return {"": range(len(records))}
         folders: dict[str, list[int]] = {}
-        for number, (record, row) in enumerate(zip(records, rows, strict=True)):
+        for number, record in enumerate(records):
+            row = {name: columns[name][number] if name in columns else None for name in self._partition_by}
             try:
                 folders.setdefault(self._folder(record, row), []).append(number)
             except ValueError as error:
                 refused[number] = error
+        for number in fields.rows_with(DAY) if self._by_day else ():
+            refused[number] = ValueError(
+                f"{DAY!r} is reserved for directory names; rename the field with transform="
+            )
         return folders
 
     def _folder(self, record: Record, row: Row) -> str:
-        """Return a record's directory and remove the partition fields from its row.
+        """Return a record's directory, given its partition fields.
 
         Raises:
             ValueError: No directory name can be built for the record.
         """
-        parts: Row = {}
-        if self._by_day:
-            if DAY in row:
-                raise ValueError(f"{DAY!r} is reserved for directory names; rename the field with transform=")
-            parts[DAY] = _day(record)
-        parts.update({name: row.pop(name, None) for name in self._partition_by})
+        parts = {DAY: _day(record), **row} if self._by_day else row
         folders = []
         for name, value in parts.items():
             if isinstance(value, (dict, list)):
@@ -271,20 +296,25 @@ class ParquetFormat:
     def _column(
         self,
         name: str,
-        cells: list[Any],
-        typed: list[tuple[int, ColumnTypes]],
-        shapes: list[TypeShape],
+        cells: Any,
+        types: BatchTypes,
+        schemas: list[ValueSchema],
         known: str | None,
         is_fixed: bool,
-        is_described: bool,
         refused: dict[int, ValueError],
     ) -> tuple[str, Any] | None:
         """Return a column's type and array, or `None` if it has only ever been null.
 
-        `typed` holds the index and column types of each row that has them in a header, and `shapes` the
-        column's types in the schemas. Such a column becomes a string column if its cells have no common type.
+        A column whose records have types in a header becomes a string column if its cells have no common type.
         """
-        values, native = _typed_values(name, cells, typed, known)
+        if not isinstance(cells, list):
+            if regular := self._regular_column(name, cells, types, known):
+                return regular
+            cells = cells.to_pylist()
+        shapes = [schema.shapes[name] for schema in schemas if name in schema.shapes]
+        values, applied = _typed_values(name, cells, types, known)
+        native = next((header_type(header, name) for header in reversed(applied) if header.is_native), None)
+        is_typed = bool(applied) or any(name in schema.described for schema in schemas)
         kind = known if known and is_fixed else inferred_type(values, known)
         if (
             known is None
@@ -298,7 +328,7 @@ class ParquetFormat:
             kind = declared
         if kind is None:
             return None
-        if (values is not cells or is_described) and kind != STRING:
+        if is_typed and kind != STRING:
             rescaled = None if is_fixed else rescaled_type(known or kind, declared or inferred_type(values))
             for candidate in filter(None, (kind, rescaled)):
                 with suppress(ValueError):
@@ -327,13 +357,17 @@ class ParquetFormat:
 
     def _origins(self, records: list[Record]) -> dict[str, Any]:
         arrow = self._arrow
-        times = [None if record.timestamp == NO_TIMESTAMP else record.timestamp for record in records]
-        columns = (
-            arrow.array([record.partition for record in records], arrow.int32()),
-            arrow.array([record.offset for record in records], arrow.int64()),
-            arrow.array(times, arrow.timestamp("ms", "UTC")),
-        )
-        return dict(zip(ORIGIN, columns, strict=True))
+        types, columns = (arrow.int32(), arrow.int64(), arrow.timestamp("ms", "UTC")), {}
+        for name, kind in zip(ORIGIN, types, strict=True):
+            numbers = field_reader(name.removeprefix("_"))(records)
+            if name == "_timestamp" and NO_TIMESTAMP in numbers:
+                columns[name] = arrow.array(
+                    [None if time == NO_TIMESTAMP else time for time in numbers], kind
+                )
+            else:  # `arrow.array` imports pandas, which takes as long as writing 100,000 rows
+                buffers = [None, arrow.py_buffer(array("q", numbers))]
+                columns[name] = arrow.Array.from_buffers(arrow.int64(), len(numbers), buffers).cast(kind)
+        return columns
 
     def _file(self, table: Any) -> bytes:
         sink = self._arrow.BufferOutputStream()
@@ -341,45 +375,86 @@ class ParquetFormat:
         return bytes(sink.getvalue())
 
 
-def _decoded(records: list[Record], schemas: Iterable[ValueSchema]) -> list[Row]:
-    """Return the fields of each record, with fractions as floats unless that would lose digits."""
+def _schemas(records: list[Record]) -> list[ValueSchema]:
+    return list({id(schema): schema for schema in map(value_schema, examples(records)) if schema}.values())
+
+
+def _cells(records: list[Record], schemas: Iterable[ValueSchema]) -> Cells:
+    """Return the fields of the records, with fractions as floats unless that would lose digits."""
+    decoder = LOSSLESS if any(schema.may_have_decimals for schema in schemas) else _EXACT
     values = [record.value or b"" for record in records]
-    decoder = _EXACT if may_be_inexact(b"".join(values)) else _FLOATS
-    if decoder is _EXACT and any(schema.may_have_decimals for schema in schemas):
-        return [fields_of(record, LOSSLESS) for record in records]
-    with suppress(msgspec.DecodeError, UnicodeDecodeError):
-        return list(map(decoder.decode, values))
-    return [fields_of(record, decoder) for record in records]
+    if not any(may_be_inexact(b"".join(values[at : at + 1_000])) for at in range(0, len(values), 1_000)):
+        decoder = _FLOATS
+    return read_cells(values, decoder, (fields_of(record, decoder) for record in records))
+
+
+def _key_columns(
+    records: list[Record], fields: Cells, kinds: dict[str, str], refused: dict[int, ValueError]
+) -> dict[str, list[Any]]:
+    """Return the columns for the record keys and their windows. If the keys move to `_key`, record that in `kinds`."""
+    key_of = _plain_key if _has_plain_keys(kinds) else attrgetter("key")
+    keys: list[Any] = [
+        None if record.key is None else key_of(record).decode("utf-8", "backslashreplace")
+        for record in records
+    ]
+    hidden = [at for at in fields.rows_with(KEY) if hides_key({KEY: fields.columns[KEY][at]}, keys[at])]
+    if hidden:
+        kinds.setdefault(ALTERNATE_KEY, RECORD_KEY)
+    name = _key_column(kinds)
+    refused.update(dict.fromkeys(hidden if name == KEY else fields.rows_with(name), _reserved(name)))
+    columns: dict[str, list[Any]] = defaultdict(lambda: [None] * len(records), {name: keys})
+    if any(key_schema(record).is_described for record in examples(records)):
+        for at, schema in enumerate(map(key_schema, records)):
+            keys[at] = converter(schema.types.get("", "string"))(keys[at])
+            for bound, time in schema.window(records[at].key, fields.columns).items():
+                columns[bound][at] = time
+    for at in fields.rows_with(name):
+        keys[at] = fields.columns[name][at]
+    return dict(columns)
 
 
 def _typed_values(
-    name: str, cells: list[Any], typed: list[tuple[int, ColumnTypes]], known: str | None
-) -> tuple[list[Any], str | None]:
-    """Return a column's converted values, or `cells` itself if no header applies, and its type in a native header.
+    name: str, cells: list[Any], types: BatchTypes, known: str | None
+) -> tuple[list[Any], list[ColumnTypes]]:
+    """Return a column's converted values, and the headers that apply to it.
 
-    A column that was started without such a header keeps its strings, integers or doubles.
+    A column that was started without a native header keeps its strings, integers or doubles.
     """
-    values, native = cells, None
-    for index, types in () if known in STRINGS else typed:
-        if types.is_native:
-            if name not in types.types or (
-                known in (INT64, DOUBLE)
-                and types.types[name] in ("decimal", "boolean")
-                and type(cells[index]) is not str
-            ):
-                continue
-            native = types
-        if values is cells:
-            values = list(cells)
-        if name in types.converters:
-            values[index] = types.converters[name](cells[index])
-    return values, header_type(native, name) if native else None
+    applied = []
+
+    def convert(header: ColumnTypes, own: list[Any]) -> list[Any]:
+        keeps_numbers = (
+            header.is_native and known in (INT64, DOUBLE) and header.types.get(name) in ("decimal", "boolean")
+        )
+        if (header.is_native and name not in header.types) or (keeps_numbers and str not in map(type, own)):
+            return own
+        applied.append(header)
+        values = typed_column(name, header, own)
+        if keeps_numbers:
+            return [value if type(cell) is str else cell for cell, value in zip(own, values, strict=True)]
+        return values
+
+    return cells if known in STRINGS else types.converted(cells, convert), applied
 
 
-def _is_field(name: str, records: list[Record], rows: list[Row]) -> bool:
+def _defaults(table: Any, name: str, schema: ValueSchema | None) -> list[Any]:
+    """Return the values of a new column for the rows of an earlier file. Those of tombstones stay null."""
+    if schema is None:
+        return [None] * len(table)
+    convert = from_json(schema.shapes[name]) or (lambda default: default)
+    defaults = {member: convert(default) for member, default in schema.defaults[name].items()}
+    rows = table.select([field for field in schema.described if field in table.column_names]).to_pylist()
+    return [
+        defaults.get(str(row.get(schema.tag, ""))) if any(cell is not None for cell in row.values()) else None
+        for row in rows
+    ]
+
+
+def _is_field(name: str, records: list[Record], fields: Cells) -> bool:
     """Return whether a column comes from record values, rather than from keys or tombstones."""
-    values = (row for record, row in zip(records, rows, strict=True) if record.value is not None)
-    return name not in (KEY, ALTERNATE_KEY) and any(name in row for row in values)
+    return name not in (KEY, ALTERNATE_KEY) and any(
+        records[at].value is not None for at in fields.rows_with(name)
+    )
 
 
 def _key_column(kinds: Mapping[str, str]) -> str:
@@ -390,10 +465,10 @@ def _has_plain_keys(kinds: Mapping[str, str]) -> bool:
     return PLAIN_KEY in kinds.values() or _key_column(kinds) not in kinds
 
 
-def _plain_key(record: Record) -> bytes | None:
+def _plain_key(record: Record) -> bytes:
     """Return a record's key without quotes, in the oldest version of its schema that holds it."""
     versions = key_versions(record) if record.headers else None
-    return record.key and unquoted(versions.spellings[0].encode() if versions else record.key)
+    return unquoted(versions.spellings[0].encode() if versions else record.key)
 
 
 def _day(record: Record) -> str | None:

@@ -43,7 +43,7 @@ class Sink:
     records_max = 2_000
     """The maximum number of records per poll."""
     first_records_max: int | None = None
-    """A lower limit for the first poll, if the sink's speed is unknown."""
+    """A lower limit for the first poll, if the sink's speed is unknown or its first batch is slower."""
     batch_limits: BatchLimits | None = None
     """The size up to which polled records are buffered, for a sink that writes one file per call."""
 

@@ -228,7 +228,8 @@ class SinkConnector(Connector):
         self._batch, missed = [], self.missed
         records_max = self._options.max_poll_records or self._sink.records_max
         pacing = Pacing(consumer.config, records_max, has_fixed_cost=True)
-        pacing.size = min(pacing.size, self._sink.first_records_max or records_max)
+        if self._options.max_poll_records is None or isinstance(self._sink, CustomSink):
+            pacing.size = min(pacing.size, self._sink.first_records_max or records_max)
         finish = _Finish(consumer, self._runtime.clock.monotonic_ms)
         has_caught_up = False
         while self.should_continue():
@@ -327,7 +328,7 @@ class SinkConnector(Connector):
             self._batch_bytes, self._batch_since_ms, self._held = 0, now_ms, 0
         self._batch += polled
         limits = self._sink.batch_limits or BatchLimits(1, 1, 0)
-        self._batch_bytes += sum(len(record.value or b"") for record in polled)
+        self._batch_bytes += sum([len(record.value or b"") for record in polled])
         if not (
             is_at_end
             or len(self._batch) >= limits.records_max

@@ -196,4 +196,9 @@ PITFALLS: tuple[Pitfall, ...] = (
         "A captured table was dropped, renamed, replaced or unpublished while the connector was running.",
         "Take a new snapshot.",
     ),
+    Pitfall(
+        "sequence-not-advanced",
+        "A database sink copies IDs into a PostgreSQL column, but may not advance its sequence.",
+        "Advance it with `setval`, and grant the sink's role SELECT and UPDATE on it.",
+    ),
 )

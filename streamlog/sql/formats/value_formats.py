@@ -12,8 +12,9 @@ import msgspec
 
 from streamlog._native import speedups
 from streamlog.files import log_lines
-from streamlog.files.column_types import ColumnTypes, types_of
+from streamlog.files.column_types import ColumnTypes
 from streamlog.files.log_lines import line_of
+from streamlog.files.typed_columns import BatchTypes, field_reader, typed_column
 from streamlog.sql.formats.column_decoders import (
     INVALID,
     Report,
@@ -35,7 +36,6 @@ from streamlog.values.times import in_utc
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
-    from streamlog.record import Headers
 
 _AMBIGUOUS_DATE: Final = (
     "the column time (the order of day, month and year is unclear; use PARSE_TIMESTAMP, or load the file "
@@ -146,8 +146,8 @@ class JsonValues(ValueDecoder):
 
     def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
         values = part.values or []
-        found = set(map(types_of, set(part.headers))) if part.headers and any(part.headers) else set()
-        has_cells = any(types and not types.is_native for types in found)
+        types = BatchTypes(part.headers or ())
+        has_cells = not all(header.is_native for header in types)
         if self._is_declared and not has_cells:
             typed = typed_columns(values, names, self.columns)
             if typed is not None:
@@ -168,21 +168,14 @@ class JsonValues(ValueDecoder):
         for name in names:
             # A declared type, or one that a stored query inferred without the header, suffices for native JSON.
             if self.uses_cell_types(name) and part.headers and (has_cells or self.columns[name].is_from_text):
-                block[name] = self._typed_cells(name, block[name], part.headers)
+                block[name] = self._typed_cells(name, block[name], types)
             if self._is_declared:
                 block[name] = self._converted(name, block[name], from_json, report)
         return [block[name] for name in names]
 
-    def _typed_cells(self, name: str, cells: Column, headers: Sequence[Headers]) -> Column:
+    def _typed_cells(self, name: str, cells: Column, types: BatchTypes) -> Column:
         """Convert the cells of a column according to each record's header."""
-        if headers.count(headers[0]) == len(headers):
-            convert = _converter(types_of(headers[0]), name, self._is_declared)
-            column = cells if convert is None else list(map(convert, cells))
-        else:
-            converters = [_converter(types_of(header), name, self._is_declared) for header in headers]
-            column = [
-                convert(cell) if convert else cell for convert, cell in zip(converters, cells, strict=True)
-            ]
+        column = types.converted(list(cells), partial(_typed_column, name, self._is_declared))
         if self.columns[name].name == "TIMESTAMP":  # Files in one topic can differ.
             return [to_timestamp(value) if type(value) is date else value for value in column]
         if self.columns[name].name == "DOUBLE" and Decimal in set(map(type, column)):
@@ -193,16 +186,12 @@ class JsonValues(ValueDecoder):
         return _valid(values, json_values(values), report)
 
 
-@lru_cache(4096)
-def _converter(types: ColumnTypes | None, name: str, ignores_case: bool) -> Callable[[Any], Any] | None:
-    """Return the function that converts the CSV cells of a column, or None if they are strings."""
-    if types is None:
-        return None
-    find = item if ignores_case else dict.get
-    convert: Callable[[Any], Any] | None = find(types.converters, name)
-    if convert is not None and find(types.types, name) == "timestamptz":
-        return lambda cell: in_utc(convert(cell))
-    return convert
+def _typed_column(name: str, ignores_case: bool, types: ColumnTypes, cells: list[Any]) -> list[Any]:
+    """Convert the cells of a column that have one header. Timestamps lose their zone, as everywhere in SQL."""
+    if ignores_case and name not in types.types:
+        name = item({field: field for field in types.types}, name) or name
+    values = typed_column(name, types, cells)
+    return list(map(in_utc, values)) if types.types.get(name) == "timestamptz" else values
 
 
 def _valid(values: Sequence[bytes | None], decoded: list[Any], report: Report) -> list[Any]:
@@ -304,13 +293,6 @@ def _decoder(names: tuple[str, ...], is_exact: bool) -> tuple[Any, Callable[[Any
         gc=False,
     )
     return row, msgspec.json.Decoder(row, float_hook=Decimal if is_exact else None).decode
-
-
-@lru_cache(1024)
-def field_reader(field: str) -> Callable[[list[Any]], list[Any]]:
-    """Return a function that extracts the given attribute from each row."""
-    loop: Callable[[list[Any]], list[Any]] = eval(f"lambda rows: [row.{field} for row in rows]")
-    return loop
 
 
 class UnwrappedValues(ValueDecoder):

@@ -87,3 +87,11 @@ def test_bucket_keeps_one_format(tmp_path, monkeypatch, suffix) -> None:
     paths = list(tmp_path.glob("t-0-*"))
     assert ["".join(path.suffixes) for path in paths] == [suffix] * 3
     assert suffix != ".tsv.gz" or gzip.decompress(paths[0].read_bytes()) == b"n\ts\n3\t\n"
+
+
+@pytest.mark.parametrize(("options", "mark"), [({}, "'"), ({"escape_formulas": False}, "")])
+def test_formulas_are_escaped_unless_that_is_turned_off(tmp_path, options, mark: str) -> None:
+    sink = connectors.file(tmp_path / "t.csv", **options)
+    for offset in (1, 2):
+        sink.write([Record(value=b'{"@phone":"+49 30 1"}')], {"t": offset})
+    assert (tmp_path / "t.csv").read_text().splitlines() == [f"{mark}@phone", *[f"{mark}+49 30 1"] * 2]

@@ -19,12 +19,12 @@ from urllib.parse import quote
 import msgspec
 
 from streamlog.errors import SqlError
+from streamlog.files.typed_columns import field_reader
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.compiler import Compiler
 from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.columns.scope import Scope, ScopeColumn
 from streamlog.sql.formats.column_decoders import can_be_field, conformed, identifying
-from streamlog.sql.formats.value_formats import field_reader
 from streamlog.sql.functions.identity import storable, unified
 from streamlog.sql.functions.types import TEMPORAL, SqlType, widened
 from streamlog.sql.lexer import error_at
