@@ -25,9 +25,8 @@ logging.getLogger({logger!r}).addFilter(record_warning)
 
 
 @contextmanager
-def warnings_as_errors(*names: str) -> Iterator[set[str]]:
-    """Fail unless the block causes exactly the warnings with these names. It may change the yielded set of them."""
-    expected = set(names)
+def warnings_as_errors(*expected: str) -> Iterator[None]:
+    """Fail unless the block causes exactly the warnings with these names."""
     with tempfile.TemporaryDirectory() as folder:
         log = Path(folder, "warnings.txt")
         log.touch()
@@ -43,7 +42,7 @@ def warnings_as_errors(*names: str) -> Iterator[set[str]]:
             mock.patch.dict(os.environ, PYTHONPATH=search_path),
             mock.patch.object(logger, "filters", [record_warning]),
         ):
-            yield expected
+            yield
         messages += log.read_text().splitlines()
-    caused = {message.rpartition(" [")[2].removesuffix("]") for message in messages}
-    assert caused == expected, "\n".join([f"expected the warnings {sorted(expected)}, but got:", *messages])
+    names = {message.rpartition(" [")[2].removesuffix("]") for message in messages}
+    assert names == set(expected), "\n".join([f"expected the warnings {expected}, but got:", *messages])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import sys
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import ModuleType
 
@@ -14,25 +14,13 @@ from tests.named_warnings import warnings_as_errors
 
 ROOT = Path(__file__).resolve().parents[2]
 REAL_DATA = ROOT.parent / "shared" / "data"
-EXPECTED_WARNINGS = pytest.StashKey[set[str]]()
 
 
 @pytest.fixture(autouse=True)
-def no_warnings(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Fail a test whose example causes a named warning, unless it is marked with `warns(NAME)`."""
-    names = [name for mark in request.node.iter_markers("warns") for name in mark.args]
-    with warnings_as_errors(*names) as expected:
-        request.node.stash[EXPECTED_WARNINGS] = expected
+def no_warnings() -> Iterator[None]:
+    """Fail a test whose example causes a named warning."""
+    with warnings_as_errors():
         yield
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Expect no warning from a test that was skipped, since its example did not run."""
-    report = yield
-    if report.skipped and EXPECTED_WARNINGS in item.stash:
-        item.stash[EXPECTED_WARNINGS].clear()
-    return report
 
 
 @pytest.fixture

@@ -64,7 +64,6 @@ def test_counts_are_correct_after_a_crash_during_copying(
     assert levels(example.aggregate(files, data)) == levels(example.aggregate(files, str(tmp_path / "quiet")))
 
 
-@pytest.mark.warns("file-misread")  # these files have Windows line endings
 def test_real_logs(example: ModuleType, tmp_path: Path, real: RealData) -> None:
     files = real("Apache_2k.log", "HDFS_2k.log", "OpenSSH_2k.log", "Spark_2k.log", "Zookeeper_2k.log")
     rows = example.aggregate(files, str(tmp_path / "data"), complete=True)
