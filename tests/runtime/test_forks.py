@@ -15,6 +15,7 @@ import streamlog
 from streamlog.backends.local.opening import close_all
 from streamlog.runtime import current_frames
 
+gc.freeze()  # Otherwise the collection in each child copies the pages of all modules.
 warnings.simplefilter("ignore")
 path, mode = sys.argv[1:]
 options = {"sync": "off", "shared": mode != "exclusive"}

@@ -60,7 +60,8 @@ def same_in_every_way(build, script, seeds=3, partitions=None):
     """Check that every way gives the same last value for each key. Return the output of "one by one"."""
     expected = drive(build, script, partitions=partitions)
     for way in WAYS[1:]:
-        for seed in range(seeds):
+        # Without random steps, the seed only chooses between the two stores.
+        for seed in range(min(seeds, 2) if way == "all at once" else seeds):
             found = drive(build, script, way, partitions, seed)
             for topic, written in expected.items():
                 assert last_values(found[topic]) == last_values(written), (way, seed, topic)
