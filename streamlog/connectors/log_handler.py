@@ -9,7 +9,7 @@ Invariants:
  2. Records logged by streamlog itself, or by a sink that reads the same topic, are ignored. Otherwise each
     record would trigger another one.
  3. The queue is flushed when the cluster is closed and when the interpreter exits.
- 4. A forked child starts with an empty queue. Unless the cluster is shared, its records are dropped with a warning.
+ 4. A forked child starts with an empty queue. If the cluster is exclusive, its records are dropped with a warning.
 
 Modeled on `logging.handlers.QueueHandler`. Field names follow the Elastic Common Schema.
 """
@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.internals import before_closing, is_shared, runtime_of
+from streamlog.client.cluster.internals import before_closing, is_remote, is_shared, runtime_of
 from streamlog.client.cluster.worker_exit import worker_exit
 from streamlog.client.handles import Handle, name_of
 from streamlog.connectors.running.connector import TOPICS_READ
@@ -79,7 +79,7 @@ class LogHandler(logging.Handler):
             cluster.create_topic(topic, exist_ok=True)
         self._topic = topic
         self._buffer_memory = buffer_memory
-        self._cluster, self._is_shared = weakref.ref(cluster), is_shared(cluster)
+        self._cluster, self._reconnects = weakref.ref(cluster), is_shared(cluster) or is_remote(cluster)
         self._is_closed = self._may_warn = False
         self._producer = cluster.producer()
         self._start(cluster)
@@ -98,7 +98,7 @@ class LogHandler(logging.Handler):
 
     def _is_usable(self) -> bool:
         """Return whether this process can send. The caller holds the handler's lock."""
-        if os.getpid() != self._process and self._is_shared and (cluster := self._cluster()) is not None:
+        if os.getpid() != self._process and self._reconnects and (cluster := self._cluster()) is not None:
             self._start(cluster)
         return os.getpid() == self._process
 

@@ -22,9 +22,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from confluent_kafka import KafkaError, KafkaException
-from confluent_kafka.admin import AdminClient, ConfigResource
+from confluent_kafka.admin import ConfigResource
 
 from streamlog.backends.kafka.failures import kafka_error_of
+from streamlog.backends.kafka.handles import AdminClient
 from streamlog.errors import StreamlogTimeoutError
 
 if TYPE_CHECKING:

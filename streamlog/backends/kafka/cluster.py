@@ -7,11 +7,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog import pitfalls
 from streamlog.backends.kafka.cluster_admin import KafkaAdmin
 from streamlog.backends.kafka.connection import SCHEME, Connection
+from streamlog.backends.kafka.forking import CurrentConnection, watch
 from streamlog.backends.kafka.ignored_options import warn_of_ignored_options
 from streamlog.backends.kafka.options import (
     KafkaConsumerConfig,
@@ -26,6 +27,7 @@ from streamlog.config import ConsumerConfig, ProducerConfig
 from streamlog.errors import (
     ConfigError,
 )
+from streamlog.runtime import forks
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
@@ -46,9 +48,12 @@ class KafkaCluster(Cluster):
     def __init__(self, connection: Connection) -> None:
         """Wrap a connection. Applications call `streamlog.connect` instead."""
         close_all_at_exit()
+        current = CurrentConnection(connection)
+        backend = cast("Connection", current)
         super().__init__(
-            registry.add(connection, KafkaAdmin(connection, self), KafkaClients(connection), object(), {})
+            registry.add(backend, KafkaAdmin(current, self), KafkaClients(current), object(), {})
         )
+        watch(self._opened)
 
     def __repr__(self) -> str:
         return f"<KafkaCluster {self._backend.directory.location!r} {'closed' if self.closed else self._admin.summary()}>"
@@ -60,8 +65,8 @@ class KafkaClients:
     producer_config = KafkaProducerConfig
     consumer_config = KafkaConsumerConfig
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
+    def __init__(self, current: CurrentConnection) -> None:
+        self._current = current
 
     def producer(self, config: ProducerConfig, loop: CallersLoop | None) -> ProducerBackend:
         from streamlog.backends.kafka.producer import KafkaProducer
@@ -69,13 +74,13 @@ class KafkaClients:
 
         assert isinstance(config, KafkaProducerConfig)
         kind = KafkaProducer if config.transactional_id is None else KafkaTransactionalProducer
-        return kind(self._connection, config, loop)
+        return kind(self._current.get(), config, loop)
 
     def consumer(self, config: ConsumerConfig, on_close: Callable[[Consumer], None]) -> Consumer:
         from streamlog.backends.kafka.consumer import kafka_consumer
 
         assert isinstance(config, KafkaConsumerConfig)
-        return kafka_consumer(self._connection, config, on_close)
+        return kafka_consumer(self._current.get(), config, on_close)
 
 
 def connect_kafka(
@@ -123,7 +128,10 @@ def connect_kafka(
     request_ms = ConsumerConfig.from_options({"request_timeout_ms": request_timeout_ms}).request_timeout_ms
     timeout_ms = milliseconds("connect", timeout, CONNECT_MS)
     ignored = pitfalls.checked_names(ignore_warnings)
-    cluster = KafkaCluster(Connection(servers, parsed, timeout_ms, max(1, request_ms)))
+    forks.notice()
+    connection = Connection(servers, parsed, max(1, request_ms))
+    connection.connect(timeout_ms)
+    cluster = KafkaCluster(connection)
     pitfalls.ignore(cluster, ignored)
     warn_of_ignored_options(cluster, url, {**(config or {}), **options})
     return cluster

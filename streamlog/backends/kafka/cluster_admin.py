@@ -28,6 +28,7 @@ from streamlog.errors import (
 from streamlog.errors.wording import invalid_argument, plural
 
 if TYPE_CHECKING:
+    from streamlog.backends.kafka.forking import CurrentConnection
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.queues.backend import ShareGroups
     from streamlog.core.cluster.cluster_image import TopicImage
@@ -89,9 +90,13 @@ class KafkaBrokers(list[KafkaBroker]):
 class KafkaAdmin:
     """Administers a Kafka cluster through a `Connection`."""
 
-    def __init__(self, connection: Connection, cluster: Cluster) -> None:
-        self._connection, self._cluster = connection, cluster
+    def __init__(self, current: CurrentConnection, cluster: Cluster) -> None:
+        self._current, self._cluster = current, cluster
         self._share_groups: ShareGroups | None = None
+
+    @property
+    def _connection(self) -> Connection:
+        return self._current.get()
 
     def summary(self) -> str:
         return plural(sum(not topic.is_hidden for topic in self._connection.topics.values()), "topic")
@@ -110,7 +115,7 @@ class KafkaAdmin:
     def share_groups(self) -> ShareGroups:
         from streamlog.backends.kafka.share_groups import KafkaShareGroups
 
-        self._share_groups = self._share_groups or KafkaShareGroups(self._cluster, self._connection)
+        self._share_groups = self._share_groups or KafkaShareGroups(self._cluster, self._current)
         return self._share_groups
 
     # -- topics ----------------------------------------------------------------------------------------------

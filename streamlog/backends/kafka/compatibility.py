@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-# `cimpl` has the original classes, which OpenTelemetry's instrumentation of confluent-kafka replaces in the
-# package. It would trace internal records, and append a header after those that mark a resent copy.
-from confluent_kafka.cimpl import Consumer, Producer, libversion
+from confluent_kafka import libversion
+
+from streamlog.backends.kafka.handles import Consumer, Producer
 
 _CONSUME_IS_SAFE: Final = libversion()[1] >= 0x02_0D_00_00  # librdkafka 2.13
 

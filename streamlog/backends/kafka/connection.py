@@ -133,19 +133,10 @@ class Connection:
     is_replicated = False  # librdkafka waits for failovers, so the client classes do not have to
 
     def __init__(
-        self, servers: str, options: Mapping[str, object], timeout_ms: int, request_timeout_ms: int
+        self, servers: str, options: Mapping[str, object], request_timeout_ms: int, cluster_id: str = ""
     ) -> None:
-        """Connect to the cluster.
-
-        Args:
-            timeout_ms: Maximum time to wait for the first response from a broker.
-            request_timeout_ms: The timeout of each later request.
-
-        Raises:
-            BrokerNotAvailableError: No broker responded in time.
-            AuthenticationError: Authentication failed.
-            ConfigError: librdkafka rejected an option.
-        """
+        """Create the connection without contacting a broker."""
+        self.cluster_id = cluster_id
         self.servers = servers
         self.directory = Address(SCHEME + servers)
         self.request_ms = request_timeout_ms
@@ -168,12 +159,22 @@ class Connection:
         self.coordinator = Coordinator(self)
         self.reader = PartitionReader(self)
         self.own_commits = OwnCommits(self.runtime.clock)
-        self._connect(timeout_ms)
 
     def __repr__(self) -> str:
         return f"Connection({self.servers!r})"
 
-    def _connect(self, timeout_ms: int) -> None:
+    def for_child(self) -> Connection:
+        """Return a connection with the same options that shares no client, thread or lock with this one."""
+        return Connection(self.servers, self._options, self.request_ms, self.cluster_id)
+
+    def connect(self, timeout_ms: int) -> None:
+        """Wait for the first response from a broker, which has the cluster's ID.
+
+        Raises:
+            BrokerNotAvailableError: No broker responded in time.
+            AuthenticationError: Authentication failed.
+            ConfigError: librdkafka rejected an option.
+        """
         context = f"could not connect to the Kafka cluster at {self.servers}"
 
         def check_authentication(client: Any) -> None:
@@ -292,7 +293,7 @@ class Connection:
         """Raise ClosedError if the connection is closed, or StoreForkedError in a forked child."""
         if self.is_foreign:
             raise StoreForkedError(
-                f"the connection to {self.servers} was opened in a parent process; reconnect in this process"
+                f"this client of {self.servers} belongs to a parent process; create a new one after the fork"
             )
         if self.closed:
             self.raise_closed()

@@ -23,11 +23,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from confluent_kafka import OFFSET_INVALID, KafkaError, KafkaException
 from confluent_kafka import TopicPartition as KafkaTopicPartition
-from confluent_kafka.cimpl import Consumer as Librdkafka  # never instrumented; see `compatibility`
 
 from streamlog.backends.kafka.commits import KafkaCommits
 from streamlog.backends.kafka.compatibility import ready_messages
 from streamlog.backends.kafka.failures import kafka_error_of
+from streamlog.backends.kafka.handles import Consumer as Librdkafka
 from streamlog.backends.kafka.membership import KafkaMembership, matching
 from streamlog.backends.kafka.options import KafkaConsumerConfig, consumer_options
 from streamlog.backends.kafka.partitions import record_of

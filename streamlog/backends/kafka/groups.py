@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from confluent_kafka import ConsumerGroupState, ConsumerGroupTopicPartitions, KafkaException
 from confluent_kafka import TopicPartition as KafkaTopicPartition
-from confluent_kafka.admin import AdminClient
 
 from streamlog.backends.kafka.admin import Admin
 from streamlog.backends.kafka.failures import kafka_error_of, translated
+from streamlog.backends.kafka.handles import AdminClient
 from streamlog.core.group.consumer_protocol import Assignment, encode_assignment
 from streamlog.core.group.group_events import DeleteGroup, OffsetCommit, OffsetCommitReply
 from streamlog.errors import (

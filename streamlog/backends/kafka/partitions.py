@@ -18,10 +18,10 @@ import msgspec
 from confluent_kafka import IsolationLevel, KafkaError, KafkaException
 from confluent_kafka import TopicPartition as KafkaTopicPartition
 from confluent_kafka.admin import OffsetSpec
-from confluent_kafka.cimpl import Consumer  # never instrumented; see `compatibility`
 
 from streamlog.backends.kafka.admin import only
 from streamlog.backends.kafka.failures import translated
+from streamlog.backends.kafka.handles import Consumer
 from streamlog.backends.kafka.options import NO_GROUP
 from streamlog.broker.partitions.reading import check_range
 from streamlog.core.replica.replica import ReplicaState

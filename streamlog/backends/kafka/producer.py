@@ -147,7 +147,8 @@ class KafkaProducer:
         self, connection: Connection, config: KafkaProducerConfig, loop: CallersLoop | None = None
     ) -> None:
         """Create the backend. `loop` is the caller's event loop, which must never be blocked."""
-        self.config = config
+        self.config = self.given_config = config
+        self.is_in_loop = loop is not None
         self.topics: dict[str, TopicBuffer] = {}  # stays empty, so `send` always calls `append`
         self.in_flight: dict[Delivery, None] = {}
         self.buffered_bytes = 0
@@ -206,7 +207,7 @@ class KafkaProducer:
         return len(self.in_flight)
 
     @property
-    def _is_in_loop(self) -> bool:
+    def _is_called_by_loop(self) -> bool:
         return self._loop is not None and self._loop.is_running()
 
     def check_open(self) -> None:
@@ -239,7 +240,7 @@ class KafkaProducer:
     def _look_up(self, topic: str, now_ms: int) -> Placement:
         """Refresh a topic's placement. May raise UnknownTopicOrPartitionError or InvalidTopicError."""
         before = self._placements.get(topic) if type(topic) is str else None
-        if before is not None and self._is_in_loop:
+        if before is not None and self._is_called_by_loop:
             return before  # `needs_topic` has already checked its age
         validate_topic_name(topic)
         image, version = self._connection.topic(topic), self._connection.version
@@ -260,7 +261,7 @@ class KafkaProducer:
             return TopicConfig(retention_ms=-1)
 
     def _options_unless_in_loop(self, topic: str) -> TopicConfig | None:
-        return None if self._is_in_loop else self._options_of(topic)
+        return None if self._is_called_by_loop else self._options_of(topic)
 
     def needs_topic(self, topic: str) -> bool:
         placement = self._placements.get(topic) if type(topic) is str else None
@@ -340,7 +341,7 @@ class KafkaProducer:
             except (BufferError, KafkaException) as error:
                 now_ms = self.clock.monotonic_ms()
                 deadline_ms = deadline_ms or now_ms + self.config.max_block_ms
-                self._wait_before_retry(error, delivery, now_ms >= deadline_ms or self._is_in_loop)
+                self._wait_before_retry(error, delivery, now_ms >= deadline_ms or self._is_called_by_loop)
 
     def _wait_before_retry(self, error: Exception, delivery: Delivery, is_expired: bool) -> None:
         """Handle a record that librdkafka rejected, and return when it is worth retrying.
@@ -405,6 +406,8 @@ class KafkaProducer:
         deadline_ms = clock.monotonic_ms() + timeout_ms
         waiter = self._runtime.waiter()
         unsettled = [delivery for delivery in deliveries if not delivery.is_settled]
+        if unsettled and self.is_foreign:
+            self._connection.check_usable()  # only the parent receives the results
         for delivery in unsettled:
             self._awaited[delivery] = None
         self._service.wake()

@@ -30,11 +30,12 @@ from streamlog.core.group.group_events import DeleteGroup
 from streamlog.core.share.share_events import ACCEPT
 from streamlog.errors import ConfigError, GroupIdNotFoundError, NonEmptyGroupError, UnsupportedOperationError
 from streamlog.errors.wording import plural
-from streamlog.runtime import WARNING, Logger
+from streamlog.runtime import WARNING, Logger, new_process_lock
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from streamlog.backends.kafka.forking import CurrentConnection
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.queues.backend import QueueProgress
     from streamlog.record import TopicPartition
@@ -51,15 +52,21 @@ class KafkaShareGroups:
 
     members_take_turns = True
 
-    def __init__(self, cluster: Cluster, connection: Connection) -> None:
-        self._cluster, self._connection = cluster, connection
-        self._progress = partial(ShareProgress, cluster, connection)
-        self._lock = connection.runtime.lock()
+    def __init__(self, cluster: Cluster, current: CurrentConnection) -> None:
+        self._cluster, self._current = cluster, current
+        self._lock = new_process_lock()
         self._pools: dict[object, SharePool] = {}
         self._declared: set[str] = set()
         """Kafka does not list a group until its first member joins."""
         self._delete_finished: dict[str, str] = {}
         self._attempts: dict[str, int] = {}
+
+    @property
+    def _connection(self) -> Connection:
+        return self._current.get()
+
+    def _progress(self, group_id: str) -> ShareProgress:
+        return ShareProgress(self._cluster, self._connection, group_id)
 
     def names(self) -> list[str]:
         responses = DirectRequests(self._connection).ask_brokers("ListGroups", 5, types_filter=["share"])
@@ -211,7 +218,9 @@ class KafkaShareGroups:
     def join(
         self, group_id: str, topics: tuple[str, ...], config: ShareConsumerConfig, *, is_worker: bool
     ) -> KafkaShareMembership:
-        key, group_config = (group_id, topics) if is_worker else object(), self.config(group_id)
+        # Workers share a pool, but not one that a forked child has inherited with its parent's connection.
+        key = (self._connection, group_id, topics) if is_worker else object()
+        group_config = self.config(group_id)
         with self._lock:
             if key not in self._pools:
                 self._pools[key] = SharePool(self._cluster, self._connection, group_id, topics, group_config)

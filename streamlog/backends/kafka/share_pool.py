@@ -18,12 +18,12 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-import confluent_kafka
 import msgspec
 from confluent_kafka import KafkaError, KafkaException
 from msgspec.structs import replace
 
 from streamlog import pitfalls
+from streamlog.backends.kafka import handles
 from streamlog.backends.kafka.connection import LOGGER
 from streamlog.backends.kafka.failures import kafka_error_of
 from streamlog.backends.kafka.partitions import record_of
@@ -417,6 +417,4 @@ class SharePool:
 
 
 def _share_consumer(options: dict[str, Any]) -> Any:
-    return confluent_kafka.ShareConsumer(
-        {name: options[name] for name in options if name not in _INAPPLICABLE}
-    )
+    return handles.ShareConsumer({name: options[name] for name in options if name not in _INAPPLICABLE})

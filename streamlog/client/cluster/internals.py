@@ -86,7 +86,7 @@ def abandon(cluster: Cluster, producer: Producer) -> None:
 
 
 def renew_after_fork(cluster: Cluster) -> list[list[Producer]]:
-    """In a forked child, make a shared cluster forget the parent's clients, queries and stores.
+    """In a forked child, make a cluster forget the parent's clients, queries and stores.
 
     Return the producers that can continue, each as the cluster's and the application's object.
     """

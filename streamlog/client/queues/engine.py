@@ -9,6 +9,7 @@ Invariants:
 
 from __future__ import annotations
 
+import os
 from collections import deque
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
@@ -21,7 +22,13 @@ from streamlog.client.groups.resent_copies import record_for
 from streamlog.client.queues.job import ATTEMPTS, with_occurrence
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
 from streamlog.core.share.share_events import ACCEPT, REJECT, RETURN, Loss, needs_on_error
-from streamlog.errors import ClosedError, DeserializationError, InvalidRecordStateError, JobFailedError
+from streamlog.errors import (
+    ClosedError,
+    DeserializationError,
+    InvalidRecordStateError,
+    JobFailedError,
+    StoreForkedError,
+)
 from streamlog.errors.redacting import describe_error
 from streamlog.errors.wording import plural
 from streamlog.runtime import call_all, client_lock
@@ -67,7 +74,7 @@ class ShareEngine:
         """Whether an `on_error` function receives the jobs that die."""
         self.causes: dict[tuple[str, int, int], str] = {}
         """The jobs that were already dead, and were fetched only for `on_error`, with their causes."""
-        self._cluster = cluster
+        self._cluster, self._process = cluster, os.getpid()
         self._lock = client_lock(runtime_of(cluster))
         self._outcomes: deque[Outcome] = deque()
         self._errors: dict[tuple[str, int, int], Exception] = {}
@@ -144,6 +151,11 @@ class ShareEngine:
 
     def check_open(self) -> None:
         backend_of(self._cluster).check_usable()
+        if os.getpid() != self._process:
+            raise StoreForkedError(
+                f"this consumer of share group {self.group_id!r} belongs to a parent process; "
+                "create a new one after the fork"
+            )
         if self.closed:
             raise ClosedError(f"this consumer of share group {self.group_id!r} is closed")
 
@@ -273,8 +285,7 @@ class ShareEngine:
 
     def close(self) -> None:
         """Store the outcomes, release the other jobs and leave the group. Idempotent."""
-        backend = backend_of(self._cluster)
-        if backend.is_foreign or backend.closed:
+        if os.getpid() != self._process or backend_of(self._cluster).closed:
             self.closed = True
             return
         with self._lock:

@@ -1,4 +1,4 @@
-"""A forked child exits the `with` blocks that its parent entered on a Kafka cluster."""
+"""A forked child reconnects to Kafka, and leaves its parent's librdkafka clients alone."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ import pytest
 pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
 
 import streamlog
+
+pytestmark = pytest.mark.posix("fork")
 
 LEAVING = """
 import os, sys, threading, streamlog
@@ -36,12 +38,81 @@ with streamlog.connect(sys.argv[1]) as cluster, cluster.consumer_group("billing"
 """
 
 
+PRELOADED = """
+import gc, logging, os, signal, sys, streamlog
+from streamlog.connectors import LogHandler
+from streamlog.errors import StoreForkedError
+with streamlog.connect(sys.argv[1]) as setup:
+    setup.create_topic("jobs", partitions=2)
+cluster = streamlog.connect(sys.argv[1])
+orders = cluster.declare_topic("orders", key=str, value=dict, partitions=2)
+orders.write({}, key="before")
+orders[0].read()
+queue = cluster.share_group("workers", "jobs")
+logging.getLogger("shop").addHandler(LogHandler(cluster, "logs"))
+producer, transactional = cluster.producer(linger_ms=60_000), cluster.producer(transactional_id="parent")
+consumer = cluster.consumer()
+consumer.assign([("orders", 0), ("orders", 1)])
+member = cluster.share_group("others", "logs").consumer()
+batched = producer.send(orders, {}, key="batched")
+
+def in_child(work, leave):
+    if (child := os.fork()) == 0:
+        signal.alarm(100)
+        work()
+        leave(0)
+    assert os.waitpid(child, 0)[1] == 0
+
+def serve():
+    global setup
+    del setup
+    gc.collect()
+    for call in (lambda: consumer.poll(0), lambda: member.poll(0), transactional.flush, batched.result):
+        try:
+            call()
+        except StoreForkedError:
+            continue
+        raise AssertionError(call)
+    for client in (consumer, member, transactional):
+        client.close()
+    orders.write({}, key="child")
+    assert "child" in [record.key for record in orders.read()]
+    assert len(cluster.sql("SELECT key FROM orders WHERE key = 'child'")) == 1
+    cluster.declare_topic("refunds", key=str, value=dict)
+    producer.send("jobs", b"job").result()
+    queue.run(lambda job: print(job.value.decode(), flush=True), stop_at_end=True)
+    logging.getLogger("shop").error("served")
+    in_child(lambda: producer.send(orders, {}, key="grandchild"), lambda status: os._exit(status))
+    producer.send(orders, {}, key="unflushed")
+
+in_child(serve, sys.exit)
+in_child(gc.collect, sys.exit)
+with transactional.transaction():
+    transactional.send(orders, {}, key="after")
+assert consumer.poll(60)
+member.close()
+cluster.close()
+"""
+
+
+def output_of(program, cluster):
+    url = f"kafka://{cluster.listen().bootstrap_servers}"
+    command = [sys.executable, "-W", "ignore", "-c", program, url]
+    found = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert found.returncode == 0, found.stderr
+    return found.stdout
+
+
 def test_child_exits_immediately_and_parent_continues() -> None:
     with streamlog.open(":memory:") as cluster:
         topic = cluster.create_topic("orders")
-        url = f"kafka://{cluster.listen().bootstrap_servers}"
-        program = [sys.executable, "-W", "ignore", "-c", LEAVING, url]
-        found = subprocess.run(program, capture_output=True, text=True, timeout=30)
-        assert found.returncode == 0, found.stderr
-        assert found.stdout == "3\n"
+        assert output_of(LEAVING, cluster) == "3\n"
         assert topic[0].high_watermark == 2
+
+
+def test_inherited_objects_reconnect_or_raise_and_each_record_is_sent_once():
+    with streamlog.open(":memory:") as cluster:
+        assert output_of(PRELOADED, cluster) == "job\n"
+        keys = sorted(record.key for partition in cluster.topic("orders") for record in partition.read())
+        assert keys == [b"after", b"batched", b"before", b"child", b"grandchild", b"unflushed"]
+        assert [b"served" in record.value for record in cluster.topic("logs")[0].read()] == [True]

@@ -32,7 +32,7 @@ def test_every_group_state_is_translated(monkeypatch: pytest.MonkeyPatch) -> Non
         streamlog.open(":memory:") as cluster,
         streamlog.connect(f"kafka://{cluster.listen().bootstrap_servers}") as connected,
     ):
-        group, connection = connected.consumer_group("billing"), backend_of(connected)
+        group, connection = connected.consumer_group("billing"), backend_of(connected).get()
         futures: dict[str, Future[Any]] = {}
         admin = SimpleNamespace(describe_consumer_groups=lambda *_, **__: futures)
         monkeypatch.setattr(connection, "create_client", lambda *_: admin)

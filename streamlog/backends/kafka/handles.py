@@ -1,0 +1,48 @@
+"""The librdkafka client classes, changed so that a forked child never destroys a client of its parent.
+
+Destroying a client waits for its threads. A child has none of them, so it would hang or crash. It leaks its
+copy instead. A finalizer does this and not a fork hook, because garbage can be collected before any hook has run.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+from typing import Any
+
+# `cimpl` has the original classes, which OpenTelemetry's instrumentation of confluent-kafka replaces in the
+# package. It would trace internal records, and append a header after those that mark a resent copy.
+from confluent_kafka import admin, cimpl
+
+
+class _OfOneProcess:
+    # Kept in the class, because the module's variables may be cleared first when the interpreter exits.
+    _current_process = staticmethod(os.getpid)
+    _add_reference = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("Py_IncRef", ctypes.pythonapi))
+    _process: int | None = None
+
+    def __init__(self, options: dict[str, Any]) -> None:
+        self._process = os.getpid()
+        super().__init__(options)  # type: ignore[call-arg]
+
+    def __del__(self) -> None:
+        if self._process != self._current_process():
+            self._add_reference(self)  # a reference from a Python object would be released at exit
+
+
+class AdminClient(_OfOneProcess, admin.AdminClient):
+    """An admin client."""
+
+
+class Consumer(_OfOneProcess, cimpl.Consumer):
+    """A consumer."""
+
+
+class Producer(_OfOneProcess, cimpl.Producer):
+    """A producer."""
+
+
+if hasattr(cimpl, "ShareConsumer"):
+
+    class ShareConsumer(_OfOneProcess, cimpl.ShareConsumer):
+        """A share consumer, which needs confluent-kafka 2.16."""
