@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.client.cluster.moving import MIRROR_PREFIX
 from streamlog.errors import AuthorizationError, SqlError, StreamlogError
 from streamlog.sql.persistent.catalogue.sink_types import SinkTypes
 from streamlog.sql.persistent.workers.catch_up import FETCH_WAIT_MS
@@ -78,9 +79,7 @@ class Export:
 
     def _is_mirrored(self) -> bool:
         """Return whether a mirror writes to the cluster. It may copy the results, which a query would duplicate."""
-        from streamlog.connectors.mirror.mirror_positions import PREFIX
-
-        return any(name.startswith(PREFIX) for name in self._context.cluster.topics)
+        return any(name.startswith(MIRROR_PREFIX) for name in self._context.cluster.topics)
 
     def _declarations(self) -> list[Declaration]:
         declarations = [

@@ -29,6 +29,7 @@ import msgspec
 
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.moving import MIRROR_PREFIX
 from streamlog.connectors.mirror.mirror_marks import Mark
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.record import TopicPartition
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.producer import Producer
 
-PREFIX: Final = "__streamlog_mirror_"
+PREFIX: Final = MIRROR_PREFIX
 RANGE_OFFSETS: Final = 10_000
 FIRST_POINT: Final = -1
 OPTIONS: Final = -2
