@@ -28,7 +28,7 @@ from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.opening import config_of, reject_internal, topic_to_write, writing
 from streamlog.cli.records.file_arguments import add_file_arguments, file_options
 from streamlog.cli.records.formats import PRODUCE_FORMATS
-from streamlog.cli.records.input_lines import STDIN, LineSource
+from streamlog.cli.records.input_lines import STDIN, LineSource, expand_patterns
 from streamlog.cli.records.record_maker import RecordMaker
 from streamlog.cli.records.schema_input import add_schema_arguments, encoder
 from streamlog.cli.terminal import Terminal
@@ -59,7 +59,7 @@ def add_parser(commands: Commands) -> None:
     parser = add_command(commands, "produce", run, "write lines from files or stdin to a topic", DESCRIPTION)
     parser.add_argument("topic", metavar="TOPIC")
     parser.add_argument(
-        "files", metavar="FILE", nargs="*", default=[], help="files to read; - is stdin (default)"
+        "files", metavar="FILE", nargs="*", default=[], help="files or patterns to read; - is stdin (default)"
     )
     parser.add_argument("--create", action="store_true", help="create the topic if it does not exist")
     parser.add_argument(
@@ -130,6 +130,7 @@ def add_parser(commands: Commands) -> None:
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     """Produce all input, stopping at the first line that fails."""
     reject_internal(arguments.topic)
+    arguments.files = expand_patterns(arguments.files)
     is_raw = arguments.raw or arguments.key_file or arguments.whole_file
     if arguments.format == "value" and not is_raw:
         arguments.format = implied_format(arguments.files, arguments.items) or "value"

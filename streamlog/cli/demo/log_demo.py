@@ -38,6 +38,7 @@ from streamlog.cli.demo.child_process import (
 from streamlog.cli.demo.log_lines import Line, LogFile, generate_log, read_input
 from streamlog.cli.failures import DAMAGED, OK, CommandError
 from streamlog.cli.opening import require_new
+from streamlog.cli.records.input_lines import expand_patterns
 from streamlog.cli.terminal import Terminal, size
 from streamlog.errors.wording import plural
 from streamlog.runtime import platform
@@ -97,7 +98,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     started_ms = clock.monotonic_ms()
     scratch = Path(mkdtemp(prefix="streamlog-demo-"))
     try:
-        files = arguments.files or [str(scratch / "shop.log")]
+        files = expand_patterns(arguments.files) or [str(scratch / "shop.log")]
         if not arguments.files:
             Path(files[0]).write_bytes(generate_log(arguments.lines, arguments.seed))
         lines, sources = read_input(files, arguments.key_regex)

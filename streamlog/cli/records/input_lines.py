@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from glob import glob
 from typing import BinaryIO, Final
 
 from streamlog.cli.failures import CommandError
@@ -26,6 +27,16 @@ LINE_END: Final = "streamlog.line-end"
 UNTERMINATED: Final = ((LINE_END, b""),)
 STDIN: Final = "-"
 _CHUNK_BYTES: Final = 1 << 18
+
+
+def expand_patterns(names: Iterable[str]) -> list[str]:
+    """Replace each pattern with its sorted matches, as Unix shells do but the Command Prompt does not.
+
+    The name of an existing file is never a pattern. A pattern without matches is kept, for the error message.
+    """
+    return [
+        path for name in names for path in ([name] if os.path.lexists(name) else sorted(glob(name)) or [name])
+    ]
 
 
 class LineSource:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
-from zlib import crc32
 
 from streamlog.errors import UnsupportedOperationError
 from streamlog.storage.directory import LOCKS, ClusterDirectory
@@ -22,7 +21,8 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 POLL_MS_MAX: Final = 32
-NAME_LENGTH_MAX: Final = 200
+NAME_LENGTH_MAX: Final = 48
+"""A longer name ends in a digest instead, because Windows limits a whole path to 259 characters."""
 _PLAIN: Final = frozenset(b"abcdefghijklmnopqrstuvwxyz0123456789-_")
 
 
@@ -95,5 +95,8 @@ def _path(location: str, name: str) -> str:
     encoded = name.encode("utf-8", "surrogatepass")
     escaped = "".join(chr(byte) if byte in _PLAIN else f"%{byte:02x}" for byte in encoded)
     if len(escaped) > NAME_LENGTH_MAX:
-        escaped = f"{escaped[:NAME_LENGTH_MAX]}.{crc32(encoded):08x}"
+        from hashlib import blake2b
+
+        suffix = f".{blake2b(encoded, digest_size=10).hexdigest()}"
+        escaped = escaped[: NAME_LENGTH_MAX - len(suffix)] + suffix
     return os.path.join(location, LOCKS, f"{escaped}.lock")

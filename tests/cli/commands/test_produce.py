@@ -341,3 +341,11 @@ def test_invalid_first_line_reports_that_nothing_was_written(cli: Any) -> None:
     cli("produce", "logs", "--create", "--format", "json", stdin=b"no json\n").failed(
         1, "Nothing was written"
     )
+
+
+def test_patterns_that_the_shell_left_are_expanded(cli, tmp_path):
+    for name in ("b.log", "a.log", "[a].txt", "a.txt"):
+        (tmp_path / name).write_bytes(f"{name}\n".encode())
+    cli("produce", "logs", str(tmp_path / "*.log"), str(tmp_path / "[a].txt"), "--create")
+    assert values(cli) == ["a.log", "b.log", "[a].txt"]
+    cli("produce", "logs", str(tmp_path / "*.out")).failed(1, "*.out")

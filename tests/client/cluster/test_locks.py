@@ -50,3 +50,10 @@ def test_read_only_cluster_cannot_take_a_lock(tmp_path):
     streamlog.open(tmp_path, sync="off").close()
     with streamlog.open(tmp_path, mode="r") as cluster, pytest.raises(ReadOnlyError):
         named_lock(cluster, "job").acquire()
+
+
+def test_long_names_get_short_distinct_files(tmp_path):
+    with streamlog.open(tmp_path, sync="off") as cluster:
+        name = "A" * 500
+        with named_lock(cluster, name + "b"), named_lock(cluster, name + "B"):
+            assert [len(path.name) for path in (tmp_path / "locks").glob("%41*")] == [53, 53]
