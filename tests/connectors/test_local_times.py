@@ -7,7 +7,7 @@ from datetime import datetime, timezone
 import pytest
 
 from streamlog import connectors, serde
-from tests.connectors.running.test_source import copy
+from tests.connectors.importing import copy
 
 pytestmark = pytest.mark.posix("time.tzset")
 

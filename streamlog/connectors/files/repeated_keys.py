@@ -29,8 +29,8 @@ class RepeatedKeys:
 
     def __init__(self, cluster: Cluster, topic: str) -> None:
         self._cluster, self._topic = cluster, topic
-        self._files: dict[int, int] = {}
-        """The hash of the file name for the hash of each key."""
+        self._files: dict[bytes | None, bytes | None] = {}
+        """The file from which each key came."""
         self._are_unique: bool | None = None
 
     def check(self, records: list[Record]) -> None:
@@ -41,7 +41,7 @@ class RepeatedKeys:
             )
         if self._are_unique and (record := self._first_repeated(records)):
             self._are_unique, path = False, file_of(record)
-            if self._files[hash(record.key)] != hash(path) and not self._is_declared():
+            if self._files[record.key] != path and not self._is_declared():
                 name, key = os.fsdecode(path or b""), (record.key or b"").decode(errors="replace")
                 message = (
                     f"{name} repeats the key {key!r:.60} of an earlier file, and queries count both rows"
@@ -50,10 +50,10 @@ class RepeatedKeys:
 
     def _first_repeated(self, records: Iterable[Record]) -> Record | None:
         for record in records:
-            if hash(record.key) in self._files:
+            if record.key in self._files:
                 return record
             if record.key is not None and len(self._files) < KEYS_MAX:
-                self._files[hash(record.key)] = hash(file_of(record))
+                self._files[record.key] = file_of(record)
         return None
 
     def _is_declared(self) -> bool:

@@ -144,3 +144,8 @@ def test_topic_may_be_named_like_a_folder(cli, endpoints):
     )
     assert cli("connect", *endpoints.split()).code == 0
     assert len(pq.read_table("lake")) == 2
+
+
+def test_formulas_can_be_exported_unchanged(load):
+    load("a.csv", "id,n\n1,=A1\n", "./out.csv", "--no-escape-formulas")
+    assert Path("out.csv").read_text().split()[-1] == "1,=A1"

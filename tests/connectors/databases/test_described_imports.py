@@ -5,25 +5,14 @@ import shutil
 import pytest
 
 from streamlog import Record, connectors
-from streamlog.client.cluster.descriptions import description_of
 from streamlog.connectors.running.destination import Destination
 from streamlog.files.column_types import types_of
 from tests.connectors.databases.helpers import run
+from tests.connectors.importing import VISITS, described
 
-VISITS = (
-    "CREATE TABLE t (id INT PRIMARY KEY, code VARCHAR(9) UNIQUE, mail VARCHAR(9) UNIQUE, patient INT)",
-    "INSERT INTO t VALUES (1, 'a', 'x', 7), (2, 'b', NULL, 7)",
-)
 both_sources = pytest.mark.parametrize(
     "source", [lambda url: connectors.tables(url, "t"), lambda url: connectors.query(url, "t", settle_ms=0)]
 )
-
-
-def described(cluster, source, name="import", **options):
-    with connectors.Worker(cluster) as worker:
-        worker.source(name, source, to="t", **options)
-        worker.run(stop_at_end=True)
-    return description_of(cluster, "t")
 
 
 @pytest.mark.parametrize(

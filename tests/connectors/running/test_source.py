@@ -15,18 +15,12 @@ from streamlog.connectors.mirror.mirror_run import Mirror
 from tests import waiting
 from tests.connectors.conftest import values
 from tests.connectors.databases.helpers import run
+from tests.connectors.importing import copy
 
 
 @dataclass
 class Order:
     total: int
-
-
-def copy(cluster, source, to="t", name="source", **options):
-    with connectors.Worker(cluster) as worker:
-        worker.source(name, source, to=to, **options)
-        worker.run(stop_at_end=True)
-    return worker
 
 
 def test_function_yields_typed_records_for_a_handle(cluster):

@@ -16,7 +16,7 @@ from streamlog import connectors
 from streamlog.cli import main
 from streamlog.errors import ConfigError, ConnectorError
 from tests import waiting
-from tests.connectors.databases.test_described_imports import VISITS, described
+from tests.connectors.importing import VISITS, described
 from tests.integration.connectors.postgres_database import Tables, copy, next_batch, server, summary, tables
 
 __all__ = ["server", "tables"]

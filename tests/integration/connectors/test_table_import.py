@@ -11,6 +11,7 @@ from streamlog.connectors.databases import query_source
 from tests.connectors.conftest import cluster
 from tests.connectors.databases import test_described_imports, test_table_source
 from tests.connectors.databases.helpers import run
+from tests.connectors.importing import VISITS, described
 from tests.integration.connectors.sql_servers import only_mariadb, only_postgresql, postgresql, url
 
 __all__ = ["cluster", "postgresql", "url"]
@@ -95,11 +96,9 @@ def test_missing_privileges_are_named_until_they_are_granted(url, monkeypatch):
 
 @only_postgresql
 def test_other_credentials_are_not_a_second_source(cluster, url):
-    run(url, *test_described_imports.VISITS)
+    run(url, *VISITS)
     for name, address in (("owner", url), ("reader", reader_of(url))):
-        assert (
-            test_described_imports.described(cluster, connectors.tables(address, "t"), name).kind == "table"
-        )
+        assert described(cluster, connectors.tables(address, "t"), name).kind == "table"
 
 
 @only_mariadb
