@@ -49,6 +49,8 @@ from streamlog.client.consuming.consumer import Consumer as BlockingConsumer
 from streamlog.client.groups.consumer_group import execute_run
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.handles import (
+    DEFAULT_BYTES,
+    DEFAULT_JSON,
     Formats,
     Handle,
     K,
@@ -806,9 +808,9 @@ class Topic(TopicInfo[K, V]):
 
     async def to_arrow(
         self,
-        value: str = "json",
+        value: str = DEFAULT_JSON,
         *,
-        key: str = "bytes",
+        key: str = DEFAULT_BYTES,
         start: int | datetime | None = None,
         end: int | datetime | None = None,
         latest: bool = False,

@@ -21,6 +21,8 @@ SPREADSHEETS: Final = (".xlsx", ".xls", ".ods")
 _FORMULA: Final = ("=", "+", "-", "@", "\t", "\r", "\n", "＝", "＋", "－", "＠")  # noqa: RUF001 full-width forms too
 _NUMBER: Final = re.compile(r"[+-][0-9]+([.][0-9]+)?([eE][+-]?[0-9]+)?")
 _QUOTED: Final = re.compile(r'[",;\t\r\n]|^\s|\s$')
+_MAY_CHANGE: Final = re.compile(rf'[",;\t\r\n]|\s\0|\0[\s{re.escape("".join(_FORMULA))}]')
+"""Finds a cell that may need quotes or a prefix, among cells that each have a NUL on both sides."""
 
 
 def csv_row(values: Iterable[Any], end: str = "\r\n", delimiter: str = ",") -> str:
@@ -38,6 +40,8 @@ def _column(values: list[Any], escape_formulas: bool) -> list[str]:
     classes = set(map(type, values))
     if classes <= {int, float}:
         return list(map(str, values))
+    if classes == {str} and not _MAY_CHANGE.search("\0".join(["", *values, ""])):
+        return values
     if classes <= {str, NoneType}:
         written = {value: _quoted(csv_cell(value, escape_formulas)) for value in set(values)}
         return list(map(written.__getitem__, values))

@@ -53,7 +53,7 @@ KEYS = {  # the format, a key, and its value without the class
     "enum": (Color, Color.RED, "red"),
 }
 READERS = """
-import pickle, sys
+import decimal, pickle, sys
 import pyarrow.parquet, sqlalchemy, streamlog
 from streamlog import connectors
 
@@ -73,6 +73,8 @@ with streamlog.open("data", sync="off") as cluster:
             found[topic, "push"] = [dict(zip(rows.columns, row)) for row in rows]
             table = sqlalchemy.Table(topic, sqlalchemy.MetaData(), autoload_with=database)
             found[topic, "database"] = [row._asdict() for row in database.execute(table.select())]
+            price = database.exec_driver_sql(f"SELECT price FROM {topic}").scalar()  # SQLAlchemy would add digits
+            found[topic, "database"][0]["price"] = price if type(price) is str else decimal.Decimal(str(price))
             found[topic, "parquet"] = pyarrow.parquet.read_table(f"lake/{topic}").to_pylist()
 pickle.dump(found, sys.stdout.buffer)
 """

@@ -301,7 +301,7 @@ class TopicView:
             }
         )
 
-    def _headers(self, column: list[Headers]) -> Any:
+    def _headers(self, column: Sequence[Headers]) -> Any:
         arrow = self._arrow
         kind = arrow.list_(arrow.struct([("key", arrow.string()), ("value", arrow.binary())]))
         if not column or column.count(column[0]) < len(column):

@@ -93,7 +93,8 @@ def converter_for(kind: Any, holds_nan: bool = False, default: Converter | None 
 def converted_column(convert: Converter, values: list[Any]) -> list[Any]:
     """Apply a converter to the values that are not null, unless it would change none. Raises `ValueError`."""
     function, kinds = getattr(convert, "func", convert), kinds_of(values)
-    if kinds <= {{to_text: "string", _boolean: "boolean", to_timestamp: "timestamp"}.get(function)}:
+    unchanged: dict[object, str] = {to_text: "string", _boolean: "boolean", to_timestamp: "timestamp"}
+    if kinds <= {unchanged.get(function)}:
         return values
     if function is to_integer and kinds == {"integer"}:
         for extreme in (min, max):

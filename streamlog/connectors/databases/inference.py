@@ -31,6 +31,7 @@ def inferred_kinds(
     kinds: dict[str, set[str]] = {}
     nulls: dict[str, str] = {}
     described: dict[str, None] = {}
+    numeric_flags: set[str] = set()
     for entry in entries:
         schema = value_schema(entry.record)
         if entry.fields is not None and schema:
@@ -39,21 +40,24 @@ def inferred_kinds(
                 if name not in nulls and (name in entry.fields or name in schema.omitted):
                     other = "object" if shape.kind in ("record", "array", "map") else "string"
                     nulls[name] = SCHEMA_TYPES.get(shape.kind, other).partition(":")[0]
-                    if schema.described and shape.kind == "bytes":
-                        nulls[name] = "binary"
+                    if schema.described and shape.kind in ("bytes", "decimal"):  # as in a native header
+                        nulls[name] = "binary" if shape.kind == "bytes" else "decimal:"
             for name in schema.omitted:
                 kinds.setdefault(name, set())
         declared = types_of(entry.record.headers)
         for name, value in (entry.fields or {}).items():
             seen = kinds.setdefault(name, set())
             if declared and name in declared.types and (kind := _declared_kind(declared, name, value)):
-                # A class does not limit the digits of a decimal, so it needs a type that holds any.
-                seen.add("decimal" if kind == "decimal:" and name in described else kind)
+                seen.add(kind)
+                if declared.is_native and kind == "boolean" and type(value) is int:
+                    numeric_flags.add(name)
             elif value is not None:
                 seen.add(_kind_of(value))
     columns: dict[str, tuple[str, set[str]]] = {}
     for name in {**described, **nulls, **kinds}:
         seen = kinds.get(name) or ({nulls[name]} if name in nulls else set())
+        if name in numeric_flags and "integer" in seen:  # a BOOLEAN of MySQL or SQLite may hold any integer
+            seen = seen - {"boolean"}
         columns.setdefault(spelling(name), (name, set()))[1].update(seen)
     return {name: _column_kind(seen, holds_nan) for name, seen in columns.values()}
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from datetime import date, timezone
 from decimal import Context, Decimal
 from functools import lru_cache, partial
@@ -224,8 +225,15 @@ class PostgreSql(Database):
 
     def retyping(self, connection: Any, column: Any, kind: str) -> str:
         name, collate = self.quoted(column.name), self._column_type(connection, column)[1]
+        if isinstance(column.type, sa.Boolean) and kind == "BIGINT":
+            return f"ALTER COLUMN {name} TYPE {kind} USING {name}::integer"
         # A direct cast would round floats to 15 digits.
         return f"ALTER COLUMN {name} TYPE {kind}{collate} USING {name}::text::{kind}"
+
+    def wider_types(self, column: Any, kind: Any, values: list[Any], may_be_text: bool) -> Iterator[Any]:
+        if may_be_text and isinstance(kind, sa.Boolean) and all(type(value) is int for value in values):
+            yield sa.BigInteger()  # a BOOLEAN of MySQL or SQLite may hold any integer
+        yield from super().wider_types(column, kind, values, may_be_text)
 
     def like_operand(self, column: Any) -> Any:
         return sa.cast(column, sa.Text).collate("C")  # LIKE needs a deterministic collation

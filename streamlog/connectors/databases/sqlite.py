@@ -250,6 +250,13 @@ def _any_value(number: Converter, value: Any) -> Any:
 def _number(value: Any) -> int | float:
     if type(value) is int and -column_values.INT64_LIMIT <= value < column_values.INT64_LIMIT:
         return value
+    if type(value) is str and column_values.NUMBER.fullmatch(value):
+        # A string holds a decimal, so it is never the 17-digit form of a double.
+        number = Decimal(value)
+        if abs(number) < column_values.INT64_LIMIT and number == int(number):
+            return int(number)
+        if Decimal(repr(float(number))) != number:
+            raise ValueError
     return column_values.to_double(False, value)
 
 

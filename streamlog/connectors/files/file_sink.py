@@ -20,6 +20,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY
 from streamlog.connectors.files.lake_sink import Encoded, LakeSink
 from streamlog.connectors.files.output_file import OutputChangedError, OutputFile
 from streamlog.connectors.files.output_formats import (
@@ -32,7 +33,7 @@ from streamlog.connectors.files.output_formats import (
 from streamlog.connectors.files.parquet_sink import ParquetFormat
 from streamlog.connectors.files.stores import PLACES, S3, store_at
 from streamlog.connectors.running.refusals import Refused
-from streamlog.connectors.running.schema_headers import value_schema
+from streamlog.connectors.running.schema_headers import key_schema, key_spellings, value_schema
 from streamlog.connectors.running.sink import Sink
 from streamlog.errors import ConfigError
 from streamlog.errors.redacting import without_passwords
@@ -240,7 +241,8 @@ def _csv_rows(format: OutputFormat, records: list[Record], path: str, is_new: bo
     described = [
         name for schema in map(value_schema, examples(records)) if schema for name in schema.described
     ]
-    fields = {csv_cell(name, format.escape_formulas): name for name in (*described, *cells.columns)}
+    keys = _key_column(records, {*described, *cells.columns})
+    fields = {csv_cell(name, format.escape_formulas): name for name in (*keys, *described, *cells.columns)}
     unknown = {
         row: title
         for title in reversed(fields)
@@ -254,12 +256,20 @@ def _csv_rows(format: OutputFormat, records: list[Record], path: str, is_new: bo
             (records[row], ValueError(f"{path} has no column {unknown[row]!r}; it has {titles}. {advice}"))
             for row in sorted(unknown)
         )
-    columns = []
+    by_name, columns = keys | cells.columns, []
     for title in header or fields:
-        column = cells.columns.get(fields.get(title, title)) or [None] * len(records)
+        column = by_name.get(fields.get(title, title)) or [None] * len(records)
         if not {dict, list}.isdisjoint(map(type, column)):
             column = [
                 ENCODER.encode(cell).decode() if isinstance(cell, (dict, list)) else cell for cell in column
             ]
         columns.append(column if header else [title, *column])
     return csv_rows(columns, end, delimiter, format.escape_formulas)
+
+
+def _key_column(records: list[Record], fields: set[str]) -> dict[str, list[Any]]:
+    """Return the column for the keys of a declared topic, whose class need not repeat them."""
+    if not any(key_schema(record).is_declared for record in examples(records)):
+        return {}
+    keys = [None if record.key is None else key_spellings(record)[0] for record in records]
+    return {ALTERNATE_KEY if KEY in fields else KEY: keys}

@@ -20,7 +20,7 @@ from streamlog.values.inference import INTEGERS, MIXED, common_kind, kind_of, ki
 from streamlog.values.numbers import digits_of, is_exact
 from streamlog.values.shapes import TypeShape, widened
 
-INT64, DOUBLE, STRING, BINARY = "int64", "double", "string", "binary"
+BOOLEAN, INT64, DOUBLE, STRING, BINARY = "bool", "int64", "double", "string", "binary"
 TIMESTAMP, TIMESTAMPTZ = ARROW_TYPES["timestamp"], ARROW_TYPES["timestamptz"]
 DECIMAL: Final = "decimal:"
 """The prefix of decimal types, which is followed by the scale."""
@@ -107,6 +107,8 @@ def wider(first: str, second: str) -> str:
     if UNTYPED in (first, second):
         return second if first == UNTYPED else first
     kinds = _kind_of_type(first), _kind_of_type(second)
+    if {first, second} == {BOOLEAN, INT64}:
+        return INT64
     if kinds == ("decimal", "decimal"):
         return max(second, first, key=_rank)
     return first if first in STRINGS or common_kind({*kinds}) == kinds[0] else second

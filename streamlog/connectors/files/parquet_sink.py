@@ -31,6 +31,7 @@ from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, f
 from streamlog.connectors.files import parquet_columns
 from streamlog.connectors.files.lake_sink import FILES, Encoded, LakeSink, WideningError
 from streamlog.connectors.files.parquet_columns import (
+    BOOLEAN,
     DECIMAL,
     DOUBLE,
     INT64,
@@ -67,6 +68,7 @@ from streamlog.files.typed_columns import (
     typed_column,
 )
 from streamlog.record import NO_TIMESTAMP, Record
+from streamlog.values.inference import kinds_of
 from streamlog.values.keys import unquoted
 from streamlog.values.numbers import parse_fraction
 from streamlog.values.shapes import from_json
@@ -245,6 +247,9 @@ class ParquetFormat:
         table = file.read()
         arrays = dict.fromkeys(columns) | dict(zip(types, table.columns, strict=True))
         for name in names:
+            if columns[name] == INT64 and types.get(name) == arrow.bool_():
+                arrays[name] = table[name].cast(arrow.int64())
+                continue
             values = table[name].to_pylist() if name in types else _defaults(table, name, defaults.get(name))
             try:
                 arrays[name] = array_of(arrow, values, columns[name])
@@ -315,6 +320,8 @@ class ParquetFormat:
         values, applied = _typed_values(name, cells, types, known)
         native = next((header_type(header, name) for header in reversed(applied) if header.is_native), None)
         is_typed = bool(applied) or any(name in schema.described for schema in schemas)
+        if native == INT64 and known in (None, BOOLEAN) and kinds_of(cells) == {"integer"}:
+            values, known = cells, INT64  # a BOOLEAN of MySQL or SQLite may hold any integer
         kind = known if known and is_fixed else inferred_type(values, known)
         if (
             known is None

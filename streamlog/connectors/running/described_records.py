@@ -27,7 +27,7 @@ from streamlog.errors import DeserializationError
 from streamlog.files.column_types import SCHEMA_TYPES, native_headers, types_of
 from streamlog.record import Headers, Record
 from streamlog.values.described_values import UNDECODABLE, decoder_of, split_window
-from streamlog.values.descriptions import EVENTS, Description, Encoding
+from streamlog.values.descriptions import EVENTS, TABLE, Description, Encoding
 from streamlog.values.json_classes import check_json
 from streamlog.values.numbers import DECODER, ENCODER, PRECISION_MAX
 from streamlog.values.shapes import ANY, TypeShape, unexpected
@@ -44,7 +44,8 @@ _OPAQUE: Final = Encoding("custom")
 class DescribedRecords:
     """The conversion for one description."""
 
-    def __init__(self, description: Description) -> None:
+    def __init__(self, description: Description, omits_keys: bool) -> None:
+        """Create the conversion. `omits_keys` is the sink's attribute."""
         self.description = description
         self._key, self._value = key, value = description.key or _OPAQUE, description.value or _OPAQUE
         self._decode_key = decoder_of(key)
@@ -57,7 +58,8 @@ class DescribedRecords:
         self._decode_value = None if is_ready else decoder_of(value)
         self._shapes = {field.name: field.shape for field in description.columns}
         self._headers = lru_cache(256)(self._new_headers)
-        self.changes_records = self._converts_keys or self._decode_value is not None
+        self._marks_deletes = omits_keys and description.kind == TABLE
+        self.changes_records = self._marks_deletes or self._converts_keys or self._decode_value is not None
 
     def converted(self, record: Record, given: Record, stored: Record) -> Record:
         """Convert the result of the transform, whose argument was `given`.
@@ -67,6 +69,8 @@ class DescribedRecords:
         """
         if self._converts_keys and record.key is not None and record.key == given.key:
             record = self._checked("key", self._with_key, record)
+        if self._marks_deletes and record.value is None:  # as an import does, so that a file sink reports it
+            return msgspec.structs.replace(record, headers=(*record.headers, ("__op", b"d")))
         # A registered schema or a SQL declaration takes precedence, and has converted the value by now.
         if self._decode_value is None or record.value is None or given.value is not stored.value:
             return record
@@ -149,11 +153,15 @@ class DescribedRecords:
 def _key_schema(description: Description, key: Encoding) -> KeySchema:
     kinds = {field.name: field.shape.kind for field in key.shape.fields}
     kinds[""] = "long" if key.format == "int64" else key.shape.kind
-    # The keys of imports and computed keys were always readable text, and programs expect that type.
-    is_typed = description.is_declared or description.kind == EVENTS or key.format == "int64"
+    is_typed = not description.key_columns  # an import has its key in the value too, with its type
     types = {name: _KEY_TYPES[kind] for name, kind in kinds.items() if kind in _KEY_TYPES}
     windowed = None if key.window_ms is None else key
-    return KeySchema(types if is_typed and not windowed else {}, description.kind == EVENTS, windowed)
+    return KeySchema(
+        types if is_typed and not windowed else {},
+        description.kind == EVENTS,
+        windowed,
+        description.is_declared,
+    )
 
 
 def _checked_cell(cell: Any, shape: TypeShape) -> tuple[Any, str]:

@@ -51,6 +51,8 @@ class KeySchema(msgspec.Struct, frozen=True):
     """Whether the record is an event, and so does not replace the earlier ones with its key."""
     windowed: Encoding | None = None
     """The key's encoding, if it ends with a window."""
+    is_declared: bool = False
+    """Whether it comes from `declare_topic`."""
     is_described: bool = True
     """Whether this comes from the topic's description, and not from a registered schema."""
 

@@ -122,7 +122,7 @@ class SinkConversion:
         self._described = {
             topic: known[topic]
             if topic in known and known[topic].description == now
-            else DescribedRecords(now)
+            else DescribedRecords(now, self._sink.omits_keys)
             for topic, now in self._readings.current({record.topic for record in polled}).items()
         }
         return any(described.changes_records for described in self._described.values())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import asdict, dataclass, field
 from datetime import date, datetime, timezone
 from decimal import Decimal
@@ -10,6 +11,7 @@ from uuid import UUID
 import pytest
 
 import streamlog
+from streamlog import aio
 from streamlog.errors import DeserializationError
 
 arrow = pytest.importorskip("pyarrow")
@@ -77,3 +79,13 @@ def test_record_of_another_type_is_reported(cluster, value: bytes) -> None:
         producer.send("t", value)
     with pytest.raises(DeserializationError, match="record 1 of t-0"):
         topic.to_arrow()
+
+
+def test_asyncio_handle_has_the_declared_types() -> None:
+    async def export():
+        async with aio.open(":memory:") as cluster:
+            topic = await cluster.declare_topic("t", key=int, value=Order)
+            await topic.write(Order(1), key=7)
+            return await topic.to_arrow()
+
+    assert asyncio.run(export()).select(["key", "total"]).to_pylist() == [{"key": 7, "total": Decimal("0.5")}]

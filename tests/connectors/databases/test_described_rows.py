@@ -2,48 +2,32 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import date, datetime, timezone
 from decimal import Decimal
-from enum import Enum
 from uuid import UUID
 
 import msgspec
 import pytest
 
 import streamlog
-from streamlog import connectors
+from streamlog import Record, connectors
 from streamlog.client.cluster.descriptions import describe
+from streamlog.connectors.settings import endpoints
+from streamlog.files.column_types import native_headers
 from streamlog.values.descriptions import TABLE, Description, Encoding
 from tests import waiting
-from tests.connectors.databases.helpers import dead_letters, export, rejected, run, send
+from tests.connectors.databases.helpers import (
+    dead_letters,
+    dialect_of,
+    export,
+    rejected,
+    run,
+    send,
+    send_records,
+)
+from tests.connectors.declared import LONG, NOON, NewOrder, Order, Paid, Size
 
-LONG = Decimal("12345678901234567890.123456789")
-NOON = datetime(2026, 3, 1, 12)
-
-
-class Size(Enum):
-    LARGE = "large"
-
-
-@dataclass
-class Order:
-    id: int
-    total: int
-
-
-@dataclass
-class NewOrder:
-    id: int
-    total: Decimal
-    currency: str | None = "EUR"
-
-
-@dataclass
-class Paid:
-    amount: Decimal
-    at: datetime
-    receipt: bytes = b"\0\xff"
+PRICE = Decimal("9.50")
 
 
 @pytest.fixture(autouse=True)
@@ -84,12 +68,12 @@ def test_events_get_a_row_each_with_the_columns_of_all_classes(cluster, url: str
     topic.write(Order(1, 5), key=7)
     export(cluster, url, "t")
     for _ in range(60):
-        topic.write(Paid(LONG, NOON), key=7)
+        topic.write(Paid(PRICE, NOON), key=7)
     export(cluster, url, "t")
     first, *others = run(url, 'SELECT "key", type, amount, at, receipt FROM t ORDER BY _offset')
     assert first == (7, "Order", None, None, None)
     rows = [(key, Decimal(amount), timestamp(at), receipt) for key, _, amount, at, receipt in others]
-    assert rows == [(7, LONG, NOON, b"\0\xff")] * 60
+    assert rows == [(7, PRICE, NOON, b"\0\xff")] * 60
 
 
 @pytest.mark.parametrize("exists", [False, True])
@@ -141,7 +125,7 @@ def test_existing_table_keeps_its_columns_and_quoted_keys(cluster, url: str) -> 
 
 
 def test_records_that_contradict_the_declaration_are_rejected(cluster, url: str) -> None:
-    cluster.declare_topic("t", key=int, value=NewOrder).write(NewOrder(1, LONG), key=1)
+    cluster.declare_topic("t", key=int, value=NewOrder).write(NewOrder(1, PRICE), key=1)
     send(cluster, "t", (b"x", {"id": 2}), (b"3", {"total": "much"}), (b"4", b"text"), (b"5", {"id": 1.5}))
     assert rejected(cluster, url) == [b"x", b"3", b"4", b"5"]
     assert dead_letters(cluster)[1].value == b'{"total": "much"}'
@@ -153,7 +137,7 @@ def test_transform_gets_the_stored_bytes_and_takes_precedence(cluster, url: str)
         key = b"member %d" % int.from_bytes(record.key, "big")
         return msgspec.structs.replace(record, key=key, value=b'{"id":1}')
 
-    cluster.declare_topic("t", key="int64", value=NewOrder, partitions=2).write(NewOrder(1, LONG), key=7)
+    cluster.declare_topic("t", key="int64", value=NewOrder, partitions=2).write(NewOrder(1, PRICE), key=7)
     export(cluster, url, "t", transform=transform)
     assert run(url, "SELECT * FROM t") == [("member 7", 1)]
 
@@ -182,3 +166,45 @@ def test_reading_moves_with_a_mirror(cluster, url: str) -> None:
         target.declare_topic("t", key="int64", value=Order, table=True).write(Order(1, 6), key=7)
         export(target, url, "t")
     assert run(url, 'SELECT "key", total FROM t') == [(7, 6)]
+
+
+@pytest.mark.parametrize("total", [LONG, Decimal("0.10000000000000001")])
+def test_decimals_are_numbers_and_are_never_rounded(cluster, url: str, caplog, total: Decimal) -> None:
+    topic, totals = (
+        cluster.declare_topic("t", value=NewOrder, partitions=2),
+        [PRICE, Decimal(2**60 + 1), total],
+    )
+    for number in (0, 1):
+        topic.write(NewOrder(number, totals[number]))
+    export(cluster, url, topic)
+    assert run(url, "SELECT MAX(total) FROM t") == [(2**60 + 1,)]
+    topic.write(NewOrder(2, total))
+    export(cluster, url, topic)
+    assert [Decimal(str(cell)) for (cell,) in run(url, "SELECT total FROM t ORDER BY id")] == totals
+    assert ("column-became-text" in caplog.text) == (dialect_of(url) == "sqlite")
+    caplog.clear()
+
+
+@pytest.mark.parametrize("is_one_run", [False, True])
+def test_imported_boolean_widens_to_an_integer(cluster, url: str, is_one_run: bool) -> None:
+    for number, kind in ((1, "boolean"), (5, "integer")):
+        send_records(cluster, "t", Record(value=b'{"n":%d}' % number, headers=native_headers({"n": kind})))
+        if number == 5 or not is_one_run:
+            export(cluster, url, "t")
+    assert run(url, "SELECT n FROM t ORDER BY n") == [(1,), (5,)]
+
+
+@pytest.mark.parametrize(("exists", "options"), [(False, {}), (True, {}), (False, {"auto_evolve": False})])
+def test_configured_sink_adds_columns_only_to_its_own_table(cluster, url: str, exists: bool, options) -> None:
+    if exists:
+        run(url, "CREATE TABLE t (id INT)")
+    for row in ({"id": 1}, {"id": 2, "note": "late"}):
+        send(cluster, "t", (None, row))
+        with connectors.Worker(cluster) as worker:
+            endpoints.add(worker, "export", "topic:t", url, options)
+            worker.end()
+            worker.wait(None)
+    if exists or options:
+        assert "has no column 'note'" in str(worker.failures["export"])
+    else:
+        assert run(url, "SELECT note FROM t ORDER BY id") == [(None,), ("late",)]

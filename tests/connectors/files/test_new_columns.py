@@ -6,12 +6,14 @@ from decimal import Decimal
 
 import pytest
 
-from streamlog import connectors
+from streamlog import Record, connectors
 from streamlog.errors import ConnectorError
 from streamlog.files import open_text
-from tests.connectors.databases.helpers import send
-from tests.connectors.databases.test_described_rows import NewOrder, Order
-from tests.connectors.running.test_described_records import copy, parquet
+from streamlog.files.column_types import native_headers
+from tests.connectors.databases.helpers import send, send_records
+from tests.connectors.declared import NewOrder, Order, copy
+
+parquet = pytest.importorskip("pyarrow.parquet")
 
 
 @pytest.mark.parametrize("is_one_run", [False, True])
@@ -55,3 +57,12 @@ def test_csv_continues_in_a_new_file_as_advised(cluster, tmp_path, name: str) ->
     copy(cluster, connectors.file(path))
     with open_text(earlier) as old, open_text(path) as new:
         assert (old.read(), new.read()) == ("id\n1\n", "id,snow\n2,\n3,4\n")
+
+
+@pytest.mark.parametrize("is_one_run", [False, True])
+def test_imported_boolean_widens_to_an_integer(cluster, tmp_path, is_one_run: bool) -> None:
+    for number, kind in ((1, "boolean"), (5, "integer")):
+        send_records(cluster, "t", Record(value=b'{"n":%d}' % number, headers=native_headers({"n": kind})))
+        if number == 5 or not is_one_run:
+            copy(cluster, connectors.parquet(tmp_path))
+    assert parquet.read_table(tmp_path)["n"].to_pylist() == [1, 5]

@@ -11,17 +11,11 @@ import pytest
 from streamlog import connectors, serde
 from streamlog.client.cluster.descriptions import describe
 from streamlog.values.descriptions import TABLE, Description, Encoding
-from tests.connectors.databases.helpers import send
-from tests.connectors.databases.test_described_rows import LONG, NOON, NewOrder, Order, Paid
+from tests.connectors.databases.helpers import dead_letters, send
+from tests.connectors.declared import LONG, NOON, NewOrder, Order, Paid, copy
 from tests.connectors.http_server import serving
 
 parquet = pytest.importorskip("pyarrow.parquet")
-
-
-def copy(cluster, sink, topics="t", name="export", **options) -> None:
-    with connectors.Worker(cluster) as worker:
-        worker.sink(name, sink, topics, **options)
-        worker.run(stop_at_end=True)
 
 
 @pytest.mark.parametrize(
@@ -75,3 +69,24 @@ def test_search_keeps_each_event_by_default(cluster, key_ignore, count: int) -> 
     lines = [json.loads(line, parse_float=Decimal) for line in b"".join(server.bodies).splitlines()]
     ids = {action["_id"] for line in lines[::2] for action in line.values()}
     assert (len(ids), lines[1]["total"], lines[1].get("key", min(ids))) == (count, LONG, "42")
+
+
+def test_function_gets_objects_only_from_a_handle(cluster) -> None:
+    topic = cluster.declare_topic("t", key=int, value=Order, partitions=2)
+    topic.write(Order(1, 5), key=7)
+    send(cluster, "t", (b"7", b"text"))
+    typed, raw = [], []
+    copy(cluster, typed.extend, topic, errors_deadletterqueue_topic_name="letters")
+    copy(cluster, raw.extend, name="raw")
+    assert [(record.key, record.value) for record in typed] == [(7, Order(1, 5))]
+    assert [letter.value for letter in dead_letters(cluster)] == [b"text"]
+    assert [(record.value, record.headers) for record in raw] == [(b'{"id":1,"total":5}', ()), (b"text", ())]
+
+
+def test_csv_of_a_table_has_keys_and_reports_deletes(cluster, tmp_path, caplog) -> None:
+    topic = cluster.declare_topic("t", key="int64", value=Order, table=True, partitions=2)
+    for row in (Order(1, 5), None):
+        topic.write(row, key=7)
+        copy(cluster, connectors.file(tmp_path / "t.csv"), topic)
+    assert (tmp_path / "t.csv").read_text() == "key,id,total\n7,1,5\n"
+    assert "export-keeps-history" in caplog.text
