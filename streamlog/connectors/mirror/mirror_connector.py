@@ -5,7 +5,7 @@
 
 The connector runs `mirror_run` in a worker. It shares its positions with the `streamlog mirror` command, so
 either can resume where the other stopped. Records are copied unchanged, so transforms and dead-letter topics
-are not supported.
+are not supported. `mirror_run` is imported on first use, because it loads streams and SQL.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ import msgspec
 from streamlog.backends.connecting import check_location
 from streamlog.backends.remote import KAFKA
 from streamlog.connectors.mirror.mirror_positions import Positions
-from streamlog.connectors.mirror.mirror_run import Mirror, open_source
 from streamlog.connectors.mirror.mirror_topics import Wanted, describe_topics, select_topics
 from streamlog.connectors.running.connector import Connector
 from streamlog.connectors.running.options import Options
@@ -63,6 +62,8 @@ class MirrorSource(msgspec.Struct, frozen=True):
 
     def connector(self, cluster: Cluster, name: str, options: Options, to: str | None) -> MirrorConnector:
         """Create the connector that mirrors into `cluster`. Raise `ConfigError` for unsupported options."""
+        from streamlog.connectors.mirror.mirror_run import Mirror
+
         if to is not None and self.topics is not None:
             raise ConfigError(
                 f"connector {name!r}: to={to!r} cannot be used with a mirror that specifies topics; pass only one "
@@ -86,6 +87,8 @@ class MirrorSource(msgspec.Struct, frozen=True):
 
     def opened(self, stack: ExitStack) -> Cluster:
         """Return the source cluster. If it was given as a string, open it and register it with `stack`."""
+        from streamlog.connectors.mirror.mirror_run import open_source
+
         return stack.enter_context(open_source(self.source)) if isinstance(self.source, str) else self.source
 
 
@@ -123,6 +126,8 @@ class MirrorConnector(Connector):
         If asked to finish while following the source, return `False`. The next call then copies up to the
         current end offsets and returns `True`.
         """
+        from streamlog.connectors.mirror.mirror_run import Mirror
+
         subject, follow = self.subject, not self.is_ending
         with Mirror(source, self.cluster, subject.topics, groups=subject.groups, follow=follow) as run:
             run.begin()

@@ -19,12 +19,13 @@ from functools import lru_cache
 from itertools import islice, pairwise, takewhile
 from typing import TYPE_CHECKING, NamedTuple
 
+from streamlog.client.scheduling.index import find_topic
 from streamlog.connectors.mirror.mirror_positions import Place, Point, Positions
 from streamlog.connectors.running.committed_records import read_records
+from streamlog.record import Record, TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import Record
 
 
 class _Run(NamedTuple):
@@ -110,6 +111,10 @@ class Copies:
         points = [] if place is None else self.positions.points(place)
         return max(points[0].source, points[-1].gap_end) if points else 0
 
+    def source_entries(self, topic: str) -> dict[bytes, Record]:
+        """Return the latest record of each key that has a value in a topic of the source."""
+        return latest_records(self.source, topic)
+
     def target_records(self, place: Place, start: int = 0) -> Iterator[tuple[Record, bool]]:
         """Yield the target's records from an offset, each with whether it is a copy from this source."""
         ranges = []
@@ -135,3 +140,15 @@ class Copies:
         last = next(islice(read_records(self.target, place.tp, point.target), count - 1, None), None)
         has_lost_records = topic[place.partition].log_start_offset > point.target
         return lower_bound if last is None or has_lost_records else last.offset + 1
+
+
+def latest_records(cluster: Cluster, topic: str) -> dict[bytes, Record]:
+    """Return the latest record of each key that has a value. The topic need not exist."""
+    image = find_topic(cluster, topic)
+    latest: dict[bytes, Record] = {}
+    for number in range(len(image.partitions) if image else 0):
+        for record in read_records(cluster, TopicPartition(topic, number)):
+            latest.pop(record.key or b"", None)
+            if record.key and record.value is not None:
+                latest[record.key] = record
+    return latest

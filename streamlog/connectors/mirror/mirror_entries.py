@@ -13,14 +13,12 @@ from zlib import crc32
 
 from streamlog.client.cluster.derived_topics import COMPACTED, MESSAGE_BYTES, DerivedTopics
 from streamlog.client.scheduling.index import find_topic
+from streamlog.connectors.mirror.mirror_copies import Copies, latest_records
 from streamlog.connectors.mirror.mirror_positions import Place
-from streamlog.connectors.running.committed_records import read_records
-from streamlog.record import Record, TopicPartition
+from streamlog.record import Record
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.producer import Producer
-    from streamlog.connectors.mirror.mirror_copies import Copies
 
 ENTRIES_MAX: Final = 5_000
 """The number of entries in one transaction."""
@@ -35,18 +33,6 @@ class Entry(NamedTuple):
     value: bytes
     original: Record | None = None
     """The untranslated record, if it has the same key and is also copied as it is."""
-
-
-def latest_records(cluster: Cluster, topic: str) -> dict[bytes, Record]:
-    """Return the latest record of each key that has a value. The topic need not exist."""
-    image = find_topic(cluster, topic)
-    latest: dict[bytes, Record] = {}
-    for number in range(len(image.partitions) if image else 0):
-        for record in read_records(cluster, TopicPartition(topic, number)):
-            latest.pop(record.key or b"", None)
-            if record.key and record.value is not None:
-                latest[record.key] = record
-    return latest
 
 
 def write_entries(

@@ -10,25 +10,21 @@ interval.
 
 from __future__ import annotations
 
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed_with_metadata
-from streamlog.connectors.mirror.mirror_state import stream_formats
+from streamlog.connectors.mirror.mirror_state import stored_states
 from streamlog.connectors.mirror.mirror_topics import Wanted, select_names
-from streamlog.connectors.running.sink_positions import moved_metadata
 from streamlog.connectors.running.sink_readings import copy_readings
 from streamlog.errors import CommitFailedError, NonEmptyGroupError
 from streamlog.record import OffsetAndMetadata, TopicPartition
+from streamlog.streams.deployment.moving import COPIED
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from streamlog.connectors.mirror.mirror_copies import Copies
     from streamlog.connectors.mirror.mirror_positions import Place
-
-COPIED: Final = "copied"
-"""Follows the terminator of an application's metadata, until the application commits on the target."""
 
 
 class GroupOffsets:
@@ -94,14 +90,11 @@ class GroupOffsets:
         return {places[tp]: commit for tp, commit in commits.items() if tp in places}
 
     def _translated(self, name: str, place: Place, commit: OffsetAndMetadata) -> OffsetAndMetadata:
-        metadata = commit.metadata and stream_formats().translated_metadata(
-            commit.metadata, place.topic_id, place.partition, self._copies
+        translations = (
+            state.commit_metadata(name, place.topic_id, place.partition, commit)
+            for state in stored_states(self._copies)
         )
-        if metadata:
-            metadata += COPIED
-        elif name.startswith(SINK_PREFIX):
-            metadata = moved_metadata(commit, place.topic_id, partial(self.translate, place))
-        return OffsetAndMetadata(self.translate(place, commit.offset), metadata)
+        return OffsetAndMetadata(self.translate(place, commit.offset), next(filter(None, translations), ""))
 
     def _commit(
         self, name: str, commits: Mapping[TopicPartition, OffsetAndMetadata]

@@ -22,7 +22,7 @@ from streamlog import errors, pitfalls
 from streamlog.client.cluster.internals import admin_of, backend_of, is_remote
 from streamlog.client.queues.backend import QueueProgress, Span
 from streamlog.client.scheduling import stored
-from streamlog.connectors.mirror.mirror_entries import Entry, latest_records, write_entries
+from streamlog.connectors.mirror.mirror_entries import Entry, write_entries
 from streamlog.connectors.mirror.mirror_positions import Place
 from streamlog.connectors.mirror.mirror_topics import Wanted, select_names
 from streamlog.connectors.running.committed_records import read_records
@@ -227,7 +227,7 @@ class Queues:
 
     def _scheduled(self, schedules: Collection[str], topics: Mapping[str, Place]) -> Iterator[Entry]:
         for schedule in schedules:
-            records = latest_records(self._copies.source, schedule)
+            records = self._copies.source_entries(schedule)
             for key, record in records.items():
                 job = stored.decoded_job(record.value or b"") if stored.is_job_key(key) else None
                 if job is None or job.topic not in topics:

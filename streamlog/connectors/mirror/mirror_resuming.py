@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING
 from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import readable_config
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.sql import CATALOGUE
 from streamlog.connectors.mirror.mirror_positions import PREFIX, Place
-from streamlog.connectors.mirror.mirror_state import CATALOGUE, STORES, applications
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.positions import TOPIC as POSITIONS
 from streamlog.connectors.running.resending import marks_topic
 from streamlog.errors import AuthorizationError, CorruptRecordError
 from streamlog.record import Record
+from streamlog.streams.deployment.moving import STORES, applications
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

@@ -40,7 +40,7 @@ from streamlog.connectors.mirror.mirror_queues import Queues
 from streamlog.connectors.mirror.mirror_resuming import missed_tombstones, warn_of_used_copies
 from streamlog.connectors.mirror.mirror_retention import synchronized_options
 from streamlog.connectors.mirror.mirror_schemas import Schemas
-from streamlog.connectors.mirror.mirror_state import CATALOGUE, applications, copy_state
+from streamlog.connectors.mirror.mirror_state import copy_state, stored_states
 from streamlog.connectors.mirror.mirror_summary import summarize
 from streamlog.connectors.mirror.mirror_topics import (
     MirroredTopic,
@@ -65,6 +65,7 @@ from streamlog.errors import (
 )
 from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
+from streamlog.streams.deployment.moving import applications
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -448,7 +449,8 @@ class Mirror:
         places = self._places
         with producer.transaction():
             sent = {
-                tp: producer.send_many(tp.topic, _for_target(batch)) for tp, batch in by_partition.items()
+                tp: producer.send_many(tp.topic, self._for_target(tp.topic, batch))
+                for tp, batch in by_partition.items()
             }
             producer.flush()
             points = {}
@@ -462,6 +464,11 @@ class Mirror:
                 )
             self._positions.send(producer, points)
         self._positions.cache(points)
+
+    def _for_target(self, topic: str, records: list[Record]) -> list[Record]:
+        for state in stored_states(self._copies):
+            records = state.records(topic, records)
+        return records
 
     def _read(self, consumer: Consumer, wait_seconds: float) -> list[Record]:
         clock = self._runtime.clock
@@ -579,13 +586,6 @@ class Mirror:
             partitions = [tp for tp in self._planned_ends if tp.topic in existing]
             ends = consumer.end_offsets(partitions) if partitions else {}
         return sorted({tp.topic for tp, end in ends.items() if end > self._planned_ends[tp]})
-
-
-def _for_target(records: list[Record]) -> list[Record]:
-    """Return a partition's records to send. Those of SQL's catalogue lose their condition, which is an offset."""
-    if records[0].topic == CATALOGUE:
-        return [msgspec.structs.replace(record, headers=()) for record in records]
-    return records
 
 
 def _close(client: Any) -> None:

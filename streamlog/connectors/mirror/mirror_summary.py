@@ -11,9 +11,10 @@ from urllib.parse import unquote
 
 from streamlog.client.cluster.flow_registry import Component, components
 from streamlog.client.cluster.internals import backend_of, is_remote
+from streamlog.client.cluster.sql import CATALOGUE
 from streamlog.client.scheduling.stored import SCHEDULE_PREFIX
-from streamlog.connectors.mirror.mirror_state import CATALOGUE, STORES, applications
 from streamlog.errors import AuthorizationError
+from streamlog.streams.deployment.moving import STORES, applications
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

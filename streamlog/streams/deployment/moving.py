@@ -6,12 +6,14 @@ offset in `manifest` or `progress` must be added here.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Protocol
+from collections.abc import Collection, Iterator, Mapping
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.client.cluster.moving import StateEntry, StoredState, Translation
+from streamlog.record import OffsetAndMetadata
 from streamlog.streams.deployment.manifest import (
     GROWN,
     MANIFEST,
@@ -23,18 +25,44 @@ from streamlog.streams.deployment.manifest import (
 )
 from streamlog.streams.tasks.progress import TimeProgress, decode_progress
 
-
-class Copies(Protocol):
-    """The translation that `connectors.mirror.mirror_copies` implements."""
-
-    def topic_id(self, topic_id: str) -> str: ...
-
-    def offset(self, topic_id: str, partition: int, offset: int) -> int: ...
-
-    def complete_from(self, topic_id: str, partition: int) -> int: ...
+STORES: Final = "-stores"
+_STATE_SUFFIXES: Final = ("-changelog", "-repartition")
+COPIED: Final = "copied"
+"""Follows the terminator of an application's metadata, until the application commits on the target."""
 
 
-def translated_entry(key: bytes, value: bytes, copies: Copies) -> tuple[bytes, bytes] | None:
+class StreamsState(StoredState):
+    """The stores topics of applications, and the event time in their commits."""
+
+    def entries(self, topic_ids: Mapping[str, str]) -> Iterator[tuple[str, Iterator[StateEntry]]]:
+        for name, topic_id in topic_ids.items():
+            if name.endswith(STORES):
+                topic = self.copies.source.topic(name)
+                if len(topic) == 1 and "compact" in topic.config["cleanup.policy"]:
+                    yield name, self._deployment(name, topic_id)
+
+    def commit_metadata(self, group: str, topic_id: str, partition: int, commit: OffsetAndMetadata) -> str:
+        metadata = commit.metadata and translated_metadata(commit.metadata, topic_id, partition, self.copies)
+        return metadata and metadata + COPIED
+
+    def _deployment(self, topic: str, topic_id: str) -> Iterator[StateEntry]:
+        for key, record in self.copies.source_entries(topic).items():
+            if (entry := translated_entry(key, record.value or b"", self.copies)) is not None:
+                yield StateEntry(topic_id, *entry, record)
+
+
+def applications(topics: Collection[str]) -> dict[str, list[str]]:
+    """Return the changelogs and repartition topics of each application or query that has a stores topic."""
+    found: dict[str, list[str]] = {name.removesuffix(STORES): [] for name in topics if name.endswith(STORES)}
+    for topic in topics:
+        if topic.endswith(_STATE_SUFFIXES) and (
+            owners := [name for name in found if topic.startswith(f"{name}-")]
+        ):
+            found[max(owners, key=len)].append(topic)
+    return found
+
+
+def translated_entry(key: bytes, value: bytes, copies: Translation) -> tuple[bytes, bytes] | None:
     """Return an entry of a stores topic for the target, or None if it needs no translation."""
     name = key.decode(errors="replace")
     if name == MANIFEST:
@@ -57,7 +85,7 @@ def translated_entry(key: bytes, value: bytes, copies: Copies) -> tuple[bytes, b
     return None
 
 
-def translated_metadata(metadata: str, topic_id: str, partition: int, copies: Copies) -> str:
+def translated_metadata(metadata: str, topic_id: str, partition: int, copies: Translation) -> str:
     """Return the metadata of a commit for the target. It is empty unless it holds an application's progress."""
     progress = decode_progress(metadata, uses_record_time=False)
     done = tuple(
@@ -67,7 +95,7 @@ def translated_metadata(metadata: str, topic_id: str, partition: int, copies: Co
     return "" if progress == TimeProgress() else replace(progress, done=done, passed=0).encode()
 
 
-def _manifest(manifest: Manifest, copies: Copies) -> Manifest:
+def _manifest(manifest: Manifest, copies: Translation) -> Manifest:
     def offsets(topic_id: str, given: Mapping[int, int]) -> dict[int, int]:
         return {number: copies.offset(topic_id, number, offset) for number, offset in given.items()}
 

@@ -1,0 +1,65 @@
+"""Every import by a string has a reason, because neither the layer check nor the type checker can follow it."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+
+import streamlog
+
+PACKAGE = Path(streamlog.__file__).parent
+OPTIONAL = "loads an optional dependency"
+REASONS = {
+    "__init__.py": "loads each public name on first use, so that `import streamlog` is fast",
+    "_native/__init__.py": "the C extension may not have been built",
+    "backends/kafka/direct_requests.py": "shares the codec and SCRAM with `wire`, which is in the same layer",
+    "backends/local/admin.py": "`Cluster.listen` is implemented by `wire`",
+    "backends/local/shared_opening.py": "a request from another process names the module that handles it",
+    "backends/remote.py": "the Kafka backend needs an optional dependency",
+    "cli/arguments.py": "loads only the command that is run",
+    "client/cluster/arrow.py": "pyarrow is optional, and `schemas` decodes registered formats",
+    "client/cluster/connectors.py": "`Cluster.connectors` is implemented by `connectors`",
+    "client/cluster/event_stores.py": "`Cluster.event_store` returns an object that is built on `Cluster`",
+    "client/cluster/inspecting.py": "`Cluster.ui` is implemented by `ui`",
+    "client/cluster/listening.py": "dead letters are written by a share group, which is built on `Cluster`",
+    "client/cluster/owner_view.py": "`backends` relays requests to a directory's owner",
+    "client/cluster/queue_reports.py": "failed jobs are counted by code that is built on `Cluster`",
+    "client/cluster/queues.py": "`Cluster.share_group` returns an object that is built on `Cluster`",
+    "client/cluster/schemas.py": "`Cluster.schemas` is implemented by `schemas`",
+    "client/cluster/sql.py": "`Cluster.sql` is implemented by `sql`",
+    "client/queues/operations.py": "failed jobs are resent by the code in `connectors` that resends dead letters",
+    "client/rows.py": OPTIONAL,
+    "client/serde.py": "the registry's serdes are implemented by `schemas`",
+    "connectors/databases/databases.py": "the URL selects the SQLAlchemy dialect",
+    "connectors/databases/sql_types.py": OPTIONAL,
+    "connectors/files/output_formats.py": "the file's name selects the compression module",
+    "connectors/running/extras.py": OPTIONAL,
+    "connectors/settings/settings.py": "the Python version selects the TOML parser",
+    "files/arrow_columns.py": OPTIONAL,
+    "runtime/greenlets.py": "gevent is optional, and replaces `select`",
+    "runtime/http_server.py": OPTIONAL,
+    "runtime/unguarded_runs.py": "reports through `pitfalls`, which imports `runtime`",
+    "schemas/formats/protobuf_files.py": "a schema names the well-known Protobuf files that it imports",
+    "streams/rows/type_tags.py": "loads NumPy and time zones only for values that need them",
+    "testing/__init__.py": "loads each public name on first use",
+    "wire/handlers/requests.py": "loads an API's handler at its first request",
+    "wire/protocol/schema.py": "loads an API's message table at its first request",
+}
+
+
+def imports_by_string(source):
+    names = ("import_module", "__import__")
+    return any(name in source for name in names) and any(
+        getattr(node, field, None) in names
+        for node in ast.walk(ast.parse(source))
+        for field in ("id", "attr", "name")
+    )
+
+
+def test_only_the_listed_modules_import_by_string():
+    found = {
+        path.relative_to(PACKAGE).as_posix()
+        for path in PACKAGE.rglob("*.py")
+        if imports_by_string(path.read_text(encoding="utf-8"))
+    }
+    assert found == REASONS.keys()
