@@ -25,7 +25,8 @@ def change(cluster, tmp_path):
         url = f"sqlite:///{tmp_path}/shop.db"
         run(url, *statements)
         with connectors.Worker(cluster) as worker:
-            worker.source("import", connectors.tables(url), to="shop")
+            # With a transform, the topic is not described as a table.
+            worker.source("import", connectors.tables(url), to="shop", transform=lambda record: record)
             worker.run(stop_at_end=True)
 
     change(

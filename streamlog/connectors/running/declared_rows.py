@@ -67,9 +67,8 @@ class DeclaredRows:
 
     def _value(self, record: Record, has_cells: bool) -> bytes | None:
         value, types = record.value, types_of(record.headers)
-        if (
-            value is not None and types and types.is_native and self._booleans
-        ):  # SQLite and MySQL have 0 and 1
+        # SQLite and MySQL store booleans as 0 and 1.
+        if value is not None and types and types.is_native and self._booleans:
             row = fields_of(value)
             numbers = {name: bytes(row[name]) for name in self._booleans & row.keys()}
             booleans = {name: number == b"1" for name, number in numbers.items() if number in (b"0", b"1")}

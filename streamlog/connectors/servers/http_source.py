@@ -263,9 +263,8 @@ class HttpSource(Source):
         """Return the next page that a common field links to. Warn if there is one that cannot be requested."""
         fields = dict(scalar_fields(content, depth=3))
         for link in (scalar(fields[path]) for path in NEXT_LINKS if path in fields):
-            if isinstance(link, str) and re.match(
-                r"https?://|(/.*)?\?", link
-            ):  # a token may start with a slash
+            # A relative link needs a query, because a token may also start with a slash.
+            if isinstance(link, str) and re.match(r"https?://|(/.*)?\?", link):
                 with suppress(ConnectorError):
                     return self._client.resolve(link, response.target)
         for path, value in fields.items():
