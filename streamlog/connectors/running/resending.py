@@ -40,6 +40,7 @@ from streamlog.client.groups.resent_copies import (
     copy_headers,
     record_for,
 )
+from streamlog.client.handles import Handle, name_of
 from streamlog.connectors.running.refusals import ROW_FIELDS
 from streamlog.connectors.running.replaced_rows import row_id
 from streamlog.errors import (
@@ -86,8 +87,8 @@ class Resent(msgspec.Struct, frozen=True):
 
 def resend(
     cluster: Cluster,
-    topic: str,
-    to: str | None = None,
+    topic: str | Handle,
+    to: str | Handle | None = None,
     *,
     skip: bool = False,
     offsets: Iterable[int | tuple[int, int]] | None = None,
@@ -122,6 +123,7 @@ def resend(
             `offsets`. In the second case nothing is sent.
         UnknownTopicOrPartitionError: The dead-letter topic does not exist.
     """
+    topic, to = name_of(topic), name_of(to)
     cluster.topic(topic)  # raises if the topic does not exist
     selected = (
         None if offsets is None else _letters_at(cluster, topic, {_position(offset) for offset in offsets})
@@ -156,7 +158,7 @@ def _complete(run: _Run, cluster: Cluster, topic: str, selected: list[Record] | 
         runtime.waiter().wait(1 + runtime.random.randrange(RETRY_MS_MAX))
 
 
-def resent_filter(cluster: Cluster, topic: str) -> Callable[[int, int], bool]:
+def resent_filter(cluster: Cluster, topic: str | Handle) -> Callable[[int, int], bool]:
     """Take a snapshot of which dead letters have been resent or skipped. This needs no write access.
 
     Args:
@@ -170,10 +172,10 @@ def resent_filter(cluster: Cluster, topic: str) -> Callable[[int, int], bool]:
     Raises:
         UnknownTopicOrPartitionError: The dead-letter topic does not exist.
     """
-    return _ResendOffsets(cluster, topic).is_resent
+    return _ResendOffsets(cluster, name_of(topic)).is_resent
 
 
-def pending_letters(cluster: Cluster, topic: str) -> Iterator[Record]:
+def pending_letters(cluster: Cluster, topic: str | Handle) -> Iterator[Record]:
     """Iterate over the dead letters that `resend` would send. This needs no write access.
 
     Args:
@@ -186,6 +188,7 @@ def pending_letters(cluster: Cluster, topic: str) -> Iterator[Record]:
     Raises:
         UnknownTopicOrPartitionError: The dead-letter topic does not exist.
     """
+    topic = name_of(topic)
     progress = _ResendOffsets(cluster, topic)
     with _reader(cluster, topic) as consumer:
         progress.seek(consumer)

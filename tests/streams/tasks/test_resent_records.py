@@ -36,7 +36,7 @@ def run(cluster, build, parse):
 
 def retry(cluster, build, parse=lenient):
     """Resend the letters, and return the number of records in each output."""
-    resend(cluster, "dead")
+    resend(cluster, cluster.topic("dead"))
     run(cluster, build, parse)
     return {topic: len(written(cluster, topic)) for topic in "xyz" if topic in cluster.topics}
 
