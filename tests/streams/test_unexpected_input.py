@@ -97,3 +97,13 @@ def test_refusal_names_the_added_step(cluster):
     new.stream("usage", value="json").filter(col > 1).group_by_key().count("n")
     old.run(stop_at_end=True)
     assert "different program: filter((col > 1)) was added" in str(new.plan())
+
+
+def test_query_rejects_a_time_column_that_is_too_far_ahead(cluster):
+    cluster.sql("""
+        CREATE STREAM scans (id STRING KEY, day DATE) WITH (timestamp='day', max_ahead='1 HOUR', partitions=2);
+        CREATE TABLE daily AS SELECT id, COUNT(*) AS n FROM scans WINDOW TUMBLING (SIZE 1 DAY) GROUP BY id;
+        INSERT INTO scans VALUES ('a', '2025-01-05'), ('a', '2999-01-01'), ('a', NULL), ('a', '2025-01-05')
+    """)
+    assert [row.n for row in cluster.sql("SELECT n FROM daily")] == [2]
+    assert [row["day"] for _, row in written(cluster, "daily-dead-letters")] == ["2999-01-01", None]

@@ -29,6 +29,7 @@ from streamlog.streams.rows.topology import (
 )
 from streamlog.streams.tasks.key_window_store import ENTRY_MARK
 from streamlog.streams.tasks.stream_time import UNLIMITED
+from streamlog.values.keys import text_of
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -127,7 +128,11 @@ class Publication:
             is_shared = repr(topic) in shared
             may_delete = self._deletion_rule(topic, manifest, stores, is_shared)
             records, has_stale = self._corrections(topic, may_delete, cutoff)
-            has_stale = has_stale and self._has_step(sinks, "rekey", "process", "convert_keys")
+            # A key that the old stores lack is another program's, unless the keys change on their way.
+            converts_keys = any(sink.key_format and sink.key_format.is_binary for sink in sinks)
+            has_stale = has_stale and (
+                converts_keys or self._has_step(sinks, "rekey", "process", "convert_keys")
+            )
             if self._has_step(sinks, "to_stream"):
                 events, has_stale = self._window_events.corrections(cluster, topic, cutoff)
                 records += events
@@ -154,6 +159,9 @@ class Publication:
         if program.hooks.is_sql or self._has_step(sinks, "to_stream"):
             return lambda key: program.hooks.is_sql
         old_keys = result_keys(program.cluster, program.name, stores)
+        old_keys |= set(
+            map(text_of, old_keys)
+        )  # a sink writes these to a topic that is declared with text keys
         tables = manifest.stores.keys() & {name for sink in sinks for name in tables_written_by(sink)}
         is_named = any(sink.detail == repr(topic) for sink in sinks)
         if (

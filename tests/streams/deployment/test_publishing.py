@@ -85,3 +85,12 @@ def test_query_without_state_is_not_reported_as_rebuilt(cluster):
     cluster.sql(query % 100)
     assert cluster.sql(query % 1).message.startswith("replaced stream large")
     assert cluster.sql("REBUILD ALL").message == "large has no state or no input to compute again"
+
+
+def test_rebuild_replaces_the_warnings_of_the_old_rows(cluster):
+    query = "CREATE OR REPLACE TABLE sums WITH (on_change='rebuild') AS SELECT id, SUM(%s) AS n FROM calls GROUP BY id"
+    cluster.sql(
+        f"CREATE STREAM calls (id STRING KEY, tokens INT); {query % 'CAST(id AS INT)'}; SELECT * FROM sums"
+    )
+    assert [warning.count for warning in cluster.sql("REBUILD sums; SELECT * FROM sums").warnings] == [24]
+    assert not cluster.sql(f"{query % 'tokens'}; SELECT * FROM sums").warnings

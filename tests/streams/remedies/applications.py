@@ -76,6 +76,14 @@ def wrong_clock_and_final_results(shop):
     wrong_clock(shop, "final", True)
 
 
+@follows("[late-records]", expires=True)
+def late_records(shop):
+    late = [("a", {"n": 1000}, START)]
+    send(shop.cluster, "sales", late), shop.run(windowed()), shop.age()
+    send(shop.cluster, "sales", late), shop.run(windowed(grace="1h"))
+    assert latest(shop.cluster, "out") == hourly(shop.sales + late)
+
+
 @follows("[windows-evicted]")
 def evicted_windows(shop):
     shop.run(windowed(keep="0ms")).store("totals").windows("a", since=START)

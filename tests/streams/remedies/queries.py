@@ -7,11 +7,12 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
+from streamlog import count
 from streamlog.sql.exports import Export
 from streamlog.sql.persistent.catalogue.entries import Catalogue
 from tests.streams.remedies.applications import future_ms
 from tests.streams.remedies.shop import follows, hourly, quoted, totals
-from tests.streams.scenes import DAY, KEYS, START, latest, send, written
+from tests.streams.scenes import DAY, HOUR, KEYS, START, latest, send, written
 
 SALES = "STREAM sales (id STRING KEY, n INT)"
 SUMS = "AS SELECT id, SUM(n) AS n FROM sales GROUP BY id"
@@ -331,6 +332,16 @@ def history_of_a_compacted_topic(shop):
     shop.messages += [warning.message for warning in shop.sql(create).warnings]
     shop.sql(f"{quoted(shop.messages[-1], 'after: (.*); for the history')}; {create}")
     shop.check_table({key: row["n"] for key, row, _ in shop.sales})
+
+
+@follows("DROP STREAM {} DELETE TOPIC; ")
+def join_with_the_table_of_an_application(shop):
+    shop.delete_before(START + HOUR)  # the table has its rows only as of the last hour
+    shop.run(lambda app, sales: sales.group_by_key().aggregate("shops", size=count()).to("shops"))
+    create = "CREATE STREAM copy AS SELECT s.id AS id, n FROM sales s JOIN shops t ON s.id = t.key"
+    shop.messages += [warning.message for warning in shop.sql(f"CREATE {SALES}; {create}").warnings]
+    shop.sql(f"{quoted(shop.messages[-1], 'after: (.*); for the history')}; {create}")
+    check_stream(shop, shop.remaining)
 
 
 @follows("[unread-sql-warnings]")

@@ -2,9 +2,12 @@
 
 import pytest
 
+import streamlog
 from streamlog import Streams, col, session, tumbling
 from streamlog.streams.running.main_loop import opened, step
+from tests.sharing import open_guest
 from tests.streams.scenes import DAY, KEYS, MINUTE, START, latest, send, warned, written
+from tests.waiting import until
 
 HELD = ["idle-partition-holds-results"]
 
@@ -112,3 +115,17 @@ def test_query_has_the_option(cluster, query, semantics):
     options = f"WITH (skip_idle_partitions=true, semantics='{semantics}')"
     cluster.sql("CREATE " + query.format(options, "GRACE PERIOD 0 SECONDS"))
     assert sorted(row[0] for row in cluster.sql("SELECT * FROM out") if row[0] != "a") == [*"bde"]
+
+
+@pytest.mark.exclusive("it opens a shared directory of its own")
+def test_partitions_of_another_process_release_results(tmp_path):
+    with streamlog.open(tmp_path, shared=True, sync="off") as cluster, open_guest(tmp_path) as guest:
+        send(cluster, "readings", [(key, 1, START) for key in KEYS], 4)
+        first, second = (
+            program(each, skip_idle_partitions=True, idle_timeout="10ms") for each in (cluster, guest)
+        )
+        with first, second:
+            group = cluster.consumer_group("cold-chain")
+            until(lambda: [len(member.assignment) for member in group.members()] == [2, 2])
+            send(cluster, "readings", [("a", 1, START + DAY)])
+            until(lambda: quiet_keys(cluster) == [*"bde"])

@@ -142,7 +142,7 @@ def test_a_store_shows_no_sliding_window_that_has_lost_records():
         for second in range(100, 200, 2):
             driver.send("in", b"", key="k", timestamp=second * 1000, run=second % 10 == 8)
         windows = [window for window in driver.store("n").windows("k") if window.end_ms % 1000 == 0]
-        assert windows == [(start, start + 10_000, 6) for start in range(170_000, 190_000, 2000)]
+        assert windows == [(start, start + 10_000, 6) for start in range(160_000, 190_000, 2000)]
 
 
 @pytest.mark.parametrize(("kind", "close_ms"), [(session, 118), (sliding, 114)])

@@ -6,7 +6,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from streamlog.errors import TopologyChangedError
+from streamlog.sql.conversions import collecting
+from streamlog.sql.persistent.catalogue.status import HEALTHY, LATE, QueryStatus
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.worker import QueryHooks
 from streamlog.streams.deployment.findings import ACCEPT, Finding, Kind
@@ -33,7 +37,13 @@ class StoredState:
         self._context, self._entry, self._cluster = context, entry, context.cluster
         hooks = QueryHooks(context, entry.name)
         self.program = context.planner.application(entry, hooks).program
-        hooks.faults = QueryFaults(self._cluster, entry, sorted(self.program.topology.inputs), lambda _: None)
+        self._problems = HEALTHY
+        self._faults = hooks.faults = QueryFaults(
+            self._cluster, entry, sorted(self.program.topology.inputs), self._count
+        )
+
+    def _count(self, batch: QueryStatus) -> None:
+        self._problems = self._problems.plus(batch)
 
     def deployment(self) -> Deployment:
         """Survey the cluster, as if no process ran the query."""
@@ -77,8 +87,18 @@ class StoredState:
         stores = list(self.deployment().parts.stores)
         if not stores and not self.owns_table:
             return False
-        rebuild(self.program, stores, publish=self.owns_table)
+        self._problems = HEALTHY
+        with collecting(self._faults.nulls):
+            rebuild(self.program, stores, publish=self.owns_table)
+        if self.owns_table and not accepted:  # No row of the earlier runs is left.
+            self._context.statuses.update(self._entry.name, self._with_new_problems)
         return has_replayable_input(self.program)
+
+    def _with_new_problems(self, status: QueryStatus) -> QueryStatus:
+        """Replace the counts of converted values and late records by those of the rebuild."""
+        skipped = {kind: problem for kind, problem in status.skipped.items() if kind != LATE}
+        skipped |= {kind: problem for kind, problem in self._problems.skipped.items() if kind == LATE}
+        return replace(status, skipped=skipped, nulls=self._problems.nulls)
 
     def drain(self) -> None:
         """Process the records that wait in repartition topics, without reading more input."""

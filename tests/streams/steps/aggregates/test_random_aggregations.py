@@ -306,6 +306,6 @@ def test_distinct_values_expire_with_their_window(store):
                 driver.send("in", time, key="k", timestamp=time, run=time % 3 == 0)
             for _ in range(2):
                 (running,) = app.program.run.engine.tasks.values()
-                assert len(running.stores["users"]) == 1 + 5
+                assert len(running.stores["users"]) == (1 + 10) + (1 + 5)
                 driver.restart()
                 driver.run()
