@@ -92,9 +92,8 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
 
     given = arguments.key_schema if is_key else arguments.schema
     if given is None:
-        from streamlog.client.cluster.descriptions import (
-            declaration_of,
-        )  # too slow to import for every command
+        # This is too slow to import for every command.
+        from streamlog.client.cluster.descriptions import declaration_of
 
         holds = None if arguments.raw else declaration_of(cluster, arguments.topic)
         encoding = None if holds is None else holds.key if is_key else holds.value

@@ -66,8 +66,8 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.sql.formats.schema_sample import SchemaSample
+    from streamlog.sql.persistent.catalogue.described import Reading
     from streamlog.sql.persistent.catalogue.keys import KeyLayout
-    from streamlog.sql.persistent.described import Reading
     from streamlog.streams.app import Streams
     from streamlog.streams.steps.processor import Batch
     from streamlog.streams.stream import Stream

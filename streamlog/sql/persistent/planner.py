@@ -27,7 +27,9 @@ from streamlog.sql.parsing.parser import parse
 from streamlog.sql.parsing.tree_transforms import parts_of, with_semantics
 from streamlog.sql.persistent.catalogue import entries as catalogue
 from streamlog.sql.persistent.catalogue.declarations import Declaration
+from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
+from streamlog.sql.persistent.catalogue.readings import reading_of
 from streamlog.sql.persistent.common.inputs import (
     QuerySource,
     SingleSource,
@@ -39,9 +41,7 @@ from streamlog.sql.persistent.common.join_keys import check_windowed_keys
 from streamlog.sql.persistent.common.rules import KSQLDB, STANDARD
 from streamlog.sql.persistent.common.subquery_order import check_subquery_order
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
-from streamlog.sql.persistent.described import Reading
 from streamlog.sql.persistent.nested.query import NestedQuery
-from streamlog.sql.persistent.readings import reading_of
 from streamlog.sql.persistent.simple.join_plan import JoinPlan
 from streamlog.sql.persistent.simple.joins import JoinedSources
 from streamlog.sql.persistent.simple.query import SimpleQuery
@@ -456,9 +456,8 @@ class Planner:
 def _found(sources: Sequence[TopicSource]) -> dict[str, str | dict[str, str]]:
     """Return what a query has learned about its undeclared sources, for `CatalogueEntry.found`."""
     found = {source.name: as_text(inferred) for source in sources if (inferred := source.found)}
-    for source in sorted(
-        sources, key=lambda source: source.is_table
-    ):  # TOPIC 'name' must not replace a table
+    # TOPIC 'name' must not replace a table.
+    for source in sorted(sources, key=lambda source: source.is_table):
         if source.registered is not None and source.registered.key_version is not None:
             found[source.name + _KEY_VERSION] = str(source.registered.key_version)
         if source.registered is not None and source.registered.value_version is not None:

@@ -2,7 +2,7 @@
 
 The changes of a database table have a header that marks updates and deletes. In a compacted topic, and in the
 output of a streams table, a record replaces the earlier one with its key. A described table is normally read as
-its current rows instead; see `persistent.readings`.
+its current rows instead; see `persistent.catalogue.readings`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.execution import warn_by_name
 from streamlog.sql.formats import object_keys
 from streamlog.sql.persistent.catalogue.entries import quoted
-from streamlog.sql.persistent.readings import HISTORY_WARNING, asks_for_changes
+from streamlog.sql.persistent.catalogue.readings import HISTORY_WARNING, asks_for_changes
 from streamlog.values.descriptions import TABLE
 
 if TYPE_CHECKING:

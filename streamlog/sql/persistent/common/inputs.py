@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from streamlog.columns import Columns
     from streamlog.record import Record
     from streamlog.sql.persistent.catalogue.declarations import Declaration
-    from streamlog.sql.persistent.described import Reading
+    from streamlog.sql.persistent.catalogue.described import Reading
     from streamlog.streams.app import Streams
     from streamlog.streams.steps.processor import Batch
     from streamlog.streams.stream import Stream

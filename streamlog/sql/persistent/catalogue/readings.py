@@ -7,7 +7,7 @@ from typing import Final
 from streamlog import pitfalls
 from streamlog.sql import syntax
 from streamlog.sql.parsing.tree_transforms import parts_of
-from streamlog.sql.persistent.described import Reading
+from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.values.descriptions import TABLE, Description
 
 HISTORY_WARNING: Final = "query-reads-history"
