@@ -215,7 +215,7 @@ class ConsumerTraffic:
     """The metrics of one consumer, updated by the polling thread."""
 
     __slots__ = (
-        "client_id", "errors", "last_error", "member", "last_poll_ms",
+        "client_id", "errors", "last_error", "member", "last_poll_ms", "timers_checked_us",
         "_registry", "_consumer", "_rates", "_topics", "_fetches", "_recent",
     )  # fmt: skip
 
@@ -227,6 +227,8 @@ class ConsumerTraffic:
         self.last_error = ""
         self.member = MemberCounts()
         self.last_poll_ms: int | None = None
+        self.timers_checked_us: int | None = None
+        """For a streams application that also works by the clock, the time up to which it has done that work."""
         self._registry = registry
         self._consumer = consumer
         self._rates = _Rates(now_ms)

@@ -18,7 +18,7 @@ from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
 from streamlog.errors import DeserializationError
 from streamlog.errors.wording import plural
-from streamlog.record import Record
+from streamlog.record import Headers, Record
 from streamlog.testing.matching import data_matches, with_declared_data, with_decoded_data, with_values
 from streamlog.testing.observing import check_cluster, check_may_wait
 from streamlog.testing.records import RecordsMissingError, read_records, wait_for_records
@@ -117,11 +117,22 @@ def differences(expected: Sequence[Any], records: Sequence[Record], *, ordered: 
     return [] if lines and ordered and _is_interleaving(expected, records) else lines
 
 
+def _headers_match(wanted: Any, headers: Headers) -> bool:
+    """Compare headers, which may be expected in any form that `send` accepts."""
+    pairs = list(wanted.items()) if isinstance(wanted, dict) else wanted
+    if isinstance(pairs, (list, tuple)):
+        pairs = tuple(
+            (pair[0], pair[1].encode()) if isinstance(pair, tuple) and isinstance(pair[1], str) else pair
+            for pair in pairs
+        )
+    return bool(pairs == headers)
+
+
 def matches(wanted: Any, record: Record) -> bool:
     """Return whether a record matches an expected item, as defined by `assert_records`."""
     if isinstance(wanted, Record):
         same = data_matches(wanted.key, record.key) and data_matches(wanted.value, record.value)
-        return same and wanted.headers == record.headers
+        return same and _headers_match(wanted.headers, record.headers)
     if isinstance(wanted, tuple) and len(wanted) == 2:
         return data_matches(wanted[0], record.key) and data_matches(wanted[1], record.value)
     if callable(wanted):

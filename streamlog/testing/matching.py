@@ -53,7 +53,7 @@ class DeclaredData(bytes):
             return _is_equal(wanted, fields_of_instance(self.value) if is_plain else self.value)
         stored = json.loads(self)
         if not has_fields(type(wanted)) or not has_fields(type(self.value)):
-            return _is_equal(wanted, stored) or bool(wanted == self.value)
+            return _is_equal(wanted, stored) or _is_equal(wanted, self.value)
         # The format may write more than the fields, such as the class name in a union.
         written = json.loads(self.codec.serialize(self.value) or b"null")
         if isinstance(stored, dict):
@@ -145,12 +145,14 @@ def _meanings(data: bytes) -> Iterator[Any]:
 
 
 def _is_equal(wanted: Any, value: Any) -> bool:
-    if wanted == value:
+    if type(wanted).__module__ != "builtins" and wanted == value:  # it may have its own comparison
         return True
     if isinstance(wanted, dict) and isinstance(value, dict):
         return wanted.keys() == value.keys() and all(_is_equal(wanted[name], value[name]) for name in value)
     if isinstance(wanted, list) and isinstance(value, list):
         return len(wanted) == len(value) and all(map(_is_equal, wanted, value))
+    if wanted == value:
+        return {type(wanted), type(value)} not in ({bool, int}, {bool, float})  # `true` is not 1 in JSON
     return type(wanted).__module__ != "builtins" and _is_equal_instance(wanted, value)
 
 

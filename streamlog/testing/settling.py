@@ -50,7 +50,12 @@ from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
-from streamlog.testing.settling_members import known_starts, listeners_of, unfinished_joins
+from streamlog.testing.settling_members import (
+    known_starts,
+    listeners_of,
+    unfinished_joins,
+    with_unchecked_timers,
+)
 from streamlog.testing.settling_queues import QueueCheck
 from streamlog.wire.handlers.authorized_operations import is_client_authorized
 from streamlog.wire.handlers.patterns import matching_topics
@@ -134,7 +139,8 @@ def settle(cluster: Cluster, timeout: Seconds = 10.0, groups: str | Iterable[str
 
     The call also waits for the pending records of streamlog's own producers in this process. Unless it is
     named in `groups`, a group without members counts as finished if it has nothing left to read in the topics
-    that its members subscribed to. A member that is joining is awaited.
+    that its members subscribed to. A member that is joining is awaited, and so are the due timers of streams
+    applications in this process.
 
     The call sees only commits. A Kafka client that commits before it flushes its producer has output that no
     broker knows of yet, and auto-commit can precede the work itself. Use `wait_for_records`, `wait_until` or
@@ -182,7 +188,7 @@ def settle(cluster: Cluster, timeout: Seconds = 10.0, groups: str | Iterable[str
                 allowed="names of groups",
             )
     clock = backend.runtime.clock
-    deadline_ms = clock.monotonic_ms() + timeout_ms
+    begun_us, deadline_ms = clock.monotonic_us(), clock.monotonic_ms() + timeout_ms
     brokers = backend if isinstance(backend, BrokerCluster) else None
     changes = Poller(backend) if brokers is None else ChangeWatcher(brokers)
     queues = QueueCheck(cluster, groups, timeout_ms)
@@ -193,6 +199,11 @@ def settle(cluster: Cluster, timeout: Seconds = 10.0, groups: str | Iterable[str
                 names = queues.names()
                 written = _written(cluster) + queues.written(names)
                 stuck = [Stuck(name, why) for name, why in queues.stuck(names)]
+                stuck += [
+                    Stuck(name, "may have timers or windows that are due")
+                    for name in with_unchecked_timers(cluster, begun_us)
+                    if timeout_ms and (groups is None or name in groups)
+                ]
                 stuck += [*_stuck_consumers(cluster, groups, names), *_pending_sends(cluster)]
                 # Check markers last: if a transaction's offsets were seen as committed above, it is already
                 # decided, so any markers that it still has to write are found here.

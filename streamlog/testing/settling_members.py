@@ -58,3 +58,12 @@ def known_starts(cluster: Cluster, group: str) -> dict[TopicPartition, Start]:
         for name, starts in history.starts(group, topics).items()
         for number in range(len(topics[name].partitions))
     }
+
+
+def with_unchecked_timers(cluster: Cluster, since_us: int) -> Iterator[str]:
+    """Yield the groups of streams applications that have not looked at the clock since a time, and wake them."""
+    for consumer in consumers_of(cluster):
+        engine = engine_of(consumer)
+        if (checked_us := engine.traffic.timers_checked_us) is not None and checked_us < since_us:
+            consumer.wakeup()
+            yield str(engine.config.group_id)

@@ -250,7 +250,7 @@ class TopologyDriver:
         return self._app.store(name)
 
     def restart(self) -> None:
-        """Restart the application from its last commit, as after a crash."""
+        """Restart the application from its last commit, as after a crash. Python variables keep their values."""
         self._engine.reopen()
         self.run()
 

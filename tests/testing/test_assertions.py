@@ -189,3 +189,15 @@ def test_time_in_a_dict_matches_its_json() -> None:
 def test_misspelled_topic_gets_a_suggestion(cluster: Cluster) -> None:
     with pytest.raises(UnknownTopicOrPartitionError, match="did you mean 'orders'"):
         assert_records(cluster, "ordres", [])
+
+
+@pytest.mark.parametrize("headers", [[("trace", b"1")], {"trace": "1"}, (("trace", ANY),)])
+def test_headers_are_expected_as_they_were_sent(headers) -> None:
+    assert not differences([Record(headers=headers)], [Record(headers=(("trace", b"1"),))])
+    assert differences([Record(headers=headers)], [Record(headers=(("other", b"1"),))])
+
+
+def test_booleans_differ_from_numbers() -> None:
+    assert differences([{"ok": True}], [Record(value=b'{"ok": 1}')])
+    assert differences([[0]], [Record(value=b"[false]")])
+    assert not differences([{"ok": True, "count": 1}], [Record(value=b'{"ok": true, "count": 1.0}')])

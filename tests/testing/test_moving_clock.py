@@ -8,7 +8,7 @@ import pytest
 
 import streamlog
 from streamlog.errors import ConfigError
-from streamlog.testing import MovingClock
+from streamlog.testing import MovingClock, assert_records, settle
 from tests.waiting import until
 
 
@@ -36,3 +36,31 @@ def test_advancing_the_clock_wakes_threads_waiting_for_a_deadline() -> None:
         clock.advance(3600)
         until(lambda: topic[0].log_start_offset == 1)
     assert clock.clusters == []
+
+
+def test_settle_waits_for_timers_that_a_jump_has_made_due(streamlog_cluster, streamlog_clock) -> None:
+    visits = streamlog_cluster.declare_topic("visits", key=str, value=int, partitions=2)
+    app = streamlog.Streams(streamlog_cluster, "reports")
+    app.stream(visits).process(lambda record, store: store.put(record.key, record.value), store="latest")
+    app.every("1h", store="latest")(lambda now, store: (yield from store.items())).to("hourly")
+    streamlog_clock.set_wall_ms(streamlog_clock.wall_ms() // 3_600_000 * 3_600_000 + 1)
+    with app:
+        visits.write(7, key="ann")
+        settle(streamlog_cluster)
+        for hours in 1, 2, 3:
+            streamlog_clock.advance("1h")
+            settle(streamlog_cluster)
+            assert_records(streamlog_cluster, "hourly", [("ann", 7)] * hours)
+
+
+def test_settle_waits_for_windows_that_close_when_idle(streamlog_cluster, streamlog_clock) -> None:
+    visits = streamlog_cluster.declare_topic("visits", key=str, value=int, partitions=2)
+    app = streamlog.Streams(streamlog_cluster, "reports")
+    counts = app.stream(visits).group_by_key().window(streamlog.tumbling("1m")).count("counts")
+    counts.emit("final", idle="1h").to("totals")
+    with app:
+        visits.write(7, key="ann")
+        settle(streamlog_cluster)
+        streamlog_clock.advance("2h")
+        settle(streamlog_cluster)
+        assert_records(streamlog_cluster, "totals", [1])

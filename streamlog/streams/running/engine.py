@@ -34,7 +34,7 @@ from streamlog.streams.deployment.manifest import note_eviction
 from streamlog.streams.rows.async_calls import AsyncRunner
 from streamlog.streams.rows.error_policy import Faults
 from streamlog.streams.rows.time_analysis import Timing
-from streamlog.streams.rows.topology import Subtopology
+from streamlog.streams.rows.topology import EVERY, Subtopology
 from streamlog.streams.running.batch_size import BatchSize
 from streamlog.streams.running.copartitioning import Copartitioning
 from streamlog.streams.running.empty_results import explain_empty_results
@@ -221,6 +221,8 @@ class Engine:
             self._until,
         )
         self._consumer = self._reader.consumer
+        if self._timing.needs_polling or any(node.kind == EVERY for node in program.topology.nodes):
+            engine_of(self._consumer).traffic.timers_checked_us = -1
         self._scheduler = Scheduler(self._timing, self._reader, program, cluster)
         options = {"linger_ms": LINGER_MS, **any_size(cluster)}
         if not backend_of(cluster).own_name:
@@ -395,12 +397,16 @@ class Engine:
 
         Return the number of records processed, or 1 if there were none but another call may find work.
         """
+        begun_us = self.clock.monotonic_us()
         with self._runner.active():
             try:
-                return self._step(timeout)
+                count = self._step(timeout)
             except _TopicsChanged:
                 self._recovery = Recovery.REPLAN
                 return 1
+        if not count and (traffic := engine_of(self._consumer).traffic).timers_checked_us is not None:
+            traffic.timers_checked_us = begun_us
+        return count
 
     def _step(self, timeout: float) -> int:
         if self._recovery is not Recovery.NONE:
