@@ -629,9 +629,8 @@ class TopicSource:
         app.program.declare_input(self.name, id_headers=self._id_headers())  # results must not inherit them
         if event_time is None:
             stream: Stream[Any, Any] = app.stream(self.name)
-            if (
-                self.max_ahead_ms is not None
-            ):  # It is not among the step's arguments, so adding it keeps the state.
+            # It is not among the step's arguments, so adding it keeps the state.
+            if self.max_ahead_ms is not None:
                 assert isinstance(stream.node, SourceNode) and stream.node.format is not None
                 stream.node.time_rule = TimeRule(stream.node.format, None, self.max_ahead_ms)
             return stream

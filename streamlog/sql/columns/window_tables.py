@@ -61,9 +61,8 @@ def bound_offset_ms(name: str, window: syntax.Window) -> int:
 def bound_column(name: str, times: Sequence[int], window: syntax.Window) -> list[SqlValue]:
     """Compute one of `BOUNDS` or `WINDOW_COLUMNS` from the times that `bound_offset_ms` refers to."""
     offset_ms, convert = bound_offset_ms(name, window), _timestamp if name in BOUNDS else int
-    if (
-        window.calendar is not None and offset_ms
-    ):  # Only the WINDOW clause has calendars, so this is `windowend`.
+    # Only the WINDOW clause has calendars, so this is `windowend`.
+    if window.calendar is not None and offset_ms:
         values = {time: window.calendar.span(time)[1] for time in set(times)}
     else:
         values = {time: convert(time + offset_ms) for time in set(times)}

@@ -159,9 +159,8 @@ class Publication:
         if program.hooks.is_sql or self._has_step(sinks, "to_stream"):
             return lambda key: program.hooks.is_sql
         old_keys = result_keys(program.cluster, program.name, stores)
-        old_keys |= set(
-            map(text_of, old_keys)
-        )  # a sink writes these to a topic that is declared with text keys
+        # A sink writes these to a topic that is declared with text keys.
+        old_keys |= set(map(text_of, old_keys))
         tables = manifest.stores.keys() & {name for sink in sinks for name in tables_written_by(sink)}
         is_named = any(sink.detail == repr(topic) for sink in sinks)
         if (

@@ -52,9 +52,8 @@ class WindowEvents:
 
             def operate(rows: RowBatch) -> RowBatch:
                 events: RowBatch = convert(rows)
-                is_inclusive = (
-                    b"-" in (rows.keys[0] or b"").rpartition(b"@")[2]
-                )  # sessions and sliding windows
+                # The keys of sessions and sliding windows have an end, which is inclusive.
+                is_inclusive = b"-" in (rows.keys[0] or b"").rpartition(b"@")[2]
                 events.headers = [
                     (
                         (

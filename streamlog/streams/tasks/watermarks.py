@@ -184,9 +184,8 @@ class Upstream:
         if progress.skips_idle:
             time_ms = max(progress.time_ms, progress.watermark_ms)
             if can_hold and any(other.time_ms > time_ms for other in self.partitions(topic)):
-                ceiling_ms = min(
-                    ceiling_ms, time_ms
-                )  # later steps must wait for the results that it will release
+                # Later steps must wait for the results that it will release.
+                ceiling_ms = min(ceiling_ms, time_ms)
             return WatermarkInput(time_ms, progress.active_ms, ceiling_ms, is_lagging)
         if topic not in self._watermarked:
             return WatermarkInput(progress.time_ms, progress.active_ms, ceiling_ms, is_lagging)

@@ -27,9 +27,8 @@ def taxi(cluster):
 def test_totals_and_final_windows_continue_without_their_input(cluster, before, partitioner):
     for number, count in enumerate((before, 3, 5)):
         if number:
-            send(
-                cluster, "fares", each(1, START + (number - 1) * HOUR), partitioner=partitioner
-            )  # still unread
+            # These are still unread when the partitions are added.
+            send(cluster, "fares", each(1, START + (number - 1) * HOUR), partitioner=partitioner)
             cluster.topic("fares").add_partitions(count)
         send(cluster, "fares", each(10, START + number * HOUR), count, partitioner=partitioner)
         app, fares = taxi(cluster)

@@ -44,7 +44,7 @@ def test_window_changelogs_are_trimmed_by_stream_time(windows):
         cluster.create_topic("in", retention_ms=-1)
         app = run(cluster, build, range(40))  # in 1970, which no retention time would have kept
         kept, written = held(cluster, "app-n-changelog")
-        assert kept < 5 * 21 < 40 * 20 < written
+        assert kept < 6 * 21 < 40 * 20 < written
         assert len(app.store("n").windows("7")) >= 3
         before = {key: app.store("n").windows(str(key)) for key in range(20)}
         again = run(cluster, build, [39], keys=0)

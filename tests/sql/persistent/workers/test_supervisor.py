@@ -268,6 +268,9 @@ def test_caller_that_arrives_after_the_end_offsets_were_read_is_not_released(clu
         def check_inputs(self):
             return True
 
+        def check_held_results(self):
+            pass
+
         def ends(self):
             worker._asking[late] = None
             return {}
