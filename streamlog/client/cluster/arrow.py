@@ -347,9 +347,8 @@ class TopicView:
 
     def _read_json(self, data: bytes, types: Any) -> Any:
         """Parse documents with the given schema, or else infer one in which times are strings."""
-        if (
-            types is None and self._has_times
-        ):  # the types of the earlier blocks usually save the second attempt
+        if types is None and self._has_times:
+            # The types of the earlier blocks usually save the second attempt.
             with suppress(self._arrow.ArrowException):
                 return self._read_json(data, self._arrow.schema([self._schema.field("value")]))
         column = self._json.read_json(
