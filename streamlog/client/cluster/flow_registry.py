@@ -109,6 +109,11 @@ def write_values(
             sent.result()
 
 
+def end_offset(cluster: Cluster) -> int:
+    """Return a number that changes with each write to the topic, which must exist."""
+    return cluster.topic(FLOW_TOPIC)[0].high_watermark
+
+
 def latest_values(cluster: Cluster) -> dict[bytes | None, bytes | None]:
     """Return the latest value of each key in the topic, in the order in which the keys were added."""
     if FLOW_TOPIC not in backend_of(cluster).topics:

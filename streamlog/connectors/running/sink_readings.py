@@ -19,8 +19,7 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.client.cluster.descriptions import TIMEOUT_MS, description_of
-from streamlog.client.cluster.flow_registry import latest_values, write_values
-from streamlog.core.cluster.cluster_image import FLOW_TOPIC
+from streamlog.client.cluster.flow_registry import end_offset, latest_values, write_values
 from streamlog.errors import AuthorizationError
 from streamlog.values.descriptions import Description
 
@@ -45,7 +44,7 @@ class SinkReadings:
         """Return the descriptions for a batch that has just been polled from these topics."""
         self._chosen |= {topic: self._choose(topic) for topic in topics if topic not in self._chosen}
         described = {topic: chosen for topic, chosen in self._chosen.items() if chosen}
-        if described and (end := self._cluster.topic(FLOW_TOPIC)[0].high_watermark) != self._flow_end:
+        if described and (end := end_offset(self._cluster)) != self._flow_end:
             described = {topic: self._updated(topic, chosen) for topic, chosen in described.items()}
             self._chosen |= described
             self._flow_end = end
