@@ -123,6 +123,10 @@ class Dispatcher:
         pending.taken = True
         pending.posted_us = now_us or 1
 
+    def may_hold(self, key: Key) -> bool:
+        """Return whether a batch for a partition may be waiting or in flight."""
+        return bool(self._arrived) or key in self.queues
+
     def _queue_arrived(self) -> None:
         """Move new requests to the queues of their partitions. Called with the lock held."""
         arrived = self._arrived

@@ -2,7 +2,7 @@
 
     python -m tests.acceptance.shared_directory [--faults 30] [--brokers 1] [--sync full] [--seed N]
 
-Three writers (single records, lists and transactions), two exactly-once copiers and two plain group members
+Three writers (`Topic.write`, lists and transactions), two exactly-once copiers and two plain group members
 share one directory. The owner is the most frequent victim, and every victim is replaced. Afterwards:
 
  1. Every acknowledged record is in the log once, in its writer's order. Transactions are whole or invisible.
@@ -75,10 +75,13 @@ def work(options):
 
 def write(cluster, role, name, notes, ending):
     values = (b"%b %d" % (name, number) for number in itertools.count())
+    topic = cluster.topic("log")
     with cluster.producer(transactional_id=name.decode() if role == "transactions" else None) as producer:
         while not ending.wait(0.005):
             some = list(itertools.islice(values, 1 if role == "single" else TOGETHER))
-            if role != "transactions":
+            if role == "single":
+                topic.write(some[0], key=name)
+            elif role == "lists":
                 producer.send_many("log", [(name, value) for value in some]).result()
             else:
                 write_transaction(producer, name, some)

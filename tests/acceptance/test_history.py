@@ -11,6 +11,7 @@ from tests.acceptance.history.trial import Life, random_lives, run_trial
 SHORT_RUNS = {
     "first transactions": (1, "off", [Life("fresh", 1, aborts_min=1_500)]),
     "one broker": (1, "off", [Life("quiet", 1), Life("busy", 2, SAFE_FAULTS, aborts_min=1)]),
+    "guests": (1, "full", [Life("guests", 2, SAFE_FAULTS, aborts_min=1)]),
     "three brokers": (
         3,
         "full",

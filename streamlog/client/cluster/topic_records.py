@@ -6,11 +6,13 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client import serde
+from streamlog.client.cluster.appender import Appender
 from streamlog.client.cluster.duplicates import duplicates_among
-from streamlog.client.cluster.internals import check_open, component_of
-from streamlog.client.cluster.record_sizes import any_size, explaining_sizes
+from streamlog.client.cluster.internals import backend_of, check_open, component_of, is_shared
+from streamlog.client.cluster.record_sizes import any_size, explained
 from streamlog.client.handles import Formats
 from streamlog.client.producing.checks import check_headers
+from streamlog.client.producing.producer import Producer, place_alone
 from streamlog.client.record_serdes import (
     RecordSerializer,
     bound_deserializer,
@@ -18,31 +20,57 @@ from streamlog.client.record_serdes import (
     record_deserializer,
 )
 from streamlog.client.transactions.queue import warn_if_in_transaction
-from streamlog.errors import SerializationError
+from streamlog.errors import RecordTooLargeError, SerializationError
+from streamlog.format.batch import seal_columnar
+from streamlog.format.compression import CODECS, Codec
 from streamlog.record import Record, RecordMetadata, TopicPartition
 
 if TYPE_CHECKING:
     from datetime import datetime
 
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.producing.producer import Producer
     from streamlog.record import HeadersLike
 
 POLL_SECONDS: Final = 1.0
 _UNDECLARED: Final = Formats(serde.BYTES, serde.BYTES, False)
 
 
-class _SharedProducer:
-    """The producer that all topics of a cluster write with. A forked child gets a new one."""
+class _Writer:
+    """Writes single records to all topics of a cluster. A forked child gets a new one.
+
+    A guest's records go through the `Appender`, and the producer only places them. Elsewhere the producer sends
+    them too, because its C extension commits a record faster than a request can.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
+        self._shared: Any = backend_of(cluster) if is_shared(cluster) else None
         self._created: list[Producer] = []
 
     def close(self) -> None:
         """Do nothing, since the cluster closes its producers."""
 
-    def get(self) -> Producer:
+    def write(
+        self, record: Record, partition: int | None, timestamp: int | datetime | None
+    ) -> RecordMetadata:
+        producer, topic, key, value = self._producer(), record.topic, record.key, record.value
+        if self._shared is None or self._shared.local is not None:
+            return producer.send(topic, value, key, record.headers or None, partition, timestamp).result()
+        buffer, number, timestamp_ms = place_alone(producer, record, partition, timestamp)
+        batch = seal_columnar(
+            [key],
+            [value],
+            headers=[record.headers] if record.headers else None,
+            timestamps=timestamp_ms,
+            codec=CODECS[buffer.topic_config.compression_type] or Codec.NONE,
+        )
+        appender = component_of(self._cluster, Appender, Appender)
+        produced = appender.append(topic, number, batch, producer.config.delivery_timeout_ms)
+        if produced.log_append_time >= 0:
+            timestamp_ms = produced.log_append_time
+        return RecordMetadata(topic, number, produced.base_offset, timestamp_ms)
+
+    def _producer(self) -> Producer:
         if not self._created:
             producer = self._cluster.producer(linger_ms=0, **any_size(self._cluster))
             self._created.append(producer)
@@ -73,12 +101,10 @@ class TopicRecords:
         check_open(self._cluster)
         record = self.serialized(value, key, headers)
         warn_if_in_transaction("write()", self._name)
-        producer = component_of(self._cluster, _SharedProducer, _SharedProducer).get()
-        with explaining_sizes(self._cluster):
-            sent = producer.send(
-                self._name, record.value, record.key, record.headers or None, partition, timestamp
-            )
-            return sent.result()
+        try:
+            return component_of(self._cluster, _Writer, _Writer).write(record, partition, timestamp)
+        except RecordTooLargeError as error:
+            raise explained(self._cluster, error) from None
 
     def serialized(self, value: Any, key: Any, headers: HeadersLike | None) -> Record:
         """Return a record as bytes. Raise SerializationError if it does not fit the topic."""
@@ -97,7 +123,7 @@ class TopicRecords:
             name,
             key=serde.to_bytes(key_data, "key"),
             value=serde.to_bytes(data, "value"),
-            headers=check_headers(headers or ()),
+            headers=check_headers(headers) if headers else (),
         )
         check_readable("write", value, record, self._key_of, self._value_of)
         return record

@@ -11,8 +11,9 @@ from typing_extensions import TypeVar
 
 from streamlog.broker.requests.conditional_batches import VERSION_MAX, Condition, conditional, version_after
 from streamlog.client import serde
+from streamlog.client.cluster.appender import Appender
 from streamlog.client.cluster.internals import backend_of, check_open, component_of
-from streamlog.client.events.appending import Appender, EncodedEvent, EventBatch, too_large_error
+from streamlog.client.events.event_batch import EncodedEvent, EventBatch, too_large_error
 from streamlog.client.events.pending import pending_events, warn_of_pending
 from streamlog.client.events.reading import read_key
 from streamlog.client.producing.checks import check_headers
@@ -285,13 +286,15 @@ class EventStore(Generic[K, V]):
             warn_if_in_transaction(f"{call}()", self.name)
             appender = component_of(self._cluster, Appender, Appender)
             try:
-                offset = appender.append(self.name, number, conditional(batch.seal(), conditions), timeout_ms)
+                produced = appender.append(
+                    self.name, number, conditional(batch.seal(), conditions), timeout_ms
+                )
             except VersionConflictError as error:
                 change = changes[cast(int, error.facts.get("condition", 0))]
                 raise self._conflict(change.key, change.expected, error.actual) from None
             except RecordTooLargeError as error:
                 raise too_large_error(self.name, number, error.size_bytes, error.allowed_bytes) from None
-            versions.update({data: offset + end for data, end in batch.ends.items()})
+            versions.update({data: produced.base_offset + end for data, end in batch.ends.items()})
         return [versions[data] for data, _ in conditions]
 
     def _partition_count(self) -> int:

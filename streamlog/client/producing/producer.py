@@ -20,7 +20,13 @@ from zlib import crc32
 
 from streamlog._native import speedups
 from streamlog.client.handles import Handle, K, V, name_of
-from streamlog.client.producing.checks import check_headers, checked_columns, checked_outgoing, split_items
+from streamlog.client.producing.checks import (
+    check_headers,
+    check_size,
+    checked_columns,
+    checked_outgoing,
+    split_items,
+)
 from streamlog.client.producing.failures import attach
 from streamlog.client.producing.gate import Gate
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, Outgoing, headers_bytes
@@ -31,7 +37,7 @@ from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
 from streamlog.config import ProducerConfig
 from streamlog.errors import IllegalStateError, StreamlogError
-from streamlog.record import Headers, HeadersLike, K_contra, RecordLike, V_contra
+from streamlog.record import Headers, HeadersLike, K_contra, Record, RecordLike, V_contra
 from streamlog.runtime import forks
 from streamlog.runtime.clock import SystemClock
 from streamlog.runtime.forks import is_current
@@ -490,6 +496,27 @@ def backend_of(producer: Producer) -> ProducerBackend:
 def record_serializer_of(producer: Producer) -> RecordSerializer:
     """Return a producer's serializer."""
     return producer._serializer
+
+
+def place_alone(
+    producer: Producer, record: Record, partition: int | None, timestamp: int | datetime | None
+) -> tuple[TopicBuffer, int, int]:
+    """Check a serialized record as `send` does, for a caller that sends it in a batch of its own.
+
+    Return the topic's buffer, the partition and the timestamp.
+    """
+    topic, key, value, backend = record.topic, record.key, record.value, producer._backend
+    buffer = producer._topics.get(topic)
+    if buffer is None or buffer.image is not buffer.images.get(topic):
+        buffer = backend.buffer_of(topic)
+    if key is not None and value is None and partition is None:
+        producer._tombstones.note(buffer)
+    number = buffer.place(key, value) if partition is None else buffer.checked_partition(partition)
+    timestamp_ms = buffer.wall_ns() // 1_000_000 if timestamp is None else buffer.checked_timestamp(timestamp)
+    size_bytes = RECORD_OVERHEAD_BYTES + len(key or b"") + len(value or b"") + headers_bytes(record.headers)
+    check_size(size_bytes, backend.config.max_request_size, topic)
+    buffer.partitioner.on_batch_closed(number)
+    return buffer, number, timestamp_ms
 
 
 def closes_later(producers: Iterable[Producer], close: Callable[[], None]) -> bool:

@@ -51,6 +51,7 @@ SEARCH_MS_MAX: Final = 32
 FAILURES_MAX: Final = 3
 """After this many failures in a row to reach or replace the owner, waiting requests fail with the cause."""
 FAILURE_PAUSE_MS: Final = 100
+UNANSWERED: Final = "the cluster was closed before the directory's owner responded"
 
 
 class Client(Protocol):
@@ -124,7 +125,7 @@ class Link:
         self._poller.wake()
         if self._task is None or self._task.join():
             self._poller.close()
-        self._fail_all(ClosedError("the cluster was closed before the directory's owner responded"))
+        self._fail_all(ClosedError(UNANSWERED))
 
     def reconnect(self) -> None:
         """Break the connection, if there is one. The link's thread makes a new one."""
@@ -281,14 +282,18 @@ class Link:
     def wait(self, pending: Pending, timeout_ms: int) -> bool:
         """Wait until a request is done, and return whether it is."""
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
-        self.receive_for(pending, timeout_ms)
+        if self.local is None or type(pending.request) is not api.Produce:  # otherwise no frame will come
+            self.receive_for(pending, timeout_ms)
+        if pending.done and pending.waiter is None:
+            return True
         waiter = pending.waiter = pending.waiter or self._runtime.waiter()
         while not pending.done:
             left_ms = deadline_ms - self._clock.monotonic_ms()
             if left_ms <= 0:
                 return False
             if not waiter.wait(min(left_ms, WAIT_POLL_MS)):
-                self.admit()
+                if self.closed:
+                    raise ClosedError(UNANSWERED, indefinite=pending.token > 0)
                 if interrupts_lock_holder():
                     raise ReentrantCallError(
                         "cannot wait for the directory's owner in a finalizer or signal handler that "
@@ -508,9 +513,11 @@ def _finish(pending: Pending, value: object, error: StreamlogError | None) -> No
 
 
 def _entries(pending: Pending) -> list[routing.Entry]:
-    """Return the batches of one of the dispatcher's requests, each with its transaction."""
+    """Return the batches of a Produce, each with its transaction."""
     entries: list[routing.Entry] = []
     request: Any = pending.request
+    if pending.sent_items is None:  # it did not come from the dispatcher
+        return [(topic, number, batch, None, False) for topic, number, batch in request.entries]
     for (topic, number, batch), item in zip(request.entries, pending.sent_items, strict=True):
         identity = item.delivery.produce.identity
         if identity is not None and identity.is_transactional:

@@ -60,7 +60,7 @@ class Job(msgspec.Struct, frozen=True):
 def run_workload(job):
     parent, rng = os.getppid(), random.Random(job.seed)
     record = Recorder(job.history_path).record
-    cluster = job.open(**FAST_FAILOVER)
+    cluster = job.open(shared=job.profile == "guests", **FAST_FAILOVER)
     record(Started())
     actors = workload.Workload(cluster, record, job.seed).actors(job.profile, rng)
 

@@ -56,7 +56,7 @@ def random_lives(rng, seconds, faults):
     """Return lives of random profiles and lengths that last about `seconds` in total."""
     lives = []
     while sum(life.seconds for life in lives) < seconds:
-        profile = rng.choice(["quiet", "quiet", "busy", "busy", "fresh"])
+        profile = rng.choice(["quiet", "quiet", "busy", "busy", "fresh", "guests"])
         lives.append(Life(profile, rng.uniform(1, 8), faults if rng.random() < 0.8 else ()))
     return lives
 

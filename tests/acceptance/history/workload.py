@@ -17,6 +17,7 @@ from tests.acceptance.history.events import (
     OffsetCommitted,
     Polled,
 )
+from tests.sharing import open_guest
 
 PLAIN_TOPIC, MIXED_TOPIC, COPY_TOPIC = TOPICS = "plain", "mixed", "copy"
 PARTITIONS = 2
@@ -55,10 +56,17 @@ class Workload:
         """Return the actors of a profile.
 
         `quiet` leaves the brokers idle often enough for the C fast paths, `busy` runs every kind of client, and `fresh`
-        races a reader against the first transaction of new partitions.
+        races a reader against the first transaction of new partitions. `guests` calls `Topic.write` in a guest.
         """
         if profile == "fresh":
             return [self.transact_on_fresh_partitions]
+        if profile == "guests":
+            guest = open_guest(self._cluster.path)
+
+            def write_in_guest(rng):
+                self.write_singly(rng, guest)
+
+            return [write_in_guest] * 3 + [self.read_committed, self.transact_a]
         shared = self._cluster.producer(linger_ms=rng.choice([0, 2]))
         pause = 0.0005 if profile == "quiet" else 0.01
 
@@ -100,6 +108,14 @@ class Workload:
                 futures = [producer.send(topic, value, key) for value in values]
             self._record_acknowledgements(values, futures)
             time.sleep(rng.random() * pause)
+
+    def write_singly(self, rng, cluster):
+        writer, topics = self._new_name(), [cluster.topic(name) for name in (PLAIN_TOPIC, MIXED_TOPIC)]
+        for number in itertools.count():
+            value = f"p:{writer}:{number}"
+            written = rng.choice(topics).write(value.encode(), b"%d" % rng.randrange(8))
+            self._record(Acknowledged(written.topic, written.partition, written.offset, value))
+            time.sleep(rng.random() * 0.002)
 
     def _run_transaction(self, producer, places, *, flushes, commits):
         name = self._new_name()

@@ -67,7 +67,10 @@ class Workload:
     def send(self):
         (topic, partition), name = self.rng.choice(PARTITIONS), f"p{self.step_number}"
         value = name.ljust(self.rng.choice([10, 10, 900, 9_000, 20_000]), ".").encode()
-        offset = self.producer.send(topic, value, partition=partition).result().offset
+        if self.step_number % 2:
+            offset = self.producer.send(topic, value, partition=partition).result().offset
+        else:
+            offset = self.cluster.topic(topic).write(value, partition=partition).offset
         self.report("sent", topic, partition, offset, name)
 
     def transact(self):

@@ -10,8 +10,8 @@ import pytest
 
 import streamlog
 from streamlog import Record, connectors, serde
+from streamlog.client.cluster import appender
 from streamlog.client.cluster.internals import backend_of
-from streamlog.client.events import appending
 from streamlog.client.events.event_store import partition_of
 from streamlog.cluster import lifecycle
 from streamlog.errors import (
@@ -195,7 +195,7 @@ def test_append_waits_for_an_open_transaction_on_its_key(cluster, monkeypatch, c
         return ConcurrentTransactionsError(*arguments, **facts)
 
     monkeypatch.setattr("streamlog.broker.partitions.event_stores.ConcurrentTransactionsError", rejection)
-    monkeypatch.setattr(appending, "BACKOFF_MS", 50)
+    monkeypatch.setattr(appender, "BACKOFF_MS", 50)
     with cluster.producer(transactional_id="t", **SERDES) as producer, ThreadPoolExecutor(1) as pool:
         with producer.transaction() as transaction:
             producer.send("accounts", 1, key="a").result()

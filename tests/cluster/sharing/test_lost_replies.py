@@ -140,3 +140,10 @@ def test_repeated_addition_adds_one_broker(scene):
     scene.lose_reply_to(is_call("add_broker"))
     assert scene.guest.add_broker().id == 1
     assert len(scene.guest.brokers) == 2
+
+
+@pytest.mark.parametrize("lost", [frames.Produce, frames.Results])
+def test_write_is_stored_once(scene, lost):
+    scene.lose(lambda frame: isinstance(frame, lost))
+    assert [scene.guest.topic("t").write(value).offset for value in (b"a", b"b")] == [0, 1]
+    assert scene.values() == [b"a", b"b"]

@@ -1,0 +1,95 @@
+"""A guest's `Topic.write` and `EventStore.append`, which bypass the dispatcher until a retry needs it."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from streamlog import errors
+from streamlog.broker.requests.api import Produced
+from streamlog.client.cluster.internals import backend_of
+from streamlog.client.producing.tombstones import TombstoneCheck
+
+
+@pytest.fixture
+def guest(directory):
+    directory.owner().create_topic("t", partitions=3)
+    return directory.guest()
+
+
+def test_threads_write_and_append_without_the_dispatcher(guest):
+    topic, store = guest.topic("t"), guest.event_store("events")
+    backend_of(guest).connect().put_produce = None
+
+    def write(number):
+        key = b"%d" % number
+        store.append(key, [b"created"], expected=0)
+        with pytest.raises(errors.VersionConflictError):
+            store.append(key, [b"again"], expected=0)
+        written = topic.write(b"x", key=key)
+        return key, written.partition, written.offset, written.timestamp
+
+    with ThreadPoolExecutor(4) as pool:
+        written = sorted(pool.map(write, range(60)))
+    assert written == sorted((one.key, one.partition, one.offset, one.timestamp) for one in topic.read())
+
+
+def test_write_places_records_like_a_producer(guest, monkeypatch):
+    topic, noted = guest.topic("t"), []
+    monkeypatch.setattr(TombstoneCheck, "note", lambda _, buffer: noted.append(buffer.image.name))
+    assert topic.write(b"x").partition != topic.write(b"x").partition
+    backend_of(guest).create_partitions("t", 7)
+    with guest.producer() as producer:
+        for key in (b"", b"a", b"b", b"c"):
+            assert topic.write(b"x", key).partition == producer.send("t", b"x", key).result().partition
+    assert topic.write(b"x", b"a", {"h": "v"}, 6).partition == 6
+    assert [record.headers for record in topic.read() if record.headers] == [(("h", b"v"),)]
+    topic.write(None, b"a")
+    assert noted == ["t"]
+    with pytest.raises(errors.UnknownTopicOrPartitionError):
+        topic.write(b"x", partition=7)
+    with pytest.raises(errors.InvalidTimestampError):
+        topic.write(b"x", timestamp=-5)
+
+
+def test_write_follows_changes_of_the_topic(guest, directory):
+    topic = guest.create_topic("small", max_message_bytes=1000, retention_ms=-1)
+    assert topic.write(b"x", timestamp=5).timestamp == 5
+    with pytest.raises(errors.RecordTooLargeError, match="alter_config"):
+        topic.write(bytes(2000))
+    topic.alter_config(compression_type="gzip", message_timestamp_type="LogAppendTime")
+    assert topic.write(bytes(2000), timestamp=5).timestamp == list(topic.read())[1].timestamp > 5
+    guest.delete_topic("small")
+    with pytest.raises(errors.UnknownTopicOrPartitionError):
+        topic.write(b"x")
+    guest.create_topic("small").write(b"new")
+    assert directory.values(guest, "small") == [b"new"]
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_dispatcher_repeats_a_failed_attempt_without_a_duplicate(guest, directory, is_written):
+    backend, topic = backend_of(guest).connect(), guest.topic("t")
+
+    def fail_once(*arguments):
+        del backend.send_alone
+        if is_written:
+            backend.send_alone(*arguments)
+        return Produced(-1, -1, -1, errors.NetworkError("the broker went down"))
+
+    topic.write(b"a", partition=0)
+    backend.send_alone = fail_once
+    assert [topic.write(value, partition=0).offset for value in (b"b", b"c")] == [1, 2]
+    assert directory.values(guest) == [b"a", b"b", b"c"]
+
+
+@pytest.mark.posix("SIGSTOP")
+def test_append_after_a_timeout_is_not_mistaken_for_a_duplicate(directory):
+    owner = directory.remote()
+    store = directory.guest().event_store("events", partitions=1)
+    store.append(b"k", [b"a"])
+    owner.stop()
+    with pytest.raises(errors.StreamlogTimeoutError, match=f"process {owner.pid}") as caught:
+        store.append(b"k", [b"b"], timeout=0.01)
+    assert caught.value.indefinite
+    owner.resume()
+    store.append(b"k", [b"c"])
+    assert [event.value for event in store.read(b"k")] == [b"a", b"b", b"c"]
