@@ -44,6 +44,8 @@ RETRY_MS: Final = 20
 TRANSACTION_WAIT_MS: Final = 1_000
 RANGES_AGE_MS_MAX: Final = 20
 """A busy worker reuses the bounds of the logs this long. In a guest, they are half the cost of a fetch."""
+FINISHED_AGE_MS_MAX: Final = 20
+"""A member relies on `finished_ends` this long. Only a fetch shows it changed options or a new coordinator."""
 DELAY_MS_MAX: Final = 2**62
 """Keeps the time of a retry within 64 bits."""
 
@@ -75,6 +77,8 @@ class LocalShareMembership:
         """The topics as they were when jobs were last acquired from them."""
         self._ends: dict[tuple[TopicPartition, str], int] = {}
         self._next_due_ms: int | None = None
+        self._finished_ends: list[tuple[TopicPartition, str, int]] = []
+        self._finished_until_ms = 0
 
     def join(self) -> None:
         """Join before the first fetch, so that the group cannot be deleted in the meantime."""
@@ -95,6 +99,9 @@ class LocalShareMembership:
             ranges = (
                 self._ranges(self._is_worker and bool(outcomes)) if is_fetch and not delivery.jobs else []
             )
+            if records_max and not (self._unsent or renews) and self._are_finished(ranges):
+                self._next_due_ms = None
+                return delivery
             reply = self._send(self._request(ranges, records_max, renews=renews), delivery)
             if is_fetch:
                 self._next_due_ms = reply.next_due_ms
@@ -105,6 +112,14 @@ class LocalShareMembership:
             # Acknowledge the offsets without jobs. If there were only gaps, also fetch again.
             has_only_gaps = all(unsent.outcome == GAP for unsent in self._unsent)
             is_fetch = is_fetch and has_only_gaps and not (delivery.jobs or delivery.dead)
+
+    def _are_finished(self, ranges: list[LogRange]) -> bool:
+        """Return whether the last reply shows that a fetch would find nothing, since finished jobs never return."""
+        if self._config.stop_at_end or not self._finished_ends:
+            return False
+        if self._cluster.runtime.clock.monotonic_ms() >= self._finished_until_ms:
+            return False
+        return {(log.partition, log.topic_id, log.end) for log in ranges}.issubset(self._finished_ends)
 
     def _queue(self, outcomes: list[Outcome]) -> None:
         last = None
@@ -180,6 +195,8 @@ class LocalShareMembership:
             self._cluster, self._group_id, request, self._config.default_api_timeout_ms
         )
         self._unanswered = None
+        self._finished_ends = reply.finished_ends
+        self._finished_until_ms = self._cluster.runtime.clock.monotonic_ms() + FINISHED_AGE_MS_MAX
         if reply.options != self._options:
             self.group_config, self._options = ShareGroupConfig().with_stored(reply.options), reply.options
         if reply.rejected:

@@ -103,8 +103,8 @@ class GuestReader(ClusterReader):
 
     def partition(self, topic: str, number: int) -> ReaderPartition:
         """Return a partition in its current leader epoch."""
-        partition = super().partition(topic, number)
-        if partition.state.leader_epoch < self.image().partition(topic, number).leader_epoch:
+        partition = super().partition(topic, number)  # this refreshes the image
+        if partition.state.leader_epoch < self._image.partition(topic, number).leader_epoch:
             self.drop_partition(partition)
             return super().partition(topic, number)
         return partition

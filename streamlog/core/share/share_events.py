@@ -107,6 +107,9 @@ class ShareFetchReply(msgspec.Struct, frozen=True, array_like=True):
     """The number of unfinished offsets that were found to be deleted from their logs."""
     losses: list[Loss] = []
     """The losses that an in-process member's acknowledgements have caused, which that member reports."""
+    finished_ends: list[tuple[TopicPartition, str, int]] = []
+    """If an in-process member has acknowledged records and acquired none, each partition that has no
+    unfinished records, with its topic id and next offset."""
 
 
 class ShareGroupHeartbeat(msgspec.Struct, frozen=True):

@@ -166,9 +166,27 @@ def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchRe
         times_ms = [partition.waiting[0].due_ms for partition, _ in ends if partition.waiting]
         next_due_ms = min([due_ms for due_ms in times_ms if due_ms > draft.wall_ms], default=None)
         is_finished = len(ranges) == len(request.ranges) and all(_is_finished(*pair) for pair in ends)
-    return events.ShareFetchReply(
-        acquired, rejected, draft.settings.options, next_due_ms, is_finished, draft.missed, losses
+    finished_ends = (
+        _finished_ends(draft) if request.member is not None and by_partition and not acquired else []
     )
+    return events.ShareFetchReply(
+        acquired,
+        rejected,
+        draft.settings.options,
+        next_due_ms,
+        is_finished,
+        draft.missed,
+        losses,
+        finished_ends,
+    )
+
+
+def _finished_ends(draft: ShareDraft) -> list[tuple[TopicPartition, str, int]]:
+    return [
+        (tp, partition.topic_id, partition.next_offset)
+        for tp, partition in draft.partitions.items()
+        if not any(partition.unfinished)
+    ]
 
 
 def _sequences(draft: ShareDraft, member_id: str) -> list[int]:

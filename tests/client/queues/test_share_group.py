@@ -10,12 +10,13 @@ import pytest
 
 import streamlog
 from streamlog import errors
+from streamlog.backends.local import share_membership
 from streamlog.client.cluster.internals import backend_of
 from streamlog.cluster.sharing import link
 from streamlog.connectors import resend
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.testing import MovingClock, Simulation
-from tests.sharing import open_guest
+from tests.sharing import guest_of, open_guest
 from tests.waiting import until
 
 
@@ -29,6 +30,13 @@ def cluster(request, tmp_path, clock):
     with streamlog.open(tmp_path / "data", sync="off", runtime=clock.runtime(), **request.param) as opened:
         opened.create_topic("jobs", partitions=2)
         yield opened
+
+
+@pytest.fixture
+def simulated_guest(tmp_path):
+    with guest_of(tmp_path / "data", sync="off", runtime=Simulation(seed=1)) as guest:
+        guest.create_topic("jobs", partitions=2)
+        yield guest
 
 
 def send(cluster, numbers):
@@ -405,3 +413,31 @@ def test_handler_can_use_a_share_consumer_while_the_owner_is_slow(tmp_path, monk
 
         owner.consumer_group("outer", "jobs").run(handle, stop_at_end=True, retries=0)
     assert sorted(taken) == [0, 1]
+
+
+def test_member_that_finishes_the_last_job_sends_no_empty_fetch(simulated_guest, monkeypatch):
+    cluster, requests, call = simulated_guest, [], share_membership.call
+    monkeypatch.setattr(share_membership, "call", lambda *given: requests.append(given[2]) or call(*given))
+    with queue(cluster).consumer() as consumer:
+        requests.clear()
+        for number in range(4):
+            send(cluster, [number])
+            assert counts(consumer.poll(0)) == [(number, 1)]
+            consumer.commit()
+            assert not consumer.poll(0)
+        assert len(requests) == 8
+        assert not consumer.poll(1)
+        assert len(requests) > 8
+
+
+def test_member_that_has_finished_its_jobs_gets_one_that_another_releases(simulated_guest):
+    cluster = simulated_guest
+    with queue(cluster).consumer() as first, queue(cluster).consumer() as second:
+        send(cluster, [0])
+        [held] = first.poll(0)
+        send(cluster, [1])
+        assert counts(second.poll(0)) == [(1, 1)]
+        second.commit()
+        first.acknowledge(held, "release")
+        first.commit()
+        assert counts(second.poll(0)) == [(0, 2)]
