@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from streamlog.errors import CorruptStoreError, StorageError, StreamlogTimeoutError
@@ -75,6 +74,8 @@ def copy_into(
 
     On failure, the partial copy is removed.
     """
+    from pathlib import Path
+
     path = Path(path)
     created = not path.exists()
     path.mkdir(mode=DIRECTORY_MODE, parents=True, exist_ok=True)

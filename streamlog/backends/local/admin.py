@@ -5,6 +5,7 @@ Most modules are imported on first use, to keep `import streamlog` fast.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
@@ -12,12 +13,13 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.client.cluster.brokers import BrokerHandle, Brokers
 from streamlog.client.cluster.internals import backend_of, is_shared
 from streamlog.client.cluster.options import checked_assignment, different_options
-from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.dynamic_config import alter_config
 from streamlog.errors import UnsupportedOperationError
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    from typing_extensions import TypeIs
 
     from streamlog.broker.replication.network import Network
     from streamlog.client.admin import BrokerControl, Quotas
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.cluster.listening import Listener
     from streamlog.client.queues.backend import ShareGroups
+    from streamlog.cluster.cluster import BrokerCluster
     from streamlog.cluster.readonly.reader import ClusterReader
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.storage.cleaner_report import CleanerReport
@@ -33,12 +36,17 @@ LISTENER: Final = "streamlog.wire.server.listener"
 """The listener is independent of the backends, so it is imported by name on first use, like a plug-in."""
 
 
+def is_broker_cluster(backend: object) -> TypeIs[BrokerCluster]:
+    """Return whether a backend runs brokers, without importing them into a process that has none."""
+    return isinstance(backend, getattr(sys.modules.get("streamlog.cluster.cluster"), "BrokerCluster", ()))
+
+
 def brokers_of(cluster: Cluster) -> BrokerCluster:
     """Return a cluster's brokers. Raises UnsupportedOperationError if this process does not run them."""
     backend: Any = backend_of(cluster)
     if is_shared(cluster) and backend.is_owner:
         backend = backend.local
-    if not isinstance(backend, BrokerCluster):
+    if not is_broker_cluster(backend):
         raise UnsupportedOperationError(
             f"this operation requires brokers that run in this process, but those of "
             f'{backend.directory.location} do not; use streamlog.open(path) with mode="rw"'

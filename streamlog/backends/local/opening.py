@@ -11,13 +11,12 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.backends.local.admin import LocalAdmin
+from streamlog.backends.local.admin import LocalAdmin, is_broker_cluster
 from streamlog.backends.local.clients import LocalClients
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.internals import backend_of, is_shared, stop_queries
 from streamlog.client.cluster.registry import MEMORY, OpenCluster, identity, registry
 from streamlog.client.cluster.worker_exit import worker_exit
-from streamlog.cluster.cluster import BrokerCluster, Opener
 from streamlog.cluster.dynamic_config import check_second_opening
 from streamlog.config import ClusterConfig
 from streamlog.config.cluster_config import REMEMBERED_OPTIONS
@@ -32,6 +31,7 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from streamlog.backends.local.reader_cluster import ReaderCluster
+    from streamlog.cluster.cluster import Opener
     from streamlog.config.keywords import ClusterOptions
 
 SYNC_MODES: Final = ("full", "normal", "off")
@@ -122,6 +122,8 @@ def _open_exclusive(
     opener: Opener = "program",
 ) -> Cluster:
     """Open a directory for this process alone, or return another handle if this process has it open."""
+    from streamlog.cluster.cluster import BrokerCluster
+
     others = msgspec.structs.replace(
         parsed, **{name: getattr(_DEFAULTS, name) for name in REMEMBERED_OPTIONS}
     )
@@ -273,7 +275,7 @@ def discard_if_unused(cluster: Cluster) -> None:
     """Make closing delete the cluster if this opening created it, and nothing is stored in it or uses it."""
     backend: Any = backend_of(cluster)
     local = backend.local if is_shared(cluster) else backend
-    if isinstance(local, BrokerCluster):
+    if is_broker_cluster(local):
         image = local.metadata.image
         kept = ("topics", "acls", "client_quotas", "scram_credentials")
         local.directory.discard(
@@ -361,7 +363,7 @@ def _directory(text: str, config: ClusterConfig) -> ClusterDirectory:
 def _check_same_options(
     text: str, opened: OpenCluster, requested: Mapping[str, Any], remembered: Mapping[str, str]
 ) -> None:
-    assert isinstance(opened.backend, BrokerCluster)
+    assert is_broker_cluster(opened.backend)
     check_second_opening(
         text, remembered, opened.backend.given_config, opened.backend.metadata.image.broker_configs
     )

@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 from functools import partial
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, cast
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgspec
 
 from streamlog.backends.local.admin import DirectoryAdmin
-from streamlog.backends.local.consumer import LocalBackend
 from streamlog.client.cluster.brokers import BrokerHandle, Brokers
-from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.cluster.readonly.reader import ClusterReader
 from streamlog.config import ConsumerConfig, ProducerConfig
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+    from pathlib import Path
 
     from streamlog.client.admin import Quotas
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.cluster.readonly.opened_reader import OpenedReader
 
 
@@ -45,6 +44,8 @@ class ReaderAdmin(StoredAdmin):
     _backend: OpenedReader
 
     def path(self) -> Path:
+        from pathlib import Path
+
         return Path(self._backend.given_location)
 
     def summary(self) -> str:
@@ -81,26 +82,8 @@ class ReaderClients:
         self._reader.refuse_write("producing")
 
     def consumer(self, config: ConsumerConfig, on_close: Callable[[Consumer], None]) -> Consumer:
+        from streamlog.backends.local.consumer import LocalBackend
+        from streamlog.backends.local.reader_consumer import ReaderConsumer
+
         config = msgspec.structs.replace(config, enable_auto_commit=False)
         return ReaderConsumer(self._reader, config, on_close, partial(LocalBackend, self._reader))
-
-
-class ReaderConsumer(Consumer):
-    """A consumer of a read-only cluster.
-
-    It reads the partitions given to `assign`. A `group_id` only selects the committed offsets to start from.
-    """
-
-    def subscribe(self, topics: object, **_: object) -> NoReturn:
-        """Raise `ReadOnlyError`, because a read-only cluster cannot join groups. Use `assign` instead."""
-        engine_of(self).check_usable()
-        _backend_of(self).refuse_write("joining a group (use assign() to read without one)")
-
-    def commit(self, *_: object, **__: object) -> NoReturn:
-        """Raise `ReadOnlyError`, because a read-only cluster cannot commit offsets."""
-        engine_of(self).check_usable()
-        _backend_of(self).refuse_write("committing offsets")
-
-
-def _backend_of(consumer: Consumer) -> ClusterReader:
-    return cast(ClusterReader, engine_of(consumer).cluster)

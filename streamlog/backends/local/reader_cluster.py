@@ -13,18 +13,16 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from streamlog import pitfalls
+from streamlog.backends.local.admin import is_broker_cluster
 from streamlog.backends.local.reader_admin import ReaderAdmin, ReaderClients
 from streamlog.client import signatures
 from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.registry import MEMORY, OpenReader, closes_in_thread, identity, registry
-from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.signatures import typed_as
-from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.readonly.opened_reader import OpenedReader
 from streamlog.cluster.readonly.reader import ClusterReader
 from streamlog.config import ClusterConfig
@@ -34,6 +32,8 @@ from streamlog.storage.directory import absolute
 from streamlog.storage.ownership import Owner
 
 if TYPE_CHECKING:
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.cluster.cluster import BrokerCluster
     from streamlog.cluster.readonly.verification import DirectoryReport, ProgressCallback
     from streamlog.core.transaction.transaction import TransactionState
     from streamlog.storage.verification import Dumped
@@ -225,7 +225,7 @@ def open_reader(
 
 
 def acquire_reader(
-    directory: str | Path,
+    directory: str,
     config: ClusterConfig,
     runtime: Runtime | None,
     lock: AbstractContextManager[object],
@@ -234,7 +234,7 @@ def acquire_reader(
 
     The caller holds `lock`, which is the registry's, and later calls `registry.release_reader`.
     """
-    key = identity(str(directory)) or object()
+    key = identity(directory) or object()
     opened = registry.readers.get(key)
     if opened is not None and not opened.backend.closed:
         assert isinstance(opened.backend, ClusterReader)
@@ -255,7 +255,7 @@ def acquire_reader(
             *registry.owners.values(),
         ):
             if (
-                isinstance(owner, BrokerCluster)
+                is_broker_cluster(owner)
                 and identity(owner.directory.location) == key
                 and owner.directory.is_in_place()
             ):
@@ -265,12 +265,12 @@ def acquire_reader(
     owner = find_owner()
     if runtime is None and owner is not None:
         runtime = owner.runtime
-    reader = ClusterReader(Path(directory), config, find_owner, lock, runtime)
+    reader = ClusterReader(directory, config, find_owner, lock, runtime)
     registry.readers[key] = OpenReader(reader)
     return reader
 
 
-def _memory_path(text: str) -> Path:
+def _memory_path(text: str) -> str:
     name = text[len(MEMORY) :]
     if not name:
         raise ConfigError(
@@ -285,4 +285,4 @@ def _memory_path(text: str) -> Path:
         raise NotAStreamlogDirectoryError(
             f"{text} is not open in this process, so there is nothing to read", path=text
         )
-    return Path(opened.backend.directory.location)
+    return opened.backend.directory.location

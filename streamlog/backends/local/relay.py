@@ -13,14 +13,15 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.backends.local.admin import is_broker_cluster
 from streamlog.client.cluster.internals import backend_of, is_shared
-from streamlog.cluster.cluster import BrokerCluster
 from streamlog.errors import StorageError, StreamlogTimeoutError
 from streamlog.runtime import WARNING, Logger, ThreadedRuntime, forks, new_process_lock
 from streamlog.storage.ownership import live_owner, read_owner
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.cluster.cluster import BrokerCluster
     from streamlog.cluster.sharing.frames import Answers
     from streamlog.cluster.sharing.server import Server
     from streamlog.cluster.sharing.transport import Connection
@@ -52,7 +53,7 @@ def answering(cluster: Cluster, handler: Handler) -> Callable[[], None]:
     if is_shared(cluster):
         remove: Callable[[], None] = backend.add_handler(handler)
         return remove
-    is_reachable = isinstance(backend, BrokerCluster) and not backend.directory.in_memory
+    is_reachable = is_broker_cluster(backend) and not backend.directory.in_memory
     if not is_reachable or not isinstance(backend.runtime, ThreadedRuntime):
         return _nothing
     with _lock:

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Final, cast
 
 from msgspec.structs import replace
 
+from streamlog.backends.local.admin import is_broker_cluster
 from streamlog.backends.local.share_logs import read_block
 from streamlog.backends.local.share_membership import LocalShareMembership
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.queues.backend import QueueProgress
 from streamlog.client.queues.job import QueueStatus
 from streamlog.client.retrying import retried
-from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.readonly.share_groups import stored_share_groups
 from streamlog.cluster.share_groups import call, group_names, log_range, start_event
 from streamlog.config.share_config import ShareGroupConfig
@@ -25,6 +25,7 @@ from streamlog.errors import OffsetOutOfRangeError
 from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
+    from streamlog.cluster.cluster import BrokerCluster
     from streamlog.cluster.readonly.reader import ClusterReader
     from streamlog.cluster.share_groups import Brokers
     from streamlog.cluster.sharing.guest import Guest
@@ -53,7 +54,7 @@ class LocalShareGroups:
         backend = self._backend
         if SHARE_STATE_TOPIC not in backend.topics:
             return []
-        if isinstance(backend, BrokerCluster):
+        if is_broker_cluster(backend):
             return group_names(backend)
         if backend.directory.read_only:
             return [name for name, view in stored_share_groups(backend).items() if view.exists]

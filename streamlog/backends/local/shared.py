@@ -30,13 +30,11 @@ from typing import TYPE_CHECKING, Any, Final, cast, get_args
 
 import msgspec
 
-from streamlog.backends.local.admin import LocalAdmin
+from streamlog.backends.local.admin import LocalAdmin, is_broker_cluster
 from streamlog.backends.local.guest_admin import GuestAdmin, needs_owner
 from streamlog.backends.local.roles import Priority, Role
 from streamlog.client.cluster.registry import identity, registry
-from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.sharing.frames import Terms
-from streamlog.cluster.sharing.host import Host
 from streamlog.cluster.sharing.terms import check_terms, config_of, remembered_of
 from streamlog.config import ProducerConfig
 from streamlog.errors import (
@@ -73,9 +71,11 @@ if TYPE_CHECKING:
     from streamlog.backends.local.backend import WritableBackend
     from streamlog.client.admin import Admin
     from streamlog.client.producing.awaiting import CallersLoop
+    from streamlog.cluster.cluster import BrokerCluster
     from streamlog.cluster.readonly.reader import ClusterReader
     from streamlog.cluster.sharing.guest import Guest
     from streamlog.cluster.sharing.handlers import Handler
+    from streamlog.cluster.sharing.host import Host
     from streamlog.cluster.sharing.transport import Connection, Transport
 
 OPENING_MS_MAX: Final = 60_000
@@ -350,6 +350,9 @@ class SharedDirectory:
             # Guests queue at the socket while the stores are opened.
             listener = _unless_unshareable(lambda: self._transport.listen(self.location))
             undo.insert(0, listener.close)
+            from streamlog.cluster.cluster import BrokerCluster
+            from streamlog.cluster.sharing.host import Host
+
             key = self._key = identity(self.location)
             if key in registry.readers:
                 registry.readers[key].backend.release()
@@ -546,9 +549,7 @@ class SharedDirectory:
         if prefers_brokers:
             backend = self._staying_brokers() or backend
         if backend not in self._admins:
-            self._admins[backend] = (LocalAdmin if isinstance(backend, BrokerCluster) else GuestAdmin)(
-                backend
-            )
+            self._admins[backend] = (LocalAdmin if is_broker_cluster(backend) else GuestAdmin)(backend)
         return self._admins[backend]
 
     def add_handler(self, handler: Handler) -> Callable[[], None]:

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.broker.partitions.reading import corrupt_at, settled_view_of, view_of
 from streamlog.client.cluster.options import topic_overrides
-from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.handles import DEFAULT_BYTES, DEFAULT_JSON, Formats, Handle, K, V
 from streamlog.client.retrying import FAILING_OVER, retried, through_failover
 from streamlog.client.suggestions import check_topic_options
@@ -207,6 +206,8 @@ class Partition(PartitionInfo):
             LeaderNotAvailableError: No leader was elected in time.
             ConfigError: An argument is invalid.
         """
+        from streamlog.client.consuming.offsets import checked_count
+
         checked_count("max_records", max_records)
         if isinstance(offset, bool) or not isinstance(offset, int) or offset < 0:
             raise invalid_argument("offset", offset, "an integer >= 0", allowed="an int >= 0")

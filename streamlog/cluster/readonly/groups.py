@@ -15,7 +15,6 @@ import msgspec
 from streamlog.broker.partitions.log_fold import LogFold, no_pause
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.core.coordinator_partition import coordinator_partition
-from streamlog.core.group.group_machine import GroupMachine
 from streamlog.core.group.group_records import decode_key
 from streamlog.core.group.group_state import GroupLimits, GroupView, Member
 from streamlog.record import OffsetAndMetadata, TopicPartition
@@ -23,6 +22,7 @@ from streamlog.storage import guests
 
 if TYPE_CHECKING:
     from streamlog.cluster.readonly.reader import ClusterReader
+    from streamlog.core.group.group_machine import GroupMachine
 
 
 class StoredGroup(msgspec.Struct, frozen=True):
@@ -58,6 +58,8 @@ class GroupsFold(LogFold):
             return  # a record type that this version does not know
         machine = self.machines.get(decoded.group_id)
         if machine is None:
+            from streamlog.core.group.group_machine import GroupMachine
+
             machine = self.machines[decoded.group_id] = GroupMachine(
                 decoded.group_id, GroupLimits(), "", _no_new_member
             )

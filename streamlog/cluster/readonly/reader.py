@@ -28,7 +28,6 @@ import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import cached_property, partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
 import msgspec
@@ -36,7 +35,6 @@ import msgspec
 from streamlog.broker.metrics.counters import RequestTimes
 from streamlog.broker.metrics.topic_meters import TopicMeters
 from streamlog.broker.partitions.partition import Partition, state_of
-from streamlog.cluster.readonly.backup import backup_environments
 from streamlog.cluster.readonly.groups import StoredGroups
 from streamlog.cluster.readonly.high_watermark import replicated_end
 from streamlog.cluster.readonly.partitions import (
@@ -66,10 +64,12 @@ from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import Snapshot
 from streamlog.storage.ownership import Owner, live_owner
-from streamlog.storage.verification import Dumped, dump_slices
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.storage.verification import Dumped
 
 TOPIC_METRICS: Final = "kafka.server:type=BrokerTopicMetrics,name="
 ATTEMPTS_MAX: Final = 20
@@ -89,7 +89,7 @@ class ClusterReader:
 
     def __init__(
         self,
-        directory: Path | ClusterDirectory,
+        directory: str | Path | ClusterDirectory,
         config: ClusterConfig,
         find_owner: Callable[[], BrokerCluster | None],
         opening_lock: AbstractContextManager[object],
@@ -265,7 +265,7 @@ class ClusterReader:
 
     def owner(self) -> Owner | None:
         """Return the directory's current owner, or None."""
-        return live_owner(self.directory.path)
+        return live_owner(self.directory.location)
 
     def owner_incarnation(self) -> str | None:
         """Return the live owner's incarnation, "" if it is unknown, or None if there is no owner.
@@ -515,6 +515,8 @@ class ClusterReader:
 
     def dump(self, topic: str, number: int, start_offset: int, end_offset: int | None) -> Iterator[Dumped]:
         """Yield a partition's batches that end in [start_offset, end_offset), including corrupt ones."""
+        from streamlog.storage.verification import dump_slices
+
         partition = self.partition(topic, number)
 
         def next_slice(stores: Stores) -> list[Dumped]:
@@ -536,6 +538,8 @@ class ClusterReader:
 
     def backup(self, path: Path) -> None:
         """Copy the cluster into a new directory. The owner can keep writing."""
+        from streamlog.cluster.readonly.backup import backup_environments
+
         self.check_usable()
 
         def copy(stores: Stores) -> None:

@@ -64,7 +64,7 @@ class GuestReader(ClusterReader):
 
     def __init__(self, stores: ClusterReader, config: ClusterConfig, runtime: Runtime) -> None:
         """Create the reader. `stores` is the process's reader of the directory."""
-        super().__init__(stores.directory.path, config, lambda: None, runtime.lock(), runtime)
+        super().__init__(stores.directory.location, config, lambda: None, runtime.lock(), runtime)
         self.directory.read_only = False
         self._shared = stores
         self._watermarks: dict[int, tuple[int, int]] = {}

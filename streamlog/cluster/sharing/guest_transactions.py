@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.broker.partitions.producer_states import intact_headers
 from streamlog.broker.requests import api
 from streamlog.cluster.coordinator_client import ReplicationStartedError, retry_coordinator
 from streamlog.errors import StreamlogError, TransactionAbortableError
@@ -129,6 +128,8 @@ class GuestTransactions:
         ]
 
     def _find(self, topic: str, number: int, batch: Batch) -> api.Produced | None:
+        from streamlog.broker.partitions.producer_states import intact_headers
+
         epoch, log_ends = self._committing.get(batch.producer_id, (-1, {}))
         if epoch != batch.producer_epoch or not log_ends:
             return None

@@ -15,7 +15,6 @@ import pytest
 
 import streamlog
 import streamlog.aio
-from streamlog.backends.local import shared
 from streamlog.backends.local.opening import (
     discard_if_unused,
     open_as_owner,
@@ -133,7 +132,7 @@ def test_failed_takeover_reports_its_cause_and_releases_the_lock(directory, monk
         raise CorruptStoreError("the store is unreadable")
 
     with monkeypatch.context() as patch:
-        patch.setattr(shared, "BrokerCluster", fail)
+        patch.setattr("streamlog.cluster.cluster.BrokerCluster", fail)
         owner.close()
         with pytest.raises(CorruptStoreError, match="unreadable"):
             producer.send("t", b"failed").result()
@@ -312,6 +311,22 @@ def test_exclusive_cluster_imports_nothing_for_sharing(tmp_path):
         [sys.executable, "-c", program, tmp_path], capture_output=True, text=True, check=True
     )
     assert done.stdout == "[]\n"
+
+
+@pytest.mark.parametrize("is_guest", [False, True])
+def test_program_that_only_writes_imports_no_unused_engine(directory, is_guest):
+    program = """if True:
+        import sys, streamlog
+        with streamlog.open(sys.argv[1], shared=True, sync="off") as cluster:
+            cluster.create_topic("t", partitions=2).write(b"x")
+        print(*sys.modules)
+    """
+    unused = ["broker.replication", "client.consuming", "core.group.group_machine", "storage.verification"]
+    if is_guest:
+        directory.owner()
+        unused += ["broker.broker", "cluster.cluster", "cluster.sharing.host"]
+    loaded = subprocess.check_output([sys.executable, "-c", program, directory.path], text=True).split()
+    assert [name for name in unused if f"streamlog.{name}" in loaded] == []
 
 
 def test_closing_disconnects_queued_openers_although_a_child_shares_the_socket(tmp_path):
