@@ -25,7 +25,7 @@ PAUSE_SECONDS = 0.003
 ROUND_SECONDS = 0.2
 
 
-def _compile_slow_disk(directory: Path) -> None:
+def compile_slow_disk(directory: Path) -> None:
     if sys.platform != "linux" or not shutil.which("cc"):
         raise UnavailableError("the slow disk needs Linux and a C compiler")
     source = Path(__file__).with_name("slow_disk.c")
@@ -38,7 +38,7 @@ def _writers(cell: Cell, route: str) -> Iterator[Any]:
 
     environment = {}
     if cell.params.get("is_slow"):
-        environment["LD_PRELOAD"] = str(cell.shared("slow-disk", _compile_slow_disk) / "slow_disk.so")
+        environment["LD_PRELOAD"] = str(cell.shared("slow-disk", compile_slow_disk) / "slow_disk.so")
     with sharing.Run(cell.directory, environment) as run:
         writers = sharing.Writers(run, route, cell.sync, "single", cell.params.get("processes", 1))
         # Warm up until the journal and SQLite's WAL have stopped growing.
