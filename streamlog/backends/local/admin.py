@@ -5,11 +5,11 @@ Most modules are imported on first use, to keep `import streamlog` fast.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.backends.local.kinds import is_broker_cluster
 from streamlog.client.cluster.brokers import BrokerHandle, Brokers
 from streamlog.client.cluster.internals import backend_of, is_shared
 from streamlog.client.cluster.options import checked_assignment, different_options
@@ -18,8 +18,6 @@ from streamlog.errors import UnsupportedOperationError
 
 if TYPE_CHECKING:
     from pathlib import Path
-
-    from typing_extensions import TypeIs
 
     from streamlog.broker.replication.network import Network
     from streamlog.client.admin import BrokerControl, Quotas
@@ -34,11 +32,6 @@ if TYPE_CHECKING:
 
 LISTENER: Final = "streamlog.wire.server.listener"
 """The listener is independent of the backends, so it is imported by name on first use, like a plug-in."""
-
-
-def is_broker_cluster(backend: object) -> TypeIs[BrokerCluster]:
-    """Return whether a backend runs brokers, without importing them into a process that has none."""
-    return isinstance(backend, getattr(sys.modules.get("streamlog.cluster.cluster"), "BrokerCluster", ()))
 
 
 def brokers_of(cluster: Cluster) -> BrokerCluster:

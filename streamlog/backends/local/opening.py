@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.backends.local.admin import LocalAdmin, is_broker_cluster
+from streamlog.backends.local.admin import LocalAdmin
 from streamlog.backends.local.clients import LocalClients
+from streamlog.backends.local.kinds import is_broker_cluster
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.internals import backend_of, is_shared, stop_queries
 from streamlog.client.cluster.registry import MEMORY, OpenCluster, identity, registry

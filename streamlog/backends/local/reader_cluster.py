@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from streamlog import pitfalls
-from streamlog.backends.local.admin import is_broker_cluster
+from streamlog.backends.local.kinds import is_broker_cluster
 from streamlog.backends.local.reader_admin import ReaderAdmin, ReaderClients
 from streamlog.client import signatures
 from streamlog.client.cluster.clients import OpenConsumers, OpenProducers

@@ -13,7 +13,7 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.backends.local.admin import is_broker_cluster
+from streamlog.backends.local.kinds import is_broker_cluster
 from streamlog.client.cluster.internals import backend_of, is_shared
 from streamlog.errors import StorageError, StreamlogTimeoutError
 from streamlog.runtime import WARNING, Logger, ThreadedRuntime, forks, new_process_lock

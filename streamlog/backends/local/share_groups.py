@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from msgspec.structs import replace
 
-from streamlog.backends.local.admin import is_broker_cluster
+from streamlog.backends.local.kinds import is_broker_cluster
 from streamlog.backends.local.share_logs import read_block
 from streamlog.backends.local.share_membership import LocalShareMembership
 from streamlog.broker.partitions.reading import settled_view_of

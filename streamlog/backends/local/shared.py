@@ -30,8 +30,9 @@ from typing import TYPE_CHECKING, Any, Final, cast, get_args
 
 import msgspec
 
-from streamlog.backends.local.admin import LocalAdmin, is_broker_cluster
+from streamlog.backends.local.admin import LocalAdmin
 from streamlog.backends.local.guest_admin import GuestAdmin, needs_owner
+from streamlog.backends.local.kinds import is_broker_cluster
 from streamlog.backends.local.roles import Priority, Role
 from streamlog.client.cluster.registry import identity, registry
 from streamlog.cluster.sharing.frames import Terms

@@ -342,7 +342,10 @@ class ClusterReader:
 
     def partition(self, topic: str, number: int) -> ReaderPartition:
         """Return a partition for reading and watching. Raises UnknownTopicOrPartitionError."""
-        image = self.topic(topic)
+        return self.partition_in(self.topic(topic), number)
+
+    def partition_in(self, image: TopicImage, number: int) -> ReaderPartition:
+        """Return a partition of a topic that has just been looked up."""
         log_id = image.partition(number).log_id
         partition = self._partitions.get(log_id)
         if partition is None:

@@ -103,8 +103,9 @@ class GuestReader(ClusterReader):
 
     def partition(self, topic: str, number: int) -> ReaderPartition:
         """Return a partition in its current leader epoch."""
-        partition = super().partition(topic, number)  # this refreshes the image
-        if partition.state.leader_epoch < self._image.partition(topic, number).leader_epoch:
+        image = self.topic(topic)
+        partition = self.partition_in(image, number)
+        if partition.state.leader_epoch < image.partition(number).leader_epoch:
             self.drop_partition(partition)
             return super().partition(topic, number)
         return partition
