@@ -11,7 +11,7 @@ for another to follow. The identity advances only after a success, so every atte
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.broker.requests.api import Produce, Produced, Retrying
 from streamlog.broker.requests.producer_identity import ProducerIdentity
@@ -97,7 +97,7 @@ class Appender:
         backend.advance()
         if not pending.done:
             backend.wait(pending, timeout_ms + DELIVERY_GRACE_MS)
-        produced = pending.result()[0]
+        produced = cast("Produced", pending.result()[0])
         if identity is not None and (failure is None or produced.error is None):
             self._return_identity(identity, produced)
         return produced

@@ -14,6 +14,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.runtime import call_all, call_in_thread, forks, new_process_lock
 
+# Their fork hooks must precede the registry's, or clearing it could finalize and release the parent's locks.
+from streamlog.storage import env, file_locks, owner_lock  # noqa: F401
+
 if TYPE_CHECKING:
     from streamlog.client.admin import Admin, ClientFactory
     from streamlog.client.backend import Backend, ReadOnlyBackend
