@@ -13,19 +13,24 @@ from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.rows.topology import SourceNode, repartition_topic
 from streamlog.streams.tasks.progress import decode_progress
+from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.watermarks import clock_key
 
 if TYPE_CHECKING:
     from streamlog.streams.program import Program
 
 
+def last_valid_ms(program: Program) -> int:
+    """Return the latest event time that the `max_ahead` of a program's sources allows now."""
+    rules = [node.time_rule for node in program.topology.nodes if isinstance(node, SourceNode)]
+    limits = [rule.max_ahead_ms for rule in rules if rule and rule.max_ahead_ms is not None]
+    return runtime_of(program.cluster).clock.wall_ms() + max(limits) if limits else UNLIMITED
+
+
 def corrected_times(program: Program, replay: Program) -> dict[TopicPartition, OffsetAndMetadata]:
     """Return commits in which each time that `max_ahead` rules out is replaced by the one that a replay has reached."""
-    rules = [node.time_rule for node in replay.topology.nodes if isinstance(node, SourceNode)]
-    limits = [rule.max_ahead_ms for rule in rules if rule and rule.max_ahead_ms is not None]
-    if not limits:
+    if (last_ms := last_valid_ms(replay)) == UNLIMITED:
         return {}
-    last_ms = runtime_of(program.cluster).clock.wall_ms() + max(limits)
     topics = {topic: topic for topic in replay.topology.inputs} | {
         repartition_topic(program.name, name): repartition_topic(replay.name, name)
         for name in replay.topology.move_names

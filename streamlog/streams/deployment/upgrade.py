@@ -151,7 +151,7 @@ def stream_times(
     if not shift_ms and change.was == name:
         return {}
     committed = backend_of(cluster).coordinator.committed(program.name, None)
-    times = _committed_times(cluster, program.name, change.was)
+    times = committed_times(cluster, program.name, change.was)
     if shift_ms:
         times = newest_changes(cluster, program.name, change.was) | times
     times = {partition: max(-1, time + shift_ms) for partition, time in times.items() if time >= 0}
@@ -166,7 +166,7 @@ def stream_times(
     return times if shift_ms else {}
 
 
-def _committed_times(cluster: Cluster, application: str, store: str) -> dict[int, int]:
+def committed_times(cluster: Cluster, application: str, store: str) -> dict[int, int]:
     """Return the stream time of each partition of a store that commits it with the offsets."""
     times: dict[int, int] = {}
     for (_, partition), commit in backend_of(cluster).coordinator.committed(application, None).items():
@@ -188,7 +188,7 @@ def _evicted_starts(program: Program, cluster: Cluster, name: str, change: Store
     windows = program.topology.stores[name][0].windows
     if not isinstance(windows, TimeWindows) or not 0 < change.evicted_ms < windows.keep_ms:
         return {}
-    times = newest_changes(cluster, program.name, change.was) | _committed_times(
+    times = newest_changes(cluster, program.name, change.was) | committed_times(
         cluster, program.name, change.was
     )
     return {number: time - change.evicted_ms for number, time in times.items() if time >= change.evicted_ms}

@@ -40,7 +40,10 @@ _ON_BYTES: Final = re.compile("^byte indices|^'bytes' object")
 class Faults:
     """An application's error policy, its error counters, and the dead letters of the current batch."""
 
-    _late_remedy: str | None = None
+    _late_remedy = (
+        "Increase grace to include late records, or set late='topic' to keep them. With a longer grace, "
+        "app.reset(store, publish=True) recovers the dropped ones"
+    )
     idle_remedy: str | None = None
     future_remedy = (
         "To reject such records, pass max_ahead='5m' to app.stream() and on_error='skip' to Streams. Then call "
@@ -87,10 +90,14 @@ class Faults:
                 f"already {stream_ms} ms"
             )
             remedy = self._late_remedy
-            if stream_ms > runtime_of(self._cluster).clock.wall_ms() + CLOCK_SKEW_MS:
+            if self.is_in_future(stream_ms):
                 message += f" ({format_time(stream_ms)}), because a record had a time in the future"
                 remedy = self.future_remedy
             pitfalls.warn("late-records", self.subject, message, count=count, remedy=remedy)
+
+    def is_in_future(self, stream_ms: int) -> bool:
+        """Return whether a stream time must have come from a wrong clock."""
+        return stream_ms > runtime_of(self._cluster).clock.wall_ms() + CLOCK_SKEW_MS
 
     def finish_run(self) -> None:
         """Log the totals of the messages that were left out."""

@@ -55,7 +55,11 @@ def check_held_results(
                     f"{'unmatched records' if node.meets else 'final results'} that were due at "
                     f"{format_time(due_ms)}, while other partitions have reached {format_time(now_ms)}"
                 )
+                remedy = task.faults.idle_remedy
+                if task.faults.is_in_future(now_ms):
+                    message += (
+                        ". A record had that time in the future, which skip_idle_partitions would spread"
+                    )
+                    remedy = task.faults.future_remedy
                 subject = f"{task.faults.subject}, store {spec.name!r}"
-                pitfalls.warn(
-                    "idle-partition-holds-results", subject, message, count=0, remedy=task.faults.idle_remedy
-                )
+                pitfalls.warn("idle-partition-holds-results", subject, message, count=0, remedy=remedy)

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from copy import copy
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -31,7 +32,7 @@ from streamlog.streams.deployment.acceptance import accept
 from streamlog.streams.deployment.changelog_swap import finish_swap, swap_changelogs
 from streamlog.streams.deployment.comparison import known_manifest, retire, store_changes
 from streamlog.streams.deployment.findings import Kind, refusal
-from streamlog.streams.deployment.future_times import corrected_times
+from streamlog.streams.deployment.future_times import corrected_times, last_valid_ms
 from streamlog.streams.deployment.incomplete_windows import find_cutoff, keep_old_windows
 from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.deployment.manifest import (
@@ -47,7 +48,7 @@ from streamlog.streams.deployment.manifest import (
 from streamlog.streams.deployment.publishing import Publication
 from streamlog.streams.deployment.replay_limits import find_obstacle, rebuilt_together
 from streamlog.streams.deployment.survey import count_records, other_owners, repartition_topics
-from streamlog.streams.deployment.upgrade import stream_times
+from streamlog.streams.deployment.upgrade import committed_times, stream_times
 from streamlog.streams.rows.topology import (
     Node,
     Operate,
@@ -377,6 +378,40 @@ class PartialTopology(Topology):
 
 class ReplayEngine(Engine):
     """An engine that reads up to the application's committed offsets and writes only to internal topics."""
+
+    def is_caught_up(self, ends: dict[TopicPartition, int]) -> bool:
+        """At the end of the input, also close the windows that the application has closed.
+
+        Its stream time can be ahead of the input, as after its grace period has grown. It will not emit those
+        windows again, so their results must be among the rebuilt ones.
+        """
+        if not super().is_caught_up(ends):
+            return False
+        for name, times in self._final_times.items():
+            behind = [
+                task
+                for task in self.tasks.values()
+                if name in task.stores and task.stores[name].now_ms < times.get(task.partition, -1)
+            ]
+            for task in behind:
+                task.stores[name].next_now_ms = times[task.partition]
+            if behind:  # later stores must get these results first
+                return False
+        return True
+
+    @cached_property
+    def _final_times(self) -> dict[str, dict[int, int]]:
+        """The application's valid stream time in each partition of each store that has final results."""
+        application, last_ms = self.program.name.removesuffix(_REBUILD), last_valid_ms(self.program)
+        stores = [node.parents[0].store for node in self.program.topology.nodes if node.kind == "final"]
+        return {
+            store.name: {
+                partition: time_ms
+                for partition, time_ms in committed_times(self.cluster, application, store.name).items()
+                if time_ms <= last_ms
+            }
+            for store in filter(None, stores)
+        }
 
     def _send(self, producer: Any) -> None:
         for task in self.tasks.values():

@@ -76,12 +76,30 @@ def wrong_clock_and_final_results(shop):
     wrong_clock(shop, "final", True)
 
 
-@follows("[late-records]", expires=True)
+@follows("[late-records]", "With a longer grace", expires=True)
 def late_records(shop):
-    late = [("a", {"n": 1000}, START)]
-    send(shop.cluster, "sales", late), shop.run(windowed()), shop.age()
-    send(shop.cluster, "sales", late), shop.run(windowed(grace="1h"))
-    assert latest(shop.cluster, "out") == hourly(shop.sales + late)
+    shop.sell(), shop.sell()
+    late = [("a", {"n": 1000}, START + 2 * HOUR + HOUR // 2)]
+    send(shop.cluster, "sales", late), shop.run(windowed("final")), shop.age()
+    app = shop.run(windowed("final", grace="45m"))
+    rebuild(shop, app, shop.warning("late-records"))
+    for _ in range(2):
+        assert latest(shop.cluster, "out") == hourly(shop.sales[:24] + late)
+        shop.sell(), app.run(stop_at_end=True)
+    assert latest(shop.cluster, "out") == hourly(shop.sales[:32] + late)
+
+
+@follows("[idle-partition-holds-results]", "pass max_ahead=", expires=True)
+def idle_partition_and_a_wrong_clock(shop):
+    shop.sell()
+    send(shop.cluster, "sales", [("a", {"n": 1}, future_ms())]), shop.run(windowed("final")), shop.age()
+    message = shop.warning("idle-partition-holds-results")
+    app = shop.app(
+        windowed("final"), source={"max_ahead": quoted(message, "max_ahead='(.*?)'")}, on_error="skip"
+    )
+    rebuild(shop, app, message.partition("Then")[2])
+    shop.sell(), app.run(stop_at_end=True)
+    assert latest(shop.cluster, "out") == hourly(shop.sales[:-8])
 
 
 @follows("[windows-evicted]")

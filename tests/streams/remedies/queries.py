@@ -226,6 +226,19 @@ def query_with_a_wrong_clock(shop):
     check_hours(shop)
 
 
+@follows("Then run REBUILD")
+def query_with_late_records(shop):
+    shop.sales += (late := [("a", {"n": 1000}, START)])
+    send(shop.cluster, "sales", late)
+    create = f"CREATE OR REPLACE TABLE totals {HOURS} EMIT FINAL"
+    start(shop, create)
+    shop.sql(f"{create.replace('0 SECONDS', '30 MINUTES')}; SELECT * FROM totals")
+    rebuild(shop, shop.warning("late-records"))
+    send(shop.cluster, "sales", [(key, {"n": 1}, START + DAY) for key in KEYS])
+    check_hours(shop)
+    assert not shop.sql("SELECT * FROM totals").warnings
+
+
 @follows("RESUME or TERMINATE it")
 def upstream_paused(shop):
     start(

@@ -167,7 +167,9 @@ class QueryFaults(Faults):
         self.future_remedy = (
             "To reject such records, use CREATE OR REPLACE STREAM ... WITH (max_ahead='5 MINUTES')"
         )
-        self.future_remedy += f". Then run REBUILD {name} to recover the dropped ones" if name else ""
+        recovery = f". Then run REBUILD {name} to recover the dropped ones" if name else ""
+        self.future_remedy += recovery
+        self._late_remedy += recovery
         statement = f"run RESUME {name}" if name else "create a persistent query"
         self.idle_remedy = (
             f"To release them, {statement} WITH (skip_idle_partitions=true); older records that the partition "
