@@ -243,7 +243,11 @@ class KafkaProducer:
         if before is not None and self._is_called_by_loop:
             return before  # `needs_topic` has already checked its age
         validate_topic_name(topic)
-        image, version = self._connection.topic(topic), self._connection.version
+        try:
+            image, version = self._connection.topic(topic), self._connection.version
+        except UnknownTopicOrPartitionError:
+            self._placements.pop(topic, None)  # it may be created again with fewer partitions
+            raise
         if before is not None and before.count == len(image.partitions) and before.version == version:
             before.seen_ms = now_ms
             return before

@@ -101,3 +101,14 @@ def test_sending_does_not_recreate_a_deleted_topic(cluster: Cluster, connected: 
         assert cluster.topics == []
         cluster.create_topic("orders")
         assert producer.send("orders", b"4").result().offset == 0
+
+
+def test_failed_lookup_discards_the_partitions_of_a_deleted_topic(cluster, connected):
+    with connected.producer(max_block_ms=1_000) as producer:
+        backend = backend_of(producer)
+        assert backend.buffer_of("orders").count > 1
+        cluster.delete_topic("orders")
+        with pytest.raises(UnknownTopicOrPartitionError):
+            backend._look_up("orders", 0)
+        cluster.create_topic("orders")
+        assert backend.buffer_of("orders").count == 1
