@@ -35,9 +35,9 @@ def _directory(artifact: str, version: str) -> Path:
     return cache() / f"{artifact.partition('_')[0]}-{version}"
 
 
-def are_fetched(artifact: str) -> bool:
+def are_fetched(artifact: str, version: str = KAFKA_VERSION) -> bool:
     """Return whether the artifact's jars are already cached."""
-    return (_directory(artifact, KAFKA_VERSION) / "FETCHED").exists()
+    return (_directory(artifact, version) / "FETCHED").exists()
 
 
 def require_java(command: str = "java") -> None:

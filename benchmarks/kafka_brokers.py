@@ -2,7 +2,7 @@
 
 The benchmarks start up to three brokers, and most tests in `tests/integration/kafka/` use one. Kafka's jars
 are taken from the directory in STREAMLOG_KAFKA_LIBS, or else downloaded by `benchmarks.jars`. To download
-them in advance, run `python -m benchmarks.kafka_brokers`.
+them in advance, run `python -m benchmarks.kafka_brokers [VERSION]`.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import importlib.util
 import os
 import socket
 import subprocess
+import sys
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -31,13 +32,15 @@ def is_fetched() -> bool:
     return "STREAMLOG_KAFKA_LIBS" in os.environ or jars.are_fetched(ARTIFACT)
 
 
-def kafka_libraries() -> Path:
+def kafka_libraries(version: str = jars.KAFKA_VERSION) -> Path:
     """Return the directory that contains Kafka's jars, downloading them on first use."""
     if importlib.util.find_spec("confluent_kafka") is None:  # Check before downloading or starting anything.
         raise UnavailableError("confluent_kafka is missing: pip install confluent-kafka")
     jars.require_java()
     configured = os.environ.get("STREAMLOG_KAFKA_LIBS")
-    return Path(configured) if configured else jars.fetched(ARTIFACT)
+    return (
+        Path(configured) if configured and version == jars.KAFKA_VERSION else jars.fetched(ARTIFACT, version)
+    )
 
 
 def free_ports(count: int) -> list[int]:
@@ -57,13 +60,14 @@ def kafka_brokers(
     count: int = BROKERS,
     options: Mapping[str, object] | None = None,
     processes: list[subprocess.Popen[bytes]] | None = None,
+    version: str = jars.KAFKA_VERSION,
 ) -> Iterator[str]:
     """Start `count` brokers with a 512 MB heap each, and yield their `bootstrap.servers`.
 
     `options` override Kafka's defaults. In their values, `{port}` and `{controller}` are replaced by each
     broker's ports. The brokers are added to `processes`, for `restart_brokers`.
     """
-    libraries = kafka_libraries()
+    libraries = kafka_libraries(version)
     cluster_id = base64.urlsafe_b64encode(b"streamlog" + os.urandom(7)).decode().rstrip("=")
     free = free_ports(2 * count)
     ports, controllers = free[:count], free[count:]
@@ -148,4 +152,4 @@ def create_kafka_topic(bootstrap: str, name: str, partitions: int = 1, factor: i
 
 
 if __name__ == "__main__":
-    print(kafka_libraries())
+    print(kafka_libraries(*sys.argv[1:2]))

@@ -51,6 +51,21 @@ def remaining_jobs(cluster: Cluster, name: str) -> list[Any]:
     return sorted(jobs, key=lambda job: job.value)
 
 
+def predicted_mirror(source: Cluster | str, target: Cluster, **options: Any) -> Any:
+    """Mirror after a dry run, which must create no topic and report the same. Return the report."""
+
+    def summary(report: Any) -> object:
+        topics = [(topic.name, topic.replicas, topic.left_out) for topic in report.topics]
+        return topics, report.moved, report.left_behind, report.cautions
+
+    before = target.topics
+    plan = streamlog.mirror(source, target, dry_run=True, **options)
+    assert target.topics == before
+    report = streamlog.mirror(source, target, **options)
+    assert summary(plan) == summary(report), (plan, report)
+    return report
+
+
 class Shop:
     """The programs, and their effects outside the cluster."""
 

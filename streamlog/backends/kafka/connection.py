@@ -412,6 +412,19 @@ class Connection:
         if not wait_until(self, lambda: self._is_served(name), self.request_ms):
             raise self._timed_out(f"topic {name!r} was created, but not every partition had a leader")
 
+    def validate_topic(
+        self, name: str, partitions: int, replication_factor: int, config: Mapping[str, str | None]
+    ) -> None:
+        """Raise the error that `create_topic` would get from the brokers, without creating the topic."""
+        wanted = [_admin["NewTopic"](name, partitions, replication_factor, config=dict(config))]
+        self.admin.ask(
+            lambda client: client.create_topics(
+                wanted, validate_only=True, request_timeout=self.request_seconds
+            )[name],
+            f"topic {name!r} cannot be created",
+            topic=name,
+        )
+
     def wait_for_topic(self, name: str, timeout_ms: int, exists: bool = True) -> bool:
         """Wait until every broker knows a topic, or no longer knows it. Return False on timeout."""
         try:
@@ -512,7 +525,9 @@ class Connection:
         return found
 
     @_changes_topics
-    def alter_configs(self, kind: str, name: str, changes: Mapping[str, str | None]) -> None:
+    def alter_configs(
+        self, kind: str, name: str, changes: Mapping[str, str | None], *, validate_only: bool = False
+    ) -> None:
         """Set options of a topic, broker or group (KIP-339). A value of None resets an option."""
         self.check_usable()
         operations = administration.AlterConfigOpType
@@ -531,12 +546,18 @@ class Connection:
         )
 
         def request(client: Any) -> Future[Any]:
-            return only(client.incremental_alter_configs([resource], request_timeout=self.request_seconds))
+            return only(
+                client.incremental_alter_configs(
+                    [resource], validate_only=validate_only, request_timeout=self.request_seconds
+                )
+            )
 
         context = f"the options of {kind.lower()} {name!r} could not be changed"
         # A timeout is not an error here, because another client may have set the same option in the meantime.
         wait_ms = min(SETTLE_MS_MAX, self.request_ms)
-        if kind == "TOPIC":
+        if validate_only:
+            self.admin.ask(request, context)
+        elif kind == "TOPIC":
             self.changes.change(name, request, context)
             wait_for_options(self, name, lambda options: _are_applied(changes, options or {}), wait_ms)
         elif kind == "GROUP":

@@ -28,6 +28,7 @@ from streamlog.errors import (
     StreamlogError,
     UnsupportedOperationError,
 )
+from streamlog.version import VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -38,6 +39,7 @@ T = TypeVar("T")
 CODEC: Final = "streamlog.wire.protocol.codec"
 SCRAM: Final = "streamlog.wire.security.scram"
 """Both are imported as plug-ins, because `wire` is in the same layer."""
+NEEDED_VERSION: Final = "share groups need Apache Kafka 4.4"
 RETRY_MS: Final = 100
 SHARE_KEY_TYPE: Final = 2
 _TLS_OPTIONS: Final = (
@@ -61,6 +63,22 @@ class DirectRequests:
         return self._retried(
             lambda: [_checked(self._call(address, api, version, fields), api) for address in self._brokers()]
         )
+
+    def require_share_groups(self) -> None:
+        """Raise UnsupportedOperationError unless every broker can store a share group's progress."""
+        key = _key_of("DescribeShareGroupOffsets")
+        for found in self.ask_brokers(
+            "ApiVersions", 3, client_software_name="streamlog", client_software_version=VERSION
+        ):
+            if not any(api["api_key"] == key and api["max_version"] >= 1 for api in found["api_keys"]):
+                raise UnsupportedOperationError(f"the brokers are too old; {NEEDED_VERSION}")
+            levels = {
+                feature["name"]: feature["max_version_level"] for feature in found["finalized_features"]
+            }
+            if "metadata.version" in levels and not levels.get("share.version"):  # as after an upgrade
+                raise UnsupportedOperationError(
+                    "share groups are turned off; run kafka-features.sh upgrade --feature share.version=1"
+                )
 
     def ask_coordinator(self, group_id: str, api: str, version: int, /, **fields: Any) -> Any:
         """Return the part of the response that concerns the group."""
@@ -134,7 +152,7 @@ class DirectRequests:
                 }
                 if served.get(_key_of(api), -1) < version:
                     raise UnsupportedOperationError(
-                        f"the broker at {broker} lacks {api} version {version}; share groups need Apache Kafka 4.4"
+                        f"the broker at {broker} lacks {api} version {version}; {NEEDED_VERSION}"
                     )
                 if protocol.startswith("SASL"):
                     self._authenticate(link)

@@ -30,19 +30,19 @@ class _OfOneProcess:
             self._add_reference(self)  # a reference from a Python object would be released at exit
 
 
-class AdminClient(_OfOneProcess, admin.AdminClient):
+class AdminClient(_OfOneProcess, admin.AdminClient):  # type: ignore[misc]
     """An admin client."""
 
 
-class Consumer(_OfOneProcess, cimpl.Consumer):
+class Consumer(_OfOneProcess, cimpl.Consumer):  # type: ignore[misc]
     """A consumer."""
 
 
-class Producer(_OfOneProcess, cimpl.Producer):
+class Producer(_OfOneProcess, cimpl.Producer):  # type: ignore[misc]
     """A producer."""
 
 
 if hasattr(cimpl, "ShareConsumer"):
 
-    class ShareConsumer(_OfOneProcess, cimpl.ShareConsumer):
+    class ShareConsumer(_OfOneProcess, cimpl.ShareConsumer):  # type: ignore[misc]
         """A share consumer, which needs confluent-kafka 2.16."""

@@ -94,7 +94,7 @@ def wait_for_options(
     try:
         return wait_until(connection, have_caught_up, timeout_ms) or not behind & unconfirmed.keys()
     finally:
-        client = None  # a traceback must not keep the client alive; see `Admin.ask_all`
+        client = None  # type: ignore[assignment]  # a traceback must not keep the client alive; see `Admin.ask_all`
 
 
 def _dead(connection: Connection, nodes: list[Any]) -> list[int]:

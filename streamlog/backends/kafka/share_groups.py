@@ -18,17 +18,24 @@ import confluent_kafka
 from msgspec.structs import replace
 
 from streamlog.backends.kafka.connection import GROUP_SOURCE, LOGGER, Connection
-from streamlog.backends.kafka.direct_requests import DirectRequests
+from streamlog.backends.kafka.direct_requests import NEEDED_VERSION, DirectRequests
 from streamlog.backends.kafka.share_copies import retries_of
 from streamlog.backends.kafka.share_membership import KafkaShareMembership
 from streamlog.backends.kafka.share_pool import SharePool
 from streamlog.backends.kafka.share_progress import ShareProgress
+from streamlog.client.cluster.derived_topics import missing_brokers
 from streamlog.client.queues.job import Job, QueueStatus
 from streamlog.client.scheduling.index import find_topic
 from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
 from streamlog.core.group.group_events import DeleteGroup
 from streamlog.core.share.share_events import ACCEPT
-from streamlog.errors import ConfigError, GroupIdNotFoundError, NonEmptyGroupError, UnsupportedOperationError
+from streamlog.errors import (
+    ConfigError,
+    GroupIdNotFoundError,
+    InvalidRequestError,
+    NonEmptyGroupError,
+    UnsupportedOperationError,
+)
 from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger, new_process_lock
 
@@ -43,6 +50,8 @@ if TYPE_CHECKING:
 LIMIT: Final = ShareGroupConfig.DOTTED["delivery_count_limit"]
 DEAD_LETTERS: Final = ShareGroupConfig.DOTTED["dead_letters"]
 DELETE_FINISHED: Final = ShareGroupConfig.DOTTED["delete_finished"]
+STATE_TOPIC: Final = "__share_group_state"
+STATE_OPTIONS: Final = "share.coordinator.state.topic"
 WORKER_RECORDS_MAX: Final = 32
 """The size of a worker's fetch, which the broker rounds up to whole batches."""
 
@@ -60,6 +69,7 @@ class KafkaShareGroups:
         """Kafka does not list a group until its first member joins."""
         self._delete_finished: dict[str, str] = {}
         self._attempts: dict[str, int] = {}
+        self._is_supported = False
 
     @property
     def _connection(self) -> Connection:
@@ -79,7 +89,10 @@ class KafkaShareGroups:
                 f"confluent-kafka {confluent_kafka.__version__} has no share consumer; "
                 "run pip install 'confluent-kafka>=2.16'"
             )
-        return self._connection.configs("GROUP", group_id)
+        try:
+            return self._connection.configs("GROUP", group_id)
+        except InvalidRequestError as error:  # groups have no options before Kafka 4.0
+            raise UnsupportedOperationError(f"the brokers are too old; {NEEDED_VERSION}") from error
 
     def _own_options(self, group_id: str) -> dict[str, str]:
         return {
@@ -105,6 +118,8 @@ class KafkaShareGroups:
         topics: tuple[str, ...],
         changes: Mapping[str, str | None],
         defaults: Mapping[str, str],
+        *,
+        validate_only: bool = False,
     ) -> None:
         if group_id in self._connection.coordinator.names():
             raise GroupIdNotFoundError(
@@ -113,22 +128,41 @@ class KafkaShareGroups:
             )
         before = self.config(group_id)
         own = self._own_options(group_id)
-        self._declared.add(group_id)
-        if DELETE_FINISHED in changes:
-            self._delete_finished[group_id] = changes[DELETE_FINISHED] or "false"
+        if not validate_only:
+            self._declared.add(group_id)
+            if DELETE_FINISHED in changes:
+                self._delete_finished[group_id] = changes[DELETE_FINISHED] or "false"
         wanted = {**own, **{name: value for name, value in changes.items() if name != DELETE_FINISHED}}
         wanted |= {name: value for name, value in defaults.items() if wanted.get(name) is None}
         if LIMIT in changes or DEAD_LETTERS in changes or (wanted != own and LIMIT not in own):
             limit = changes.get(LIMIT, before.delivery_count_limit) or ShareGroupConfig().delivery_count_limit
             wanted[LIMIT] = str(int(limit) + 1)
+        different = {name: value for name, value in wanted.items() if value != own.get(name)}
         try:
-            different = {name: value for name, value in wanted.items() if value != own.get(name)}
-            self._connection.alter_configs("GROUP", group_id, different)
+            self._connection.alter_configs("GROUP", group_id, different, validate_only=validate_only)
         except ConfigError as error:
-            if LIMIT not in str(error):
+            if (name := next((name for name in different if name in str(error)), None)) is None:
                 raise
-            message = f"{error} The brokers must allow delivery_count_limit + 1"
-            raise ConfigError(message, option="delivery_count_limit", value=changes.get(LIMIT)) from error
+            raise self._rejection(group_id, name, changes.get(name), error) from error
+
+    def _rejection(self, group_id: str, name: str, value: str | None, error: ConfigError) -> ConfigError:
+        """Add the Kafka version or the brokers' settings that a rejected option needs to its error."""
+        message, bounded = str(error).rstrip("."), name.removeprefix("share.")
+        if name not in self._options(group_id):
+            message += f"; {NEEDED_VERSION}"
+        elif name == LIMIT or (value or "").isdecimal():
+            needed = "delivery_count_limit + 1" if name == LIMIT else "it"
+            message += f". The brokers must allow {needed} with group.share.min.{bounded} and group.share.max.{bounded}"
+        option = next((option for option, dotted in ShareGroupConfig.DOTTED.items() if dotted == name), name)
+        return ConfigError(message, option=option, value=value)
+
+    def check_support(self) -> None:
+        """Raise UnsupportedOperationError with the version or setting that the brokers need for share groups."""
+        if not self._is_supported:
+            DirectRequests(self._connection).require_share_groups()
+            if problem := missing_brokers(self._cluster, STATE_TOPIC, STATE_OPTIONS):
+                raise UnsupportedOperationError(problem)
+            self._is_supported = True
 
     def allow_attempts(self, group_id: str, count: int) -> None:
         self._attempts[group_id] = count
@@ -242,6 +276,8 @@ class KafkaShareGroups:
         return KafkaShareMembership(pool, is_worker, is_empty, partial(self._leave, key))
 
     def _warn_of_missing_topics(self, pool: SharePool) -> None:
+        if problem := missing_brokers(self._cluster, STATE_TOPIC, STATE_OPTIONS):
+            pool.log.warn("missing brokers", "no job can be delivered: %s", problem)
         for topic in pool.topics:
             if find_topic(self._cluster, topic) is None:
                 message = "subscribed to %r, which does not exist; jobs will arrive once it is created"

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from streamlog.backends.connecting import check_location, directory_of
 from streamlog.backends.local.opening import open_for_command
 from streamlog.backends.remote import KAFKA
-from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_sync
+from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_sync, whole
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.following import FollowedTopics
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
@@ -68,6 +68,12 @@ def add_parser(commands: Commands) -> None:
     parser.add_argument("--no-groups", action="store_true", help="do not copy consumer groups and queues")
     parser.add_argument("--follow", "-f", action="store_true", help="keep copying new data until Ctrl-C")
     parser.add_argument("--dry-run", action="store_true", help="show what would be copied without copying it")
+    parser.add_argument(
+        "--replication-factor",
+        type=whole(1),
+        metavar="N",
+        help="replication factor of new copies (default: that of the target's own topics, or the source's if higher)",
+    )
     for side in ("source", "target"):
         parser.add_argument(
             f"--{side}-config",
@@ -89,11 +95,17 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         open_source(arguments.source, **source_options) as source,
         _opened_target(arguments, target_options) as target,
         Interrupts() as interrupts,
-        Mirror(source, target, arguments.topics, groups=groups, follow=arguments.follow) as mirror,
+        Mirror(
+            source,
+            target,
+            arguments.topics,
+            groups=groups,
+            follow=arguments.follow,
+            replication_factor=arguments.replication_factor,
+        ) as mirror,
     ):
         if arguments.dry_run:
-            mirror.check()
-            report = mirror.report()
+            report = mirror.predict()
         else:
             report = _copy(mirror, source, target, arguments, interrupts, terminal)
         if interrupts.requested is not None and not arguments.dry_run:
@@ -180,6 +192,7 @@ def _print_report(report: MirrorReport, arguments: argparse.Namespace, terminal:
                     {
                         "name": topic.name,
                         "partitions": topic.partitions,
+                        "replication_factor": topic.replicas,
                         "new": topic.is_new,
                         "partitions_added": topic.lacking,
                         "offsets": topic.offsets,
@@ -191,6 +204,7 @@ def _print_report(report: MirrorReport, arguments: argparse.Namespace, terminal:
                 "groups": {name: _listed(offsets.items()) for name, offsets in report.groups.items()},
                 "moved": report.moved,
                 "left_behind": report.left_behind,
+                "cautions": report.cautions,
             }
         )
         return
@@ -202,8 +216,17 @@ def _print_report(report: MirrorReport, arguments: argparse.Namespace, terminal:
                 f"streamlog: {topic.name} grows by {plural(topic.lacking, 'partition')} in the target"
             )
     if arguments.dry_run:
-        rows = [(topic.name, topic.partitions, topic.is_new, topic.offsets) for topic in report.topics]
-        terminal.table(("topic", "partitions", "new", "offsets to copy"), rows)
+        rows = [
+            (
+                topic.name,
+                topic.partitions,
+                topic.is_new,
+                topic.offsets,
+                topic.replicas if topic.replicas > 0 else "default",
+            )
+            for topic in report.topics
+        ]
+        terminal.table(("topic", "partitions", "new", "offsets to copy", "replicas"), rows)
         offsets = plural(sum(topic.offsets for topic in report.topics), "record")
         terminal.note(f"would copy up to {offsets} from {plural(len(report.topics), 'topic')}")
     else:
@@ -212,6 +235,8 @@ def _print_report(report: MirrorReport, arguments: argparse.Namespace, terminal:
             f"copied {plural(report.records, 'record')} from {plural(len(report.topics), 'topic')}{moved} to "
             f"{arguments.target}"
         )
+    for caution in report.cautions:
+        terminal.note(f"streamlog: {caution}")
     for heading, items in (("moves with the topics:", report.moved), ("stays behind:", report.left_behind)):
         if items:
             terminal.note(heading)

@@ -18,6 +18,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
+from streamlog.client.cluster.internals import backend_of, is_remote
 from streamlog.errors import (
     AuthorizationError,
     ConfigError,
@@ -54,6 +55,34 @@ def readable_config(cluster: Cluster, topic: str) -> dict[str, str]:
         return cluster.topic(topic).config
     except TopicAuthorizationError:
         return {}
+
+
+def readable_broker_config(cluster: Cluster) -> dict[str, str]:
+    """Return the options of the brokers, or an empty dict if the user may not read them."""
+    try:
+        return cluster.config
+    except AuthorizationError:
+        return {}
+
+
+def missing_brokers(cluster: Cluster, topic: str, prefix: str) -> str:
+    """Return why Kafka cannot create the topic of one of its coordinators, or an empty string if it can.
+
+    `prefix` is that of the brokers' options for the topic.
+    """
+    if not is_remote(cluster) or topic in backend_of(cluster).topics:
+        return ""
+    config, brokers = readable_broker_config(cluster), len(cluster.brokers)
+    factor = int(config.get(f"{prefix}.replication.factor", 1))
+    is_listener = (
+        "background.threads" not in config
+    )  # streamlog's own server reports a factor, but ignores it
+    if factor <= brokers or is_listener:
+        return ""
+    return (
+        f"{topic} needs {factor} brokers, and the cluster has {brokers}; set {prefix}.replication.factor "
+        f"and {prefix}.min.isr to at most {brokers} on the brokers"
+    )
 
 
 class DerivedTopics:
@@ -224,10 +253,7 @@ class DerivedTopics:
 
     @cached_property
     def _broker_config(self) -> dict[str, str]:
-        try:
-            return self._cluster.config
-        except AuthorizationError:
-            return {}
+        return readable_broker_config(self._cluster)
 
 
 def _items(value: str) -> set[str]:

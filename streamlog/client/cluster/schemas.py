@@ -43,6 +43,11 @@ class HasSchemas:
         return self._schemas
 
 
+def has_remote_registry(cluster: Cluster) -> bool:
+    """Return whether the cluster was opened with `schema_registry_url`."""
+    return cluster._has_remote_schemas
+
+
 def may_have_schemas(cluster: Cluster) -> bool:
     """Return false if no record can have a registered schema. This sends no request and imports nothing."""
     backend = backend_of(cluster)

@@ -12,13 +12,14 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import takewhile
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 from zlib import crc32
 
 import msgspec
 from msgspec.structs import replace
 
 from streamlog import errors, pitfalls
+from streamlog.client.cluster.derived_topics import readable_broker_config
 from streamlog.client.cluster.internals import admin_of, backend_of, is_remote
 from streamlog.client.queues.backend import QueueProgress, Span
 from streamlog.client.scheduling import stored
@@ -29,10 +30,13 @@ from streamlog.connectors.running.committed_records import read_records
 from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
+    from streamlog.backends.kafka.share_groups import KafkaShareGroups
     from streamlog.client.producing.producer import Producer
     from streamlog.connectors.mirror.mirror_copies import Copies
     from streamlog.record import TopicPartition
 
+LONGEST_LOCK: Final = "group.share.max.record.lock.duration.ms"
+_HAS_WORKERS: Final = "its progress is not copied, because it has workers on the target"
 _REJECTIONS: Final = (
     errors.AuthorizationError,
     errors.GroupIdNotFoundError,
@@ -61,6 +65,7 @@ class Queues:
     Attributes:
         moved: The names of the groups that read a mirrored topic.
         notes: Descriptions of what stays behind, without duplicates.
+        cautions: Descriptions of how the moved groups behave differently on the target.
     """
 
     def __init__(self, copies: Copies, selection: Wanted) -> None:
@@ -68,6 +73,8 @@ class Queues:
         self._source, self._target = (
             admin_of(side).share_groups() for side in (copies.source, copies.target)
         )
+        self._kafka = cast("KafkaShareGroups", self._target) if is_remote(copies.target) else None
+        self.cautions: list[str] = []
         self.moved: set[str] = set()
         self.notes: dict[str, None] = {}
 
@@ -93,22 +100,41 @@ class Queues:
                     )
                 if config.dead_letters in set(self._copies.source.topics) - {tp.topic for tp in places}:
                     self.notes[f"queue {name!r}: its dead letters in {config.dead_letters}"] = None
-                if not is_remote(self._copies.target):
-                    continue
-                if config.delete_finished:
-                    self.notes[f"queue {name!r}: delete_finished, which each worker must pass on Kafka"] = (
-                        None
-                    )
-                if count := sum(self._count_finished(place, own) for place, own in progress.items()):
-                    self._warn(
-                        name,
-                        f"{plural(count, 'finished job')} will run again, because Kafka resumes at "
-                        "the first unfinished job of each partition",
-                    )
-                if any(span.deliveries for own in progress.values() for span in own.unfinished):
-                    self.notes[f"queue {name!r}: the attempt counts and retry delays of unfinished jobs"] = (
-                        None
-                    )
+                if name in self._target.names() and self._target.status(name, None).members:
+                    self.notes[f"queue {name!r}: {_HAS_WORKERS}"] = None
+                if self._kafka is not None:
+                    self._check_jobs(name, progress)
+                    self._check_options(self._kafka, name)
+
+    def _check_jobs(self, name: str, progress: Mapping[Place, QueueProgress]) -> None:
+        if count := sum(self._count_finished(place, own) for place, own in progress.items()):
+            self._warn(
+                name,
+                f"{plural(count, 'finished job')} will run again, because Kafka resumes at "
+                "the first unfinished job of each partition",
+            )
+        if any(span.deliveries for own in progress.values() for span in own.unfinished):
+            self.notes[f"queue {name!r}: the attempt counts and retry delays of unfinished jobs"] = None
+
+    def _check_options(self, kafka: KafkaShareGroups, name: str) -> None:
+        if self._source.config(name).delete_finished:
+            self.notes[f"queue {name!r}: delete_finished, which each worker must pass on Kafka"] = None
+        config = kafka.config(name)
+        lock_ms = config.record_lock_duration_ms
+        for option, value in sorted(self._source.options(name).items()):
+            with self._unless_invalid(name, option, value):
+                kafka.declare(name, (), {option: value}, {}, validate_only=True)
+                if option == config.DOTTED["record_lock_duration_ms"]:
+                    lock_ms = int(value)
+        if not is_remote(
+            self._copies.source
+        ):  # its workers renew their locks, and job durations are not stored
+            longest = readable_broker_config(self._copies.target).get(LONGEST_LOCK)
+            self.cautions.append(
+                f"queue {name!r}: Kafka cannot renew its locks of {lock_ms} ms, so a job that takes more than two "
+                f"thirds of that can run again; record_lock_duration_ms can be raised to {LONGEST_LOCK}"
+                + (f"={longest}" if longest else "")
+            )
 
     def copy(self, producer: Producer, places: Mapping[TopicPartition, Place]) -> None:
         """Copy whatever has changed in the source."""
@@ -130,6 +156,8 @@ class Queues:
                 if progress := {
                     places[tp]: own for tp, own in self._source.progress(name).items() if tp in places
                 }:
+                    if self._kafka is not None:
+                        self._kafka.check_support()
                     self.moved.add(name)
                     yield name, progress
 
@@ -138,14 +166,25 @@ class Queues:
         try:
             yield
         except errors.NonEmptyGroupError:
-            self._warn(name, "its progress was not copied, because it has workers on the target")
+            self._warn(name, _HAS_WORKERS)
         except _REJECTIONS as error:
             self.moved.discard(name)
-            self._warn(name, f"it cannot be moved: {error}")
+            self._warn(
+                name,
+                f"it cannot be moved: {error}",
+                "Correct that and mirror again, or keep its workers on the source",
+            )
 
-    def _warn(self, name: str, message: str) -> None:
+    @contextmanager
+    def _unless_invalid(self, name: str, option: str, value: str | None) -> Iterator[None]:
+        try:
+            yield
+        except errors.ConfigError as error:
+            self.notes[f"queue {name!r}: {option}={value}, which the target rejects: {error}"] = None
+
+    def _warn(self, name: str, message: str, remedy: str | None = None) -> None:
         self.notes[f"queue {name!r}: {message}"] = None
-        pitfalls.warn("mirror-repeats-jobs", f"queue {name!r}", message, count=0)
+        pitfalls.warn("mirror-repeats-jobs", f"queue {name!r}", message, count=0, remedy=remedy)
 
     def _count_finished(self, place: Place, progress: QueueProgress) -> int:
         """Count the finished jobs after the first unfinished one."""
@@ -164,11 +203,9 @@ class Queues:
             slot, value = (place, option.encode()), options.get(option)
             checksum = None if value is None else crc32(value.encode())
             if checksum != known.get(slot):
-                try:
+                with self._unless_invalid(name, option, value):
                     self._target.declare(name, (), {option: value}, {})
                     applied[slot] = checksum
-                except errors.ConfigError:
-                    self.notes[f"queue {name!r}: {option}={value}, which the target rejects"] = None
         if applied:
             positions.store_checksums(producer, scope, applied)
 

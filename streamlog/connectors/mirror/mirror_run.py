@@ -42,12 +42,11 @@ from streamlog.connectors.mirror.mirror_retention import synchronized_options
 from streamlog.connectors.mirror.mirror_schemas import Schemas
 from streamlog.connectors.mirror.mirror_state import copy_state, stored_states
 from streamlog.connectors.mirror.mirror_summary import summarize
+from streamlog.connectors.mirror.mirror_target import TopicPlanner
 from streamlog.connectors.mirror.mirror_topics import (
     MirroredTopic,
     Wanted,
-    applicable_options,
     apply_option_changes,
-    create_copy,
     describe_topics,
     require_not_recreated,
     select_names,
@@ -65,6 +64,7 @@ from streamlog.errors import (
 )
 from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
+from streamlog.runtime import WARNING, Logger
 from streamlog.streams.deployment.moving import applications
 
 if TYPE_CHECKING:
@@ -106,6 +106,7 @@ class MirrorReport(msgspec.Struct, frozen=True):
         groups: The committed offsets that were moved in the target, by group.
         moved: Descriptions of the applications, queries, connectors, queues and schemas that move with the topics.
         left_behind: Descriptions of what is not copied, such as state stores and options that the target lacks.
+        cautions: Descriptions of what moves but behaves differently on the target, such as the locks of long jobs.
     """
 
     topics: tuple[MirroredTopic, ...]
@@ -114,6 +115,7 @@ class MirrorReport(msgspec.Struct, frozen=True):
     groups: dict[str, dict[TopicPartition, int]]
     moved: tuple[str, ...] = ()
     left_behind: tuple[str, ...] = ()
+    cautions: tuple[str, ...] = ()
 
 
 class Mirror:
@@ -130,6 +132,7 @@ class Mirror:
         *,
         groups: Wanted = None,
         follow: bool = False,
+        replication_factor: int | None = None,
     ) -> None:
         """Inspect both clusters without writing to either.
 
@@ -148,6 +151,7 @@ class Mirror:
         self._offsets = GroupOffsets(self._copies, groups)
         self._queues = Queues(self._copies, groups)
         self._schemas = Schemas(self._copies)
+        self._planner = TopicPlanner(self._copies, replication_factor)
         self._planned_ends: dict[TopicPartition, int] = {}
         self._consumer: Consumer | None = None
         self._producer: Producer | None = None
@@ -203,7 +207,7 @@ class Mirror:
             )
 
     def _with_plan(self, topic: MirroredTopic, consumer: Consumer) -> MirroredTopic:
-        """Return `topic` with the number of offsets to copy and the options that will be omitted."""
+        """Return `topic` with the number of offsets to copy, and with the plan for its copy."""
         offsets = 0
         partitions = [place.tp for place in topic.places]
         log_starts, log_ends = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
@@ -212,8 +216,7 @@ class Mirror:
             newest = self._positions.newest(place)
             start = log_starts[place.tp] if newest is None else max(log_starts[place.tp], newest.source)
             offsets += max(0, log_ends[place.tp] - start)
-        left_out = applicable_options(self._target, topic.options, topic.replicas)[1] if topic.is_new else ()
-        return msgspec.structs.replace(topic, offsets=offsets, left_out=tuple(left_out))
+        return msgspec.structs.replace(self._planner.plan(topic), offsets=offsets)
 
     @property
     def _places(self) -> dict[TopicPartition, Place]:
@@ -234,6 +237,13 @@ class Mirror:
             require_not_recreated(self._source, [self.topics[str(error.topic)]])
             raise
 
+    def predict(self) -> MirrorReport:
+        """Return the report of a dry run. Raises the same error as `check`."""
+        self.check()
+        self._schemas.predict(self._places.values())
+        report = self.report()
+        return msgspec.structs.replace(report, left_behind=(*self._planner.problems, *report.left_behind))
+
     # -- starting --------------------------------------------------------------------------------------------
 
     def begin(self) -> None:
@@ -242,6 +252,8 @@ class Mirror:
         Raises:
             LogTruncationError: The source log has diverged. See `check`.
         """
+        for problem in self._planner.problems:  # Kafka reports some of them only as a timeout
+            Logger("streamlog.connectors").log(WARNING, "the mirror may be unable to copy %s", problem)
         self._positions.ensure_topic()
         self.topics |= self._ensure_topics(self.topics.values())
         self._restart_clients()
@@ -276,7 +288,7 @@ class Mirror:
         created = {}
         for topic in topics:
             if topic.name not in existing:
-                created[topic.name] = create_copy(self._target, topic)
+                created[topic.name] = self._planner.create(topic)
             elif topic.partitions > len(existing[topic.name].partitions):
                 self._target.topic(topic.name).add_partitions(topic.partitions)
         return created
@@ -516,7 +528,7 @@ class Mirror:
             self._source, self._target, select_topics(self._source, self._topic_selection)
         )
         known = set(self._places.values())
-        new = [topic for topic in found if not known.issuperset(topic.places)]
+        new = [self._planner.plan(topic) for topic in found if not known.issuperset(topic.places)]
         has_changed = bool(new) or len(found) < len(self.topics)
         created = self._ensure_topics(new)  # before updating `self.topics`, so that a failure is retried
         self.topics = {topic.name: self._with_statistics(created.get(topic.name, topic)) for topic in found}
@@ -558,7 +570,7 @@ class Mirror:
         for (tp, _), count in self._gaps.items():
             if tp.topic not in purged:  # an application deletes only what it no longer needs
                 deleted[tp] += count
-        moved, left = summarize(self._source, self.topics, self._offsets.names())
+        moved, left = summarize(self._source, self._target, self.topics, self._offsets.names())
         moved += [f"queue {name!r}" for name in sorted(self._queues.moved)]
         left += [*self._queues.notes, *self._offsets.notes(self._places)]
         if self._schemas.problem:
@@ -577,6 +589,7 @@ class Mirror:
             dict(groups or {}),
             tuple(moved),
             tuple(left),
+            tuple(self._queues.cautions),
         )
 
     def _unfinished_topics(self) -> list[str]:
@@ -602,6 +615,7 @@ def mirror(
     follow: bool = False,
     dry_run: bool = False,
     on_progress: Callable[[int], object] | None = None,
+    replication_factor: int | None = None,
 ) -> MirrorReport:
     """Copy topics to another cluster, with their configuration, schemas and the progress of their programs.
 
@@ -617,8 +631,10 @@ def mirror(
             Defaults to all groups. Pass `[]` to copy none.
         follow: Keep copying until Ctrl-C is pressed, picking up new and changed topics. By default, stop at
             the current end offsets.
-        dry_run: Report what would be copied without copying it.
+        dry_run: Ask the target what it accepts, and report what would be copied without copying it.
         on_progress: A function called after each transaction with the number of records in it.
+        replication_factor: The replication factor of new copies. Defaults to that of the target's own topics,
+            or to the source's if that is higher.
 
     Returns:
         A report of the topics, records and offsets that were copied, and of what stays behind.
@@ -636,10 +652,18 @@ def mirror(
         opened_target = (
             stack.enter_context(open_target(target, dry_run=dry_run)) if isinstance(target, str) else target
         )
-        run = stack.enter_context(Mirror(opened_source, opened_target, topics, groups=groups, follow=follow))
+        run = stack.enter_context(
+            Mirror(
+                opened_source,
+                opened_target,
+                topics,
+                groups=groups,
+                follow=follow,
+                replication_factor=replication_factor,
+            )
+        )
         if dry_run:
-            run.check()
-            return run.report()
+            return run.predict()
         run.begin()
         _copy_all(run, follow, on_progress)
         report = run.report(run.copy_offsets())

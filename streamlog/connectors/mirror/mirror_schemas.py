@@ -8,22 +8,32 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING
+from itertools import islice
+from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.cluster.schemas import TOPIC
+from streamlog.client.cluster.schemas import TOPIC, has_remote_registry
 from streamlog.connectors.mirror.mirror_entries import Entry, write_entries
-from streamlog.errors import AuthorizationError, ConfigError
+from streamlog.connectors.running.committed_records import read_records
+from streamlog.errors import AuthorizationError, ConfigError, SchemaNotFoundError, SchemaRegistryError
+from streamlog.errors.wording import plural
 from streamlog.schemas import frames
 from streamlog.schemas.log import OTHER_REGISTRY, SchemaLog
 from streamlog.schemas.state import State, level_set, stored
 
 if TYPE_CHECKING:
     from streamlog.client.producing.producer import Producer
-    from streamlog.client.schema_registry import RegisteredSchema
+    from streamlog.client.schema_registry import RegisteredSchema, SchemaRegistry
     from streamlog.connectors.mirror.mirror_copies import Copies
     from streamlog.connectors.mirror.mirror_positions import Place
     from streamlog.record import Record
+
+SAMPLE_RECORDS: Final = 10_000
+"""The number of records of each partition in which a dry run looks for schema IDs."""
+IMPORT_ADVICE: Final = (
+    "import them into a registry in which their IDs are free (set each subject's mode to IMPORT, and register its "
+    "versions with their id and version), and pass that registry as schema_registry_url"
+)
 
 
 class Schemas:
@@ -49,28 +59,65 @@ class Schemas:
             return []
         try:
             schemas = self._source.read(partial(self._select, topics))
-            if schemas:
-                self.problem = self._target.read(partial(_conflict, schemas, TOPIC not in topics))
-            if TOPIC in topics and self.problem:
-                raise ConfigError(
-                    f"cannot mirror {TOPIC}, because {self.problem}; choose other topics or another target",
-                    option="topics",
-                    value=TOPIC,
-                )
-            if TOPIC in topics:
-                return []
-            if schemas and self._copies.target.consumer_group(OTHER_REGISTRY).state not in ("Empty", "Dead"):
-                self.problem = "a registry server manages the target's schemas"
+            obstacle = self._obstacle(schemas, TOPIC in topics) if schemas else ""
+            problem = obstacle
+            if schemas and has_remote_registry(self._copies.target):  # programs use it, and not the topic
+                problem = self._ask_registry(schemas, are_written=not obstacle)
         except AuthorizationError as error:
             self.problem = str(error)
             return []
-        if self.problem:
-            message = f"they are not copied, because {self.problem}"
+        if problem:
+            self.problem = f"{problem}; {IMPORT_ADVICE}"
+            message = f"they are not copied, because {problem}"
             pitfalls.warn(
                 "mirror-omits-schemas", f"schemas of {', '.join(sorted(self.subjects))}", message, count=0
             )
-        self._is_needed = not self.problem
+        self._is_needed = TOPIC not in topics and not obstacle
         return schemas if self._is_needed else []
+
+    def _obstacle(self, schemas: list[RegisteredSchema], is_whole_topic: bool) -> str:
+        """Return why the schemas must not be written to the target's topic, or an empty string."""
+        conflict = self._target.read(partial(_conflict, schemas, not is_whole_topic))
+        if is_whole_topic and conflict:
+            raise ConfigError(
+                f"cannot mirror {TOPIC}, because {conflict}; choose other topics or another target. To keep "
+                f"the schemas, {IMPORT_ADVICE}",
+                option="topics",
+                value=TOPIC,
+            )
+        if conflict or is_whole_topic:
+            return conflict
+        return "a registry server manages the target's schemas" if self._is_managed() else ""
+
+    def _ask_registry(self, schemas: list[RegisteredSchema], *, are_written: bool) -> str:
+        """Return why the target's registry server cannot decode the copies, or an empty string."""
+        registry, missing = self._copies.target.schemas, []
+        for schema in {schema.id: schema for schema in schemas}.values():
+            try:
+                if registry.by_id(schema.id).schema != schema.schema and not _is_registered(registry, schema):
+                    return f"the target's registry uses the ID {schema.id} for another schema"
+            except SchemaNotFoundError:
+                missing.append(str(schema.id))
+            except SchemaRegistryError as error:
+                return f"the target's registry cannot be checked: {error}"
+        if not missing or (are_written and self._is_managed()):  # such a server reads the topic
+            return ""
+        return f"the target's registry lacks {plural(len(missing), 'ID')}, such as {missing[0]}"
+
+    def _is_managed(self) -> bool:
+        return self._copies.target.consumer_group(OTHER_REGISTRY).state not in ("Empty", "Dead")
+
+    def predict(self, places: Collection[Place]) -> None:
+        """Find the schemas that the next records of some partitions use, as copying them would."""
+        for place in places:
+            if not self._is_needed or self._source.read(
+                lambda state: self.subjects.issuperset(state.subjects)
+            ):
+                return
+            newest = self._copies.positions.newest(place)
+            records = read_records(self._copies.source, place.tp, newest.source if newest else 0)
+            if self.has_new_ids(islice(records, SAMPLE_RECORDS)):
+                self.check({place.topic for place in places})
 
     def has_new_ids(self, records: Iterable[Record]) -> bool:
         """Note the schemas that some records use, and return whether `copy` must run before they are written."""
@@ -128,3 +175,14 @@ def _conflict(schemas: list[RegisteredSchema], compares_versions: bool, target: 
         if compares_versions and taken is not None and taken.id != schema.id:
             return f"version {schema.version} of {schema.subject} has another ID in the target"
     return ""
+
+
+def _is_registered(registry: SchemaRegistry, schema: RegisteredSchema) -> bool:
+    """Return whether a registry, which may have reformatted a schema, has it under the same ID."""
+    try:
+        return (
+            registry.lookup(schema.subject or "", schema.schema, schema.type, schema.references).id
+            == schema.id
+        )
+    except SchemaNotFoundError:
+        return False

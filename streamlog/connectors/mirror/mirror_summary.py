@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
 
 def summarize(
-    source: Cluster, topics: Mapping[str, MirroredTopic], groups: list[str]
+    source: Cluster, target: Cluster, topics: Mapping[str, MirroredTopic], groups: list[str]
 ) -> tuple[list[str], list[str]]:
     """Return descriptions of the programs that can resume on the target, and of what is not copied."""
     existing, source_groups = set(source.topics), source.groups
-    state, moved, left = applications(existing), [], list(_omitted_options(topics))
+    state, moved, left = applications(existing), [], list(_omitted_options(target, topics))
     described: list[Component] = []
     with suppress(AuthorizationError):
         described = [part for part in components(source).values() if part.group in (None, *source_groups)]
@@ -54,9 +54,9 @@ def summarize(
     return sorted(moved), left
 
 
-def _omitted_options(topics: Mapping[str, MirroredTopic]) -> Iterator[str]:
+def _omitted_options(target: Cluster, topics: Mapping[str, MirroredTopic]) -> Iterator[str]:
     for topic in topics.values():
-        if "event.store" in topic.left_out:
+        if "event.store" in topic.options and is_remote(target):
             yield f"event store {topic.name!r}: conditional appends, which Kafka lacks; its events are copied"
         if options := [option for option in topic.left_out if option != "event.store"]:
             yield f"{topic.name} is copied without {', '.join(options)} (not applicable to the target)"

@@ -10,13 +10,13 @@ than their source.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from re import Pattern
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
-from streamlog.client.cluster.derived_topics import EVENT_TIME
+from streamlog.client.cluster.derived_topics import EVENT_TIME, readable_broker_config
 from streamlog.client.cluster.internals import images_of, is_remote, topic_options
 from streamlog.client.cluster.options import RETENTION_OPTIONS
 from streamlog.client.handles import TopicList, listed, name_of
@@ -44,6 +44,7 @@ EXCLUDED_OPTIONS: Final = frozenset(
     }
 )
 MIN_REPLICAS: Final = "min.insync.replicas"
+UNKNOWN_REPLICAS: Final = -1
 
 
 class MirroredTopic(msgspec.Struct, frozen=True):
@@ -54,8 +55,8 @@ class MirroredTopic(msgspec.Struct, frozen=True):
         topic_id: The ID of the source topic.
         copy_id: The ID of the target topic, or an empty string if it does not exist yet.
         partitions: The number of partitions in the source.
-        replicas: The replication factor in the target. A new topic gets that of the source, limited to the
-            number of brokers.
+        replicas: The replication factor in the target. In a dry run, -1 means the target's default if the
+            user may not read it.
         options: The configuration set on the source topic.
         is_new: Whether the topic was missing from the target.
         lacking: The number of partitions that had to be added to the target topic.
@@ -122,7 +123,6 @@ def select_topics(source: Cluster, selection: Wanted) -> list[str]:
 def describe_topics(source: Cluster, target: Cluster, names: Sequence[str]) -> list[MirroredTopic]:
     """Describe topics in both clusters. Raise `InvalidPartitionsError` if a copy has more partitions."""
     existing = images_of(target, names)
-    brokers = len(target.brokers) if len(existing) < len(names) else 0
     topics = []
     images = images_of(source, names)
     retention = cluster_retention(source, {name: image.config for name, image in images.items()})
@@ -137,7 +137,7 @@ def describe_topics(source: Cluster, target: Cluster, names: Sequence[str]) -> l
                     topic.topic_id,
                     "",
                     count,
-                    min(replicas, brokers),
+                    replicas,
                     topic.config,
                     is_new=True,
                     inherited=inherited,
@@ -197,39 +197,39 @@ def applicable_options(
             )
         except ConfigError:
             known = False
-        exceeds_replicas = option == MIN_REPLICAS and value is not None and int(value) > replicas
+        is_unsafe = option == MIN_REPLICAS and value is not None and not _suits(target, int(value), replicas)
         is_excluded = option in EXCLUDED_OPTIONS and (option, value) not in EVENT_TIME.items()
-        if not known or is_excluded or exceeds_replicas:
+        if not known or is_excluded or is_unsafe:
             left_out.append(option)
         else:
             applicable[option] = value
     return applicable, left_out
 
 
-def create_copy(target: Cluster, topic: MirroredTopic) -> MirroredTopic:
-    """Create the target topic. Return `topic` with its `copy_id` and omitted options filled in."""
-    options, left_out = applicable_options(target, topic.options, topic.replicas)
-    try:
-        created = target.create_topic(topic.name, topic.partitions, topic.replicas, options)
-    except ConfigError:  # the brokers may be older or stricter; find out which options they reject
-        created = target.create_topic(topic.name, topic.partitions, topic.replicas)
-        left_out += _set_options(created, options)
-    return msgspec.structs.replace(topic, copy_id=created.topic_id, left_out=tuple(sorted(left_out)))
+def _suits(target: Cluster, min_replicas: int, replicas: int) -> bool:
+    """Return whether a copy can meet a `min.insync.replicas` that is no weaker than the target's default."""
+    default = int(readable_broker_config(target).get(MIN_REPLICAS, 1))
+    return min(default, replicas) <= min_replicas <= replicas
+
+
+def option_changes(topic: MirroredTopic, previous: Mapping[str, str] | None) -> dict[str, str | None]:
+    """Return the options that have changed in the source.
+
+    `previous` is the last result of `synchronized_options`, or `None` if the topic has not been mirrored yet.
+    """
+    before = topic.options if previous is None else previous
+    return {
+        option: topic.options.get(option)
+        for option in {**before, **topic.options}
+        if topic.options.get(option) != before.get(option) and option not in RETENTION_OPTIONS.values()
+    }
 
 
 def apply_option_changes(
     target: Cluster, topic: MirroredTopic, previous: Mapping[str, str] | None
 ) -> MirroredTopic:
-    """Apply to the target the options that have changed in the source.
-
-    `previous` is the last result of `synchronized_options`, or `None` if the topic has not been mirrored yet.
-    """
-    before = topic.options if previous is None else previous
-    changes = {
-        option: topic.options.get(option)
-        for option in {**before, **topic.options}
-        if topic.options.get(option) != before.get(option) and option not in RETENTION_OPTIONS.values()
-    }
+    """Apply the result of `option_changes`, and changes of inherited options, to the target."""
+    changes = option_changes(topic, previous)
     applicable, rejected = applicable_options(target, changes, topic.replicas)
     copy = target.topic(topic.name)
     rejected += _set_options(copy, applicable)
@@ -242,11 +242,17 @@ def apply_option_changes(
 
 def _set_options(topic: Topic, options: Mapping[str, str | None]) -> list[str]:
     """Set topic options, and return the names of those that the target's brokers reject."""
+    return rejected_options(topic.alter_config, options) if options else []
+
+
+def rejected_options(
+    request: Callable[[Mapping[str, str | None]], object], options: Mapping[str, str | None]
+) -> list[str]:
+    """Make a request with all options, or else with each of them, and return the names of those that fail."""
     try:
-        if options:
-            topic.alter_config(options)
+        request(options)
         return []
     except ConfigError:
         if len(options) <= 1:
             return list(options)
-    return [name for option, value in options.items() for name in _set_options(topic, {option: value})]
+    return [name for option, value in options.items() for name in rejected_options(request, {option: value})]

@@ -26,7 +26,7 @@ def source(store: str) -> str:
 def test_mirror_between_directories(cli: Any, source: str, tmp_path: Path) -> None:
     copy = str(tmp_path / "copy")
     planned = cli("mirror", source, copy, "--dry-run", bare=True)
-    assert planned.text.splitlines()[-1].split() == ["orders", "1", "yes", "2"]
+    assert planned.text.splitlines()[-1].split() == ["orders", "1", "yes", "2", "1"]
     assert "logs is copied without message.timestamp.type" in planned.err
     assert not Path(copy).exists()
     cli("mirror", source, copy, "--topics", "none", bare=True).failed(2, "no match in the source")
@@ -105,3 +105,11 @@ def test_sink_resumes_after_its_file_and_its_topic_have_moved(cli: Any, source: 
     assert "moves with the topics:\n  sink " in cli("mirror", source, copy, bare=True).err
     old.rename(new)
     assert cli("connect", "orders", str(new / "out.txt"), "--dir", copy).text.startswith("copied 0 records")
+
+
+def test_plan_shows_the_replication_factor_that_the_option_sets(cli, source, tmp_path):
+    copy = str(tmp_path / "copy")
+    streamlog.open(copy, brokers=3, sync="off").close()
+    command = "mirror", source, copy, "--topics", "orders", "--replication-factor", "2"
+    assert cli(*command, "--dry-run", bare=True).text.split()[-1] == "2"
+    assert cli(*command, "--json", bare=True).json["topics"][0]["replication_factor"] == 2

@@ -324,3 +324,13 @@ def test_summary_names_what_stays_behind(cluster: Cluster, other: Cluster) -> No
         application, store, records = streamlog.mirror(cluster, other, "in", dry_run=True).left_behind
     assert application.startswith("application 'app', which also needs app-")
     assert store == "state store 'Carts'" and records.startswith("the newest records of in;")
+
+
+def test_position_that_only_mentions_a_topic_id_is_not_changed(cluster, other):
+    position = {"path": f"/exports/{cluster.create_topic('lines').topic_id}.log"}
+    positions = Positions(cluster, "log", "lines")
+    positions.read()
+    with cluster.producer() as producer:
+        producer.send_many("connect-offsets", positions.changes(position).items())
+    streamlog.mirror(cluster, other)
+    assert Positions(other, "log", "lines").read() == position
