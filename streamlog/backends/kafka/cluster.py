@@ -50,10 +50,9 @@ class KafkaCluster(Cluster):
         close_all_at_exit()
         current = CurrentConnection(connection)
         backend = cast("Connection", current)
-        super().__init__(
-            registry.add(backend, KafkaAdmin(current, self), KafkaClients(current), object(), {})
-        )
-        watch(self._opened)
+        opened = registry.add(backend, KafkaAdmin(current, self), KafkaClients(current), object(), {})
+        super().__init__(opened)
+        watch(opened)
 
     def __repr__(self) -> str:
         return f"<KafkaCluster {self._backend.directory.location!r} {'closed' if self.closed else self._admin.summary()}>"

@@ -64,7 +64,7 @@ def wait_for_options(
     unconfirmed = {node.id: node for node in connection.describe_cluster().nodes}
     behind: set[int] = set()
     futures: dict[int, Future[Any]] = {}
-    client = connection.admin.client
+    client: Any = connection.admin.client
 
     def has_change(future: Future[Any]) -> bool:
         if error_code(future) == KafkaError.UNKNOWN_TOPIC_OR_PART:
@@ -94,7 +94,7 @@ def wait_for_options(
     try:
         return wait_until(connection, have_caught_up, timeout_ms) or not behind & unconfirmed.keys()
     finally:
-        client = None  # type: ignore[assignment]  # a traceback must not keep the client alive; see `Admin.ask_all`
+        client = None  # a traceback must not keep the client alive; see `Admin.ask_all`
 
 
 def _dead(connection: Connection, nodes: list[Any]) -> list[int]:
