@@ -6,6 +6,7 @@ topic. A producer therefore samples a compacted topic once, when it first partit
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -19,7 +20,10 @@ if TYPE_CHECKING:
 
 SAMPLE_PARTITIONS: Final = 8
 SAMPLE_RECORDS: Final = 50
-_HASHES: Final = {"crc32": Crc32Partitioner.hash, "murmur2": Murmur2Partitioner.hash}
+_HASHES: Final[dict[str, Callable[[bytes], int]]] = {
+    "crc32": Crc32Partitioner.hash,
+    "murmur2": Murmur2Partitioner.hash,
+}
 
 
 class TombstoneCheck:
