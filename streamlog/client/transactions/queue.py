@@ -139,7 +139,7 @@ def warn_if_in_transaction(call: str, topic: str) -> None:
     An asyncio method must call this in its task's context, which worker threads do not inherit.
     """
     for entry in _context_entries.get():
-        if entry in entry.queue:
+        if entry in entry.queue and not entry.queue._is_closed:
             message = (
                 f"{call} is not part of the open transaction of {entry.queue._transactional_id!r}, so its "
                 "records stay if that is aborted"

@@ -298,3 +298,10 @@ def test_asyncio(format):
             return pairs(handled), pairs([record async for record in refunds.read()])
 
     assert asyncio.run(main()) == ([(number, Refund(number)) for number in (1, 2, 3)],) * 2
+
+
+def test_transaction_of_a_closed_producer_causes_no_warning(cluster, orders):
+    with cluster.producer(transactional_id="t") as producer:
+        producer.transaction().__enter__()
+    orders.write(ORDER, "alice")
+    assert warned() == []
