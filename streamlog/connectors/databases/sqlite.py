@@ -91,6 +91,14 @@ class Sqlite(Database):
     def begin(self, connection: Any) -> None:
         connection.exec_driver_sql("BEGIN")  # sqlite3 does not send BEGIN before a savepoint
 
+    def define(self, connection: Any, execute: Callable[[Any], Any]) -> None:
+        try:
+            execute(connection)
+        except sa.exc.OperationalError as error:
+            # Another sink may just have created it. Callers read the definition afterwards.
+            if not re.fullmatch("table .* already exists", str(error.orig)):
+                raise
+
     def has_rolled_back(self, connection: Any) -> bool:
         return not connection.connection.driver_connection.in_transaction  # after RAISE(ROLLBACK)
 

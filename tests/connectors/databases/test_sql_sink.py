@@ -316,3 +316,23 @@ def test_sqlite_url_without_a_file_is_reported(caplog):
     for url in ("sqlite://", "sqlite:///:memory:"):
         connectors.sql(url)
         assert f"{url}: this is an in-memory database" in caplog.text and "[sink-in-memory]" in caplog.text
+
+
+def test_another_sink_creates_the_table_of_positions_first(tmp_path) -> None:
+    import sqlalchemy
+
+    first, second = (connectors.sql(f"sqlite:///{tmp_path}/new.db") for _ in range(2))
+    calls = []
+
+    def overtake(*_, **__):
+        calls.append(True)
+        if len(calls) == 1:
+            second.positions()
+
+    sqlalchemy.event.listen(sqlalchemy.Table, "before_create", overtake)
+    try:
+        assert first.positions() == {} and len(calls) == 2
+    finally:
+        sqlalchemy.event.remove(sqlalchemy.Table, "before_create", overtake)
+        first.close()
+        second.close()
