@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from streamlog.record import Record, TopicPartition
 
 
-def read_records(cluster: Cluster, tp: TopicPartition, start: int = 0) -> Iterator[Record]:
+def read_records(cluster: Cluster, tp: TopicPartition, start: int = 0) -> Generator[Record, None, None]:
     """Yield a partition's committed records from an offset, or from its beginning if that is later."""
     with cluster.consumer(
         isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True

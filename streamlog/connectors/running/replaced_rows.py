@@ -1,12 +1,14 @@
 """Warn when a sink that keeps one row or document per key is given events, which then replace each other.
 
-The check covers the first records that a connector writes from each topic, so it costs nothing afterwards.
+The check covers the first records that a connector writes from each topic, and the last ones of its earlier runs.
+It costs nothing afterwards.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -15,7 +17,9 @@ from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import readable_config
 from streamlog.client.cluster.descriptions import description_of
 from streamlog.client.cluster.flow_registry import components
+from streamlog.connectors.running.committed_records import read_records
 from streamlog.errors import StreamlogError
+from streamlog.record import TopicPartition
 from streamlog.values.descriptions import TABLE
 
 if TYPE_CHECKING:
@@ -24,13 +28,17 @@ if TYPE_CHECKING:
     from streamlog.record import Record
 
 RECORDS_MAX: Final = 100_000
+EARLIER_OFFSETS_MAX: Final = 10_000
+"""The number of offsets before a run's first record that are checked in each partition."""
 
 
 class ReplacedRows:
     """The keys that one connector has written."""
 
-    def __init__(self, cluster: Cluster, topics: list[str], sink: Sink) -> None:
-        self._cluster, self._sink = cluster, sink
+    def __init__(self, cluster: Cluster, topics: list[str], sink: Sink, is_passthrough: bool) -> None:
+        """Create the check. `is_passthrough` says that no predicate or transform precedes the sink."""
+        self._cluster, self._sink, self._is_passthrough = cluster, sink, is_passthrough
+        self._started: set[tuple[str, int]] = set()
         self._first_places: dict[str, dict[bytes, tuple[int, int]]] = {topic: {} for topic in topics}
         """For each topic that is still being checked, the partition and offset of each key's first record."""
         self._counts: Counter[str] = Counter()
@@ -39,13 +47,15 @@ class ReplacedRows:
         """Check a batch that the sink has stored. It may have been stored before."""
         for topic, first_places in list(self._first_places.items()) if self._sink.may_replace_events else ():
             own = [record for record in records if record.topic == topic]
+            earlier = list(self._earlier(own))
+            first_places.update({record.key: (record.partition, record.offset) for record in earlier})
             replacing = []
             for record in own:
                 place = record.partition, record.offset
                 if record.key is not None and first_places.setdefault(record.key, place) != place:
                     replacing.append(record)
             self._counts[topic] += len(own)
-            is_table = any(map(_is_row_change, own))
+            is_table = any(map(_is_row_change, (*earlier, *own)))
             if replacing or is_table or self._counts[topic] >= RECORDS_MAX:
                 del self._first_places[topic]
             remedy = self._sink.remedy_for_replacing(replacing[0]) if replacing and not is_table else None
@@ -55,6 +65,28 @@ class ReplacedRows:
                     f"{self._counts[topic]:,} records replaced an earlier one"
                 )
                 pitfalls.warn("sink-replaces-rows", f"topic {topic!r}", message, count=0, remedy=remedy)
+
+    def _earlier(self, records: list[Record]) -> Iterator[Record]:
+        """Yield the records before the first one of each partition. A short run may not repeat a key itself."""
+        for record in records if self._is_passthrough else ():
+            if (record.topic, record.partition) in self._started:
+                continue
+            self._started.add((record.topic, record.partition))
+            if record.offset > 0 and self._may_replace_event(record):
+                tp = TopicPartition(record.topic, record.partition)
+                with (
+                    suppress(StreamlogError),
+                    closing(read_records(self._cluster, tp, record.offset - EARLIER_OFFSETS_MAX)) as earlier,
+                ):
+                    for one in earlier:
+                        if one.offset >= record.offset:
+                            break
+                        yield one
+
+    def _may_replace_event(self, record: Record) -> bool:
+        if record.key is None or _is_row_change(record) or self._sink.remedy_for_replacing(record) is None:
+            return False
+        return not _holds_updates(self._cluster, record.topic)
 
 
 def row_id(record: Record, fields: list[str]) -> bytes | None:

@@ -93,7 +93,7 @@ class SinkConnector(Connector):
         self._history = OffsetHistory(cluster, self._group_id)
         self._timelines = Timelines(cluster)
         self._positions = SinkPositions(cluster, name, self._sink, self._timelines)
-        self._replaced_rows = ReplacedRows(cluster, topics, self._sink)
+        self._replaced_rows = ReplacedRows(cluster, topics, self._sink, self.refusals.is_passthrough)
         self._records = SinkHistory(self, self._positions.stored_offset, self._prepared)
         readings = SinkReadings(cluster, name, self._has_started)
         self._conversion = SinkConversion(cluster, self._sink, given, self.refusals, readings)

@@ -57,3 +57,11 @@ def test_search_sink_warns_unless_the_intent_is_stated(cluster, url, key_ignore,
     ):
         worker.sink("index", connectors.search(server.url, key_ignore=key_ignore), "orders")
         worker.run(stop_at_end=True)
+
+
+def test_key_of_an_earlier_run_is_noticed(cluster, url):
+    cluster.create_topic("visits", partitions=2)
+    for number, (key, expected) in enumerate([(b"ann", []), (b"bob", []), (b"ann", [WARNING])]):
+        send(cluster, "visits", (key, {"id": number}))
+        with warnings_as_errors(*expected):
+            export(cluster, url, "visits")
