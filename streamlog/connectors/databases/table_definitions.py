@@ -308,7 +308,8 @@ def _fill_defaults(connection: Any, target: Target, added: Iterable[str], entrie
         if (schema := value_schema(entry.record))
         for name in schema.defaults
     }
-    for name in schemas.keys() & added:
+    # A new tag comes first, because it decides which defaults a row gets.
+    for name in sorted(schemas.keys() & added, key=lambda name: name != schemas[name].tag):
         tag = target.table.columns.get(schemas[name].tag)
         for member, default in schemas[name].defaults[name].items():
             value = Decimal(default) if schemas[name].shapes[name].kind == "decimal" else default

@@ -451,8 +451,11 @@ def _defaults(table: Any, name: str, schema: ValueSchema | None) -> list[Any]:
     convert = from_json(schema.shapes[name]) or (lambda default: default)
     defaults = {member: convert(default) for member, default in schema.defaults[name].items()}
     rows = table.select([field for field in schema.described if field in table.column_names]).to_pylist()
+    untagged = "" if name == schema.tag else schema.defaults.get(schema.tag, {}).get("", "")
     return [
-        defaults.get(str(row.get(schema.tag, ""))) if any(cell is not None for cell in row.values()) else None
+        defaults.get(str(row.get(schema.tag, untagged)))
+        if any(cell is not None for cell in row.values())
+        else None
         for row in rows
     ]
 

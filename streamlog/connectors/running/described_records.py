@@ -141,6 +141,10 @@ class DescribedRecords:
     def _new_headers(self, kinds: tuple[tuple[str, str], ...], omitted: tuple[str, ...]) -> Headers:
         shapes = {name: TypeShape(kind) for name, kind in kinds if kind != "any"}
         defaults: dict[str, dict[str, Any]] = {}
+        if self._value.dataclass in self._value.members and self._value.tag in shapes:
+            defaults[self._value.tag] = {
+                "": self._value.dataclass
+            }  # the class of the rows from before the union
         for member, shape in (self._value.members or {"": self._value.shape}).items():
             for field in shape.fields:
                 if field.default is not None and field.name in shapes and field.shape.kind not in _OPEN_KINDS:

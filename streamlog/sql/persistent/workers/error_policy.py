@@ -28,7 +28,15 @@ from streamlog.errors.redacting import without_passwords
 from streamlog.errors.wording import plural
 from streamlog.runtime.limited_log import LimitedLog
 from streamlog.sql import syntax
-from streamlog.sql.conversions import IGNORED, Problem, Problems, combined, report_nulls
+from streamlog.sql.conversions import (
+    CHANGED,
+    IGNORED,
+    Problem,
+    Problems,
+    combined,
+    null_warnings,
+    report_nulls,
+)
 from streamlog.sql.functions.signatures import Implementation
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.status import DROPPED, LATE, MISSED, QueryStatus
@@ -196,6 +204,13 @@ class QueryFaults(Faults):
         super().finish_batch()
         if self._skipped or self.nulls:
             self._on_commit(QueryStatus(skipped=self._skipped, nulls=dict(self.nulls)))
+        # Unlike a NULL, a changed value looks right to the sinks and consumers, which get no result's warnings.
+        changed = {name: problem for name, problem in self.nulls.items() if name.startswith(CHANGED)}
+        for warning in null_warnings(changed) if self._entry is not None else ():
+            advice = (
+                "If the column has a wider type now, use CREATE OR REPLACE ... WITH (on_change='rebuild')"
+            )
+            self.log.warn("changed values", "%s. %s", warning, advice)
 
     def watch_size(self, topic: str) -> bool:
         """Check a topic's records against its current limit from now on. Return False if that is so already."""
