@@ -153,6 +153,9 @@ class QuerySource(Source):
                 end = reader.end()
                 if self.destination is not None:
                     self.destination.describe(self.destination.topic, reader.description)
+                    if position and not reader.copied_columns:
+                        reader.copied_columns = self.destination.written_columns()
+                reader.check_new_columns()
                 if end is not None:
                     pause.wait(self._settle_ms)
                 polls = 0
@@ -190,6 +193,8 @@ class _Reader:
         self._types: dict[str, str | None] = {}
         self.description: Description | None = None
         """The description of the rows, as of the last call of `end`."""
+        self.copied_columns: set[str] = set()
+        """The columns of the rows that were copied last, if they are known."""
         self._writers: dict[str, int | None] = {}
         self._name = column
         self._subject = f"query {select!r}"
@@ -332,6 +337,22 @@ class _Reader:
                 still_open = self._dialect.open_transactions(connection)
             self._writers = {name: pid for name, pid in self._writers.items() if name in still_open}
         return list(self._writers.values())
+
+    def check_new_columns(self) -> None:
+        """Warn of each new column that has values in rows that will not be copied again."""
+        before, self.copied_columns = self.copied_columns, set(self._types)
+        if not before or self._after is None:
+            return
+        for name in sorted(self.copied_columns - before):
+            after = self._database.literal(self._after)
+            rereads_equal_rows = len(self._seen) > 1 or not (self._is_unique or self._is_statement)
+            is_final = self._column < after if rereads_equal_rows else self._column <= after
+            filled = self._query(sa.literal_column("1"), is_final, sa.column(name).is_not(None))
+            with self._database.transaction() as connection:
+                if connection.scalar(filled.limit(1)):
+                    message = "it was added or renamed, so rows that were copied earlier lack its values"
+                    subject = f"column {name!r} of {self._subject}"
+                    pitfalls.warn("query-column-changed", subject, message, count=0)
 
     def _check_reuse(self, connection: Any, after: int) -> None:
         """Warn if the table's next ID may be one that the position has passed."""

@@ -146,9 +146,14 @@ class TableSource(Source):
                 message = "it is polled for rows with a higher id, so updates and deletes are not copied"
                 pitfalls.warn("import-misses-changes", f"table {self._names[0]!r}", message, count=0)
                 yield from self._by_id(stored)
+            previous: dict[str, str] = {}
             while True:
                 began_ms = now_ms()
-                for topic, name in self.tables_by_topic(self._topic).items():
+                current = self.tables_by_topic(self._topic)
+                if self._names == [ALL] and current != previous:
+                    self._warn_of_missing_tables(current, position)
+                previous = current
+                for topic, name in current.items():
                     yield from self._copy(self._table(name), topic, position)
                 next_ms = now_ms() + max(PAUSE_MS, PAUSE_FACTOR * (now_ms() - began_ms))
                 yield [], position
@@ -156,6 +161,23 @@ class TableSource(Source):
                     yield [], position
         finally:
             self._database.close()
+
+    def _warn_of_missing_tables(self, current: dict[str, str], position: TrackedPosition) -> None:
+        """Warn of topics whose tables no longer exist. Their rows are kept, because they may be the only copy."""
+        if self.destination is None:
+            return
+        cluster = self.destination.cluster
+        for topic in cluster.topics:
+            before = position.get(f"topic {topic}")
+            if before is None or topic in current or before["id"] != cluster.topic(topic).topic_id:
+                continue
+            with self._database.transaction() as connection:
+                schema, name = resolve(self._database, connection, before["table"], NameSource.OPTION)
+                if sa.inspect(connection).has_table(name, schema):  # such as a view that was imported by name
+                    continue
+            if count := len(ImportedRows(position, before["id"]).digests()):
+                message = f"it keeps {plural(count, 'row')} of the table {name}, which was renamed or dropped"
+                pitfalls.warn("imported-table-missing", f"topic {topic!r}", message, count=0)
 
     def _polls_id(self, position: TrackedPosition) -> bool:
         """Return whether to poll for higher IDs.

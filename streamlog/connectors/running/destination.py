@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.client.cluster.descriptions import declaration_of, describe, descriptions_of
+from streamlog.client.cluster.newest_record import newest_record
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.declared_rows import DeclaredRows
 from streamlog.connectors.running.positions import stored_positions
@@ -106,6 +109,16 @@ class Destination:
         elif any(other.source for other in stored) and not any(other.is_declared for other in stored):
             describe(self.cluster, topic, _OTHER_RECORDS)
         self._described[topic_id] = rows
+
+    def written_columns(self) -> set[str]:
+        """Return the fields of the topic's newest row, or none if they may not be the columns of the source."""
+        if self.is_transformed or self.declared_rows(self.topic):
+            return set()
+        is_only_source = sum(bool(one.source) for one in descriptions_of(self.cluster, self.topic)) == 1
+        if is_only_source and (record := newest_record(self.cluster, self.topic)) is not None:
+            with suppress(msgspec.DecodeError, UnicodeError):
+                return set(msgspec.json.decode(record.value, type=dict[str, msgspec.Raw]))
+        return set()
 
     def _store(
         self, topic: str, rows: Description, stored: Sequence[Description], deletes_old_keys: bool

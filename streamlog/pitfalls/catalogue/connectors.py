@@ -74,8 +74,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "export-keeps-history",
         "File and Parquet sinks cannot update or delete rows.",
-        "For the current rows, declare the topic with `CREATE TABLE name (id BIGINT PRIMARY KEY, ...)`, then run "
-        '`streamlog sql "SELECT * FROM name" --format csv`.',
+        'For the current rows, run `streamlog sql "SELECT * FROM name" --format csv` with the name of the topic.',
     ),
     Pitfall(
         "export-omits-key",

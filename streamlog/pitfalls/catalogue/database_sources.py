@@ -48,6 +48,21 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Delete the topic and import the table again, or give the table a primary key.",
     ),
     Pitfall(
+        "imported-table-missing",
+        "A table was renamed or dropped after an import of all tables, and its topic keeps the old rows.",
+        "Delete the topic if you no longer need those rows. A renamed table is imported under its new name.",
+    ),
+    Pitfall(
+        "imported-column-missing",
+        "A column of an imported table was renamed or dropped, and a persistent query still uses it.",
+        "Define the query with the current columns: `CREATE OR REPLACE ... WITH (on_change='rebuild') AS SELECT ...`.",
+    ),
+    Pitfall(
+        "query-column-changed",
+        "A column of a polled table was renamed, or added with values. Rows that were copied earlier lack it.",
+        "Poll the table into a new topic. An import with `--table NAME` instead of `--poll` follows such changes.",
+    ),
+    Pitfall(
         "table-mixes-sources",
         "A SQL table reads a topic that several captured tables share, and none of them has its name.",
         "Name it after one of them, or capture them with `topic_per_table=True`.",

@@ -23,6 +23,7 @@ from streamlog.sql.conversions import collecting
 from streamlog.sql.persistent.catalogue.status import HEALTHY, QueryStatus
 from streamlog.sql.persistent.workers.dropped_fields import DroppedFields
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
+from streamlog.sql.persistent.workers.missing_columns import MissingColumns
 from streamlog.sql.persistent.workers.query_group import polling
 from streamlog.streams.deployment.findings import ACCEPT, REBUILD
 from streamlog.streams.hooks import Hooks
@@ -106,6 +107,7 @@ class QueryWorker(QueryHooks):
         super().__init__(context, entry.name)
         self.revision = revision
         self._dropped_fields = DroppedFields(entry)
+        self._missing_columns = MissingColumns(context.cluster, entry)
         self._cluster, self._catalogue, self._statuses = context.cluster, context.catalogue, context.statuses
         self._runtime = runtime_of(context.cluster)
         self.app = app = context.planner.application(entry, hooks=self)
@@ -145,6 +147,7 @@ class QueryWorker(QueryHooks):
 
     def on_read(self, columns: Columns) -> None:
         self._dropped_fields.check(columns)
+        self._missing_columns.check(columns)
 
     def on_retry(self, error: str | None) -> None:
         with suppress(StreamlogError):  # The cluster itself may be what fails.

@@ -1,0 +1,32 @@
+"""Find the newest record of a topic, whose fields show the columns that an import last had."""
+
+from __future__ import annotations
+
+from operator import attrgetter
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.record import Record, TopicPartition
+
+
+def newest_record(cluster: Cluster, topic: str) -> Record | None:
+    """Return the newest committed record that is not a tombstone, if any."""
+    lasts = [_last_record(cluster, partition.topic_partition) for partition in cluster.topic(topic)]
+    return max((last for last in lasts if last is not None), key=attrgetter("timestamp"), default=None)
+
+
+def _last_record(cluster: Cluster, tp: TopicPartition) -> Record | None:
+    with cluster.consumer(
+        isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True
+    ) as consumer:
+        consumer.assign(tp)
+        first, start = consumer.beginning_offsets(tp)[tp], consumer.end_offsets(tp)[tp]
+        last, step = None, 16
+        while last is None and start > first:  # the partition may end with many tombstones
+            start, step = max(first, start - step), step * 4
+            consumer.seek(tp, start)
+            for record in consumer:
+                if record.value is not None:
+                    last = record
+        return last

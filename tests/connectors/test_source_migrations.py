@@ -1,0 +1,121 @@
+"""Warnings about columns and tables that change between two imports."""
+
+import pytest
+
+import streamlog
+from streamlog import connectors, pitfalls
+from streamlog.client.cluster.newest_record import newest_record
+from streamlog.connectors.settings import endpoints
+from tests.connectors.databases.helpers import run
+
+RENAME = "ALTER TABLE t RENAME n TO m"
+VIEW = "CREATE OR REPLACE TABLE v WITH (on_change='rebuild') AS SELECT c, SUM({}) s FROM t GROUP BY c"
+
+
+@pytest.fixture
+def cluster():
+    with streamlog.open(":memory:", num_partitions=2) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def url(tmp_path):
+    url = f"sqlite:///{tmp_path}/a.db"
+    run(url, "CREATE TABLE t (id INTEGER PRIMARY KEY, c TEXT, n INT, u INT)")
+    run(url, "INSERT INTO t VALUES (1, 'a', 5, 1), (2, 'a', 6, 2)")
+    return url
+
+
+def connect(cluster, source, to="t", name="import", **options):
+    with connectors.Worker(cluster) as worker:
+        endpoints.add(worker, name, str(source), str(to), options)
+        worker.run(stop_at_end=True)
+
+
+def warned():
+    return [warning.split()[-1].strip("[]") for warning in pitfalls.take()]
+
+
+def result(cluster, query="SELECT s FROM v"):
+    (row,) = cluster.sql(query)
+    return row[0], warned()
+
+
+@pytest.mark.parametrize(("change", "column", "total"), [(RENAME, "m", 11), ("ALTER TABLE t DROP n", "u", 3)])
+def test_query_warns_of_a_lost_column_until_it_is_rebuilt(cluster, url, change, column, total):
+    connect(cluster, url, table="t")
+    cluster.sql(VIEW.format("n"))
+    run(url, change)
+    connect(cluster, url, table="t")
+    assert result(cluster) == (None, ["imported-column-missing"])
+    cluster.sql(VIEW.format(column))
+    assert result(cluster) == (total, [])
+
+
+def test_column_that_only_older_rows_lack_is_not_reported(cluster, url):
+    run(url, *(f"INSERT INTO t VALUES ({id}, 'a', 0, {id})" for id in range(3, 9)))
+    connect(cluster, url, poll="u", settle_ms=0)
+    run(url, "ALTER TABLE t ADD m INT", "INSERT INTO t VALUES (9, 'a', 0, 9, 4)")
+    connect(cluster, url, poll="u", settle_ms=0)
+    cluster.sql(VIEW.format("m"))
+    assert result(cluster) == (4, [])
+
+
+@pytest.mark.parametrize(
+    ("format", "second", "is_lost"),
+    [
+        ("csv", "c,m,u\na,5,1\n", True),
+        ("csv", "c\na\n", True),
+        ("csv", "c,n\na,\n", False),
+        ("json", '{"c":"a"}\n', False),
+    ],
+)
+def test_replaced_file_loses_a_column(cluster, tmp_path, format, second, is_lost):
+    path = tmp_path / f"t.{format}"
+    path.write_text("c,n,u\na,5,1\n" if format == "csv" else '{"c":"a","n":5}\n')
+    connect(cluster, path, replace=True, format=format)
+    cluster.sql(VIEW.format("n"))
+    path.write_text(second)
+    connect(cluster, path, replace=True, format=format)
+    assert result(cluster) == (None, ["imported-column-missing"] * is_lost)
+
+
+@pytest.mark.parametrize("poll", ["id", "u"])
+@pytest.mark.parametrize(("change", "total"), [(RENAME, 11), ("ALTER TABLE t ADD m INT DEFAULT 1", 2)])
+def test_poll_warns_of_values_that_earlier_rows_lack(cluster, url, poll, change, total):
+    options = {"table": "t", "poll": poll, "settle_ms": 0}
+    connect(cluster, url, **options)
+    run(url, change)
+    connect(cluster, url, **options)
+    assert warned() == ["query-column-changed"]
+    connect(cluster, url, "fresh", **options)
+    assert result(cluster, "SELECT SUM(m) FROM fresh") == (total, [])
+
+
+@pytest.mark.parametrize("change", ["ALTER TABLE t RENAME TO z", "DROP TABLE t"])
+def test_topic_of_a_missing_table_is_reported_until_it_is_deleted(cluster, url, change):
+    run(url, "CREATE TABLE kept (n INT)", "CREATE TABLE unused (n INT)")
+    connect(cluster, url, "shop", table="*")
+    run(url, change, "DROP TABLE unused")
+    connect(cluster, url, "shop", table="*")
+    assert warned() == ["imported-table-missing"]
+    cluster.delete_topic("shop.t")
+    connect(cluster, url, "shop", table="*")
+    assert not warned()
+
+
+def test_remedy_for_an_export_needs_no_declaration(cluster, url, tmp_path):
+    connect(cluster, url, table="t")
+    run(url, "DELETE FROM t WHERE id = 1")
+    connect(cluster, url, table="t")
+    connect(cluster, "t", tmp_path / "out.csv", "export")
+    (warning,) = pitfalls.take()
+    assert "CREATE" not in warning
+    assert len(list(cluster.sql(warning.split('"')[1].replace("name", "t")))) == 1
+
+
+def test_newest_record_is_found_before_many_tombstones(cluster):
+    topic = cluster.create_topic("t", partitions=2)
+    for value in [b"old", b"new", *[None] * 20]:
+        topic.write(value, key=b"k")
+    assert newest_record(cluster, "t").value == b"new"
