@@ -38,7 +38,8 @@ Examples:
   streamlog mirror ./streamlog-data kafka://localhost:9092              copy everything and exit
   streamlog mirror kafka://broker:9092 ./copy --topics orders 'log-*' --follow
 
-If the command is stopped or killed, run it again to resume; no record is lost or duplicated.
+If the command is stopped or killed, run it again to resume. No record is lost, and consumers
+with isolation_level=read_committed see no duplicates.
 Only one mirror can run for the same source and target: starting a new one stops the old one."""
 
 
