@@ -192,6 +192,11 @@ class TopicSource:
         self._in_values = {
             name: type for name, type in layout.values.columns.items() if not self._is_hidden(name)
         }
+        self._spellings: dict[str, list[str]] = {}
+        """The columns of CSV files, by their names in lower case."""
+        if isinstance(layout.values, JsonValues) and layout.values.has_cell_types:
+            for name in self._in_values:
+                self._spellings.setdefault(name.lower(), []).append(name)
         regular = {**self._in_keys, **{name: type for name, (_, type) in layout.headers.items()}}
         columns_win = self.semantics.columns_hide_pseudo_columns
         hidden = filter(self._is_hidden, layout.values.columns) if columns_win else []
@@ -558,6 +563,8 @@ class TopicSource:
                 self._warnings.check_hidden_field(name, part)
             elif self.columns.get(name, UNKNOWN).is_from_text:
                 self._warnings.check_cells(name, self.columns[name], block[name], part)
+            if others := [other for other in self._spellings.get(name.lower(), ()) if other not in names]:
+                self._warnings.check_spellings(name, others, block[name], part)
         provenance.announce(
             None
             if part.partition == NO_PARTITION

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from streamlog.client.rows import ResultWarning
 from streamlog.sql.execution import warn
+from streamlog.sql.formats.column_decoders import json_values
 from streamlog.sql.formats.value_formats import JsonValues
 from streamlog.sql.functions.types import UNKNOWN, SqlType
 from streamlog.sql.typedefs import Column
@@ -41,6 +42,19 @@ class SampleWarnings:
                 )
                 self._warn(name, problem, part, index, "")
                 return
+
+    def check_spellings(self, name: str, others: list[str], column: Column, part: Columns) -> None:
+        """Warn if a record lacks a column, but has one of `others`, whose names differ from it only in case."""
+        if name in self._reported or None not in column:
+            return
+        for index, row in enumerate(json_values(part.values or ())):
+            for other in others:
+                if isinstance(row, dict) and other in row and name not in row:
+                    problem = (
+                        f'{name} is NULL in rows that spell it {other}; write COALESCE("{name}", "{other}")'
+                    )
+                    self._warn(name, problem, part, index, "")
+                    return
 
     def check_cells(self, name: str, expected: SqlType, column: Column, part: Columns) -> None:
         """Warn if a column of numbers, dates or times read from CSV has a cell that remained a string."""
