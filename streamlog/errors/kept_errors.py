@@ -38,3 +38,10 @@ def fresh_copy(error: ErrorT) -> ErrorT:
     if error.__cause__ is not None:
         copy.__cause__ = error.__cause__
     return copy
+
+
+def indefinite_copy(error: ErrorT) -> ErrorT:
+    """Return a copy of an error which says that the write may have happened."""
+    marked = fresh_copy(error)
+    vars(marked)["indefinite"] = True
+    return marked

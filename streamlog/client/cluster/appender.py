@@ -26,6 +26,7 @@ from streamlog.errors import (
     StreamlogTimeoutError,
     VersionConflictError,
 )
+from streamlog.errors.kept_errors import indefinite_copy
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -100,6 +101,14 @@ class Appender:
         produced = cast("Produced", pending.result()[0])
         if identity is not None and (failure is None or produced.error is None):
             self._return_identity(identity, produced)
+        # The dispatcher does not know of the first attempt. Only a conflict shows that it has written nothing.
+        if (
+            failure
+            and failure.indefinite
+            and produced.error
+            and type(produced.error) is not VersionConflictError
+        ):
+            raise indefinite_copy(produced.error) from failure
         return produced
 
     def _borrow_identity(self) -> ProducerIdentity:

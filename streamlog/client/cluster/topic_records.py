@@ -104,7 +104,7 @@ class TopicRecords:
         try:
             return component_of(self._cluster, _Writer, _Writer).write(record, partition, timestamp)
         except RecordTooLargeError as error:
-            raise explained(self._cluster, error) from None
+            raise error if error.indefinite else explained(self._cluster, error) from None
 
     def serialized(self, value: Any, key: Any, headers: HeadersLike | None) -> Record:
         """Return a record as bytes. Raise SerializationError if it does not fit the topic."""

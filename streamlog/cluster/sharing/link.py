@@ -36,7 +36,7 @@ from streamlog.errors import (
     ReentrantCallError,
     StreamlogError,
 )
-from streamlog.errors.kept_errors import drop_frames, fresh_copy
+from streamlog.errors.kept_errors import drop_frames, fresh_copy, indefinite_copy
 from streamlog.runtime import ERROR, Logger, Runtime, Task, interrupts_lock_holder, prefork
 
 if TYPE_CHECKING:
@@ -404,7 +404,7 @@ class Link:
             self._unsent.clear()
             self._ends.clear()
         for number, pending in requests:
-            self._complete(number, None, _indefinite(error) if pending.token else fresh_copy(error))
+            self._complete(number, None, indefinite_copy(error) if pending.token else fresh_copy(error))
         _finish(self.admission, None, error)
 
     # -- the link's thread -----------------------------------------------------------------------------------
@@ -543,10 +543,4 @@ def _deletes_group(request: object) -> bool:
 
 def _in_doubt(produced: api.Produced) -> api.Produced:
     """Mark the error of a repeated batch, whose first transmission may have been written."""
-    return produced if produced.error is None else api.Produced(-1, -1, -1, _indefinite(produced.error))
-
-
-def _indefinite(error: StreamlogError) -> StreamlogError:
-    copy = fresh_copy(error)
-    copy.indefinite = True  # type: ignore[misc]
-    return copy
+    return produced if produced.error is None else api.Produced(-1, -1, -1, indefinite_copy(produced.error))

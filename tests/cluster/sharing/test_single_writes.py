@@ -81,6 +81,21 @@ def test_dispatcher_repeats_a_failed_attempt_without_a_duplicate(guest, director
     assert directory.values(guest) == [b"a", b"b", b"c"]
 
 
+def test_rejected_retry_of_a_written_batch_is_indefinite(guest, directory):
+    backend, topic = backend_of(guest).connect(), guest.topic("t")
+
+    def lose_response(*arguments):
+        del backend.send_alone
+        backend.send_alone(*arguments)
+        topic.alter_config(max_message_bytes=1_000)
+        return Produced(-1, -1, -1, errors.NetworkError("the broker went down"))
+
+    backend.send_alone = lose_response
+    with pytest.raises(errors.RecordTooLargeError) as caught:
+        topic.write(b"x" * 2_000, partition=0)
+    assert caught.value.indefinite and len(directory.values(guest)) == 1
+
+
 @pytest.mark.posix("SIGSTOP")
 def test_append_after_a_timeout_is_not_mistaken_for_a_duplicate(directory):
     owner = directory.remote()
