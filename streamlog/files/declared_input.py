@@ -21,9 +21,8 @@ def declared_encoder(
     """Return the function that writes a key or value as the program that declared the topic would."""
     kinds = {field.name: field.shape.kind for field in encoding.shape.fields}
     declared = {name: SCHEMA_TYPES[kind] for name, kind in kinds.items() if kind in SCHEMA_TYPES}
-    booleans = {
-        name: spec for name, spec in declared.items() if spec == "boolean"
-    }  # the file may have 0 and 1
+    # The file may have 0 and 1.
+    booleans = {name: spec for name, spec in declared.items() if spec == "boolean"}
 
     def convert(data: bytes, row_headers: Headers) -> bytes:
         if is_csv:

@@ -142,9 +142,8 @@ class DescribedRecords:
         shapes = {name: TypeShape(kind) for name, kind in kinds if kind != "any"}
         defaults: dict[str, dict[str, Any]] = {}
         if self._value.dataclass in self._value.members and self._value.tag in shapes:
-            defaults[self._value.tag] = {
-                "": self._value.dataclass
-            }  # the class of the rows from before the union
+            # The class of the rows from before the union.
+            defaults[self._value.tag] = {"": self._value.dataclass}
         for member, shape in (self._value.members or {"": self._value.shape}).items():
             for field in shape.fields:
                 if field.default is not None and field.name in shapes and field.shape.kind not in _OPEN_KINDS:
