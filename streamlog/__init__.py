@@ -7,12 +7,9 @@ Example:
     import streamlog
 
     with streamlog.open("data/") as cluster:
-        cluster.create_topic("orders", partitions=4, exist_ok=True)
-        with cluster.producer() as producer:
-            producer.send("orders", b"value", key=b"alice")
-        with cluster.consumer_group("billing", ["orders"]).consumer(stop_at_end=True) as consumer:
-            for record in consumer:
-                print(record)
+        orders = cluster.declare_topic("orders", key=str, value=str, partitions=4)
+        orders.write("tea", key="alice")
+        cluster.consumer_group("billing", [orders]).run(print, stop_at_end=True)
     ```
 
 PYTEST_DONT_REWRITE: without this marker, pytest warns if streamlog was imported before it started.
@@ -208,4 +205,4 @@ def __getattr__(name: str) -> object:
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    return sorted(__all__)

@@ -137,6 +137,10 @@ def test_type_hints_resolve_for_every_public_name() -> None:
         assert "return" in typing.get_type_hints(function, localns=guarded[module]), name
 
 
+def test_dir_lists_only_public_names() -> None:
+    assert dir(streamlog) == sorted(streamlog.__all__)
+
+
 def test_lazy_names_are_loaded_on_access() -> None:
     assert {"Producer", "Topic", "serde", "connect"} <= set(dir(streamlog))
     assert streamlog.serde.json().name == "json" and streamlog.Producer.__name__ == "Producer"

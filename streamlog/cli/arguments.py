@@ -24,34 +24,41 @@ if TYPE_CHECKING:
 DIRECTORY_DEFAULT: Final = "./streamlog-data"
 SYNC_MODES: Final = ("full", "normal", "off")
 
-# The commands, in the order that `--help` lists them, each with the module that defines its `add_parser`.
-COMMANDS: Final = {
-    "demo": "demo.log_demo",
-    "demo cluster": "demo.cluster_demo",
-    "demo ui": "demo.ui_demo",
-    "topics": "commands.topics",
-    "produce": "commands.produce",
-    "consume": "commands.consume",
-    "sql": "commands.sql",
-    "schemas": "commands.schemas",
-    "groups": "commands.groups",
-    "queues": "commands.queues",
-    "streams": "commands.streams",
-    "serve": "commands.serve",
-    "exec": "commands.execute",
-    "ui": "commands.ui",
-    "quotas": "commands.quotas",
-    "transactions": "commands.transactions",
-    "perf": "commands.perf",
-    "verify": "commands.verify",
-    "dump": "commands.dump",
-    "backup": "commands.backup",
-    "restore": "commands.maintenance",
-    "vacuum": "commands.maintenance",
-    "repair": "commands.maintenance",
-    "mirror": "commands.mirror",
-    "connect": "commands.connect",
+# The commands, as `--help` groups and orders them, each with the module that defines its `add_parser`.
+TIERS: Final = {
+    "core commands": {
+        "demo": "demo.log_demo",
+        "demo cluster": "demo.cluster_demo",
+        "demo ui": "demo.ui_demo",
+        "topics": "commands.topics",
+        "produce": "commands.produce",
+        "consume": "commands.consume",
+        "groups": "commands.groups",
+        "queues": "commands.queues",
+        "exec": "commands.execute",
+        "perf": "commands.perf",
+    },
+    "extension commands": {
+        "sql": "commands.sql",
+        "streams": "commands.streams",
+        "schemas": "commands.schemas",
+        "connect": "commands.connect",
+        "serve": "commands.serve",
+    },
+    "operations commands": {
+        "ui": "commands.ui",
+        "backup": "commands.backup",
+        "restore": "commands.maintenance",
+        "verify": "commands.verify",
+        "repair": "commands.maintenance",
+        "vacuum": "commands.maintenance",
+        "dump": "commands.dump",
+        "mirror": "commands.mirror",
+        "transactions": "commands.transactions",
+        "quotas": "commands.quotas",
+    },
 }
+COMMANDS: Final = {name: module for tier in TIERS.values() for name, module in tier.items()}
 
 CONNECT: Final = (
     "run",
@@ -181,10 +188,21 @@ def build_parser(words: Sequence[str] = ()) -> Parser:
     )
     parser.add_argument("--version", action=VersionAction, nargs=0, help="show the version and exit")
     _add_shared(parser, first=True)
-    commands = parser.add_subparsers(metavar="COMMAND", dest="command", title="commands", parser_class=Parser)
+    commands = parser.add_subparsers(
+        metavar="COMMAND", dest="command", help="one of the commands below", parser_class=Parser
+    )
     for module in _modules_for(words):
         import_module(f"streamlog.cli.{module}").add_parser(commands)
+    _list_by_tier(parser, commands)
     return parser
+
+
+def _list_by_tier(parser: Parser, commands: Commands) -> None:
+    """Move each command's line of help under the heading of its tier. argparse has no public way to do so."""
+    lines = {action.dest: action for action in commands._choices_actions}
+    commands._choices_actions.clear()
+    for title, names in TIERS.items():
+        parser.add_argument_group(title)._group_actions.extend(lines[name] for name in names if name in lines)
 
 
 def _modules_for(words: Sequence[str]) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from argparse import ArgumentTypeError
 
 import pytest
@@ -129,3 +130,10 @@ def test_argument_value_parsers() -> None:
         with pytest.raises(ArgumentTypeError):
             parse(text)
     assert closest("ordres", ["orders", "bills"]) == "orders" and closest("zz", ["orders"]) is None
+
+
+def test_help_lists_each_command_once_under_its_tier() -> None:
+    sections = re.findall(r"^(\w+) commands:\n((?: .*\n)+)", build_parser().format_help(), re.MULTILINE)
+    listed = {tier: re.findall(r"^  (\w+(?: \w+)?)  ", lines, re.MULTILINE) for tier, lines in sections}
+    assert [name for names in listed.values() for name in names] == list(COMMANDS)
+    assert "produce" in listed["core"] and "sql" in listed["extension"] and "backup" in listed["operations"]
