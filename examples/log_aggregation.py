@@ -47,11 +47,11 @@ def aggregate(
     `options` are passed to `Worker.source`.
     """
     with streamlog.open(data) as cluster:
-        cluster.create_topic(LINES_TOPIC, 4, exist_ok=True, config={"retention.ms": -1})
+        lines = cluster.declare_topic(LINES_TOPIC, key=str, value=str, partitions=4)
         cluster.sql(STATEMENTS)
         files = connectors.files(paths, complete=complete)
         with connectors.Worker(cluster) as worker:
-            worker.source("logs", files, to=LINES_TOPIC, **options)
+            worker.source("logs", files, to=lines, **options)
             worker.run(stop_at_end=not follow)
             print(f"copied {worker.copied} new lines")
         for path in sorted(files.unfinished):

@@ -23,7 +23,6 @@ import argparse
 import csv
 import sys
 import tempfile
-from collections.abc import Iterator
 from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
@@ -32,7 +31,7 @@ import msgspec
 from price_files import Layout, read_prices
 
 import streamlog
-from streamlog import Streams, serde
+from streamlog import Streams, Topic
 
 TICKS, ALERTS, LATEST = "ticks", "alerts", "latest"
 PARTITIONS = 4
@@ -58,6 +57,18 @@ class Alert(msgspec.Struct):
     offset: int
 
 
+def declare_topics(
+    cluster: streamlog.Cluster,
+) -> tuple[Topic[str, Tick], Topic[str, Alert], Topic[str, Tick]]:
+    """Return the topics of ticks, alerts and latest prices."""
+    # Set no retention time: ticks have historical timestamps, so they would be deleted immediately.
+    return (
+        cluster.declare_topic(TICKS, key=str, value=Tick, partitions=PARTITIONS),
+        cluster.declare_topic(ALERTS, key=str, value=Alert, partitions=1),
+        cluster.declare_topic(LATEST, key=str, value=Tick, partitions=1, table=True),
+    )
+
+
 def build_strategy(cluster: Any, window: int, jump_percent: float) -> Streams:
     """Build the application that reads ticks and writes alerts and latest prices."""
 
@@ -76,9 +87,10 @@ def build_strategy(cluster: Any, window: int, jump_percent: float) -> Streams:
     # different size raises TopologyChangedError instead of reusing them.
     alert.__name__ = f"alert-{window}"
     app = Streams(cluster, "strategy", exactly_once=False)
-    ticks = app.stream(TICKS, key="str", value=Tick)
-    ticks.process(alert, store="prices").to(ALERTS)
-    ticks.to_table("newest").to(LATEST)
+    ticks, alerts, latest = declare_topics(cluster)
+    stream = app.stream(ticks)
+    stream.process(alert, store="prices").to(alerts)
+    stream.to_table("newest").to(latest)
     return app
 
 
@@ -107,20 +119,15 @@ def run(
         The latest tick of each symbol, all alerts so far, and the number of ticks published by this run.
     """
     with streamlog.open(data, sync="normal") as cluster:
-        # Ticks have historical timestamps, so time-based retention would delete them immediately.
-        cluster.create_topic(TICKS, PARTITIONS, exist_ok=True, config={"retention.ms": -1})
-        cluster.create_topic(ALERTS, 1, exist_ok=True, config={"retention.ms": -1})
-        cluster.create_topic(LATEST, 1, exist_ok=True, config={"cleanup.policy": "compact"})
+        ticks, alerts, latest = declare_topics(cluster)
         count = 0
-        with cluster.producer(
-            key_serializer="str", value_serializer=serde.json(Tick), compression="zstd"
-        ) as producer:
+        with cluster.producer(compression="zstd") as producer:
             for path in files:
                 same_name = [other for other in files if other.stem == path.stem]
                 name = path.stem if len(same_name) == 1 else str(path)
                 for symbol, time, price, timestamp_ms in read_prices(path, layout):
                     tick = Tick(symbol or name, time, price)
-                    producer.send(TICKS, tick, key=tick.symbol, timestamp=timestamp_ms)
+                    producer.send(ticks, tick, key=tick.symbol, timestamp=timestamp_ms)
                     count += 1
         app = build_strategy(cluster, window, jump_percent)
         try:
@@ -129,16 +136,8 @@ def run(
             app.reset("prices")
             app.run(stop_at_end=True)
         cluster.clean()
-        latest = {tick.symbol: tick for tick in read_values(cluster, LATEST, Tick)}
-        return latest, list(read_values(cluster, ALERTS, Alert)), count
-
-
-def read_values(cluster: Any, topic: str, value_type: type) -> Iterator[Any]:
-    """Yield all values in a topic, from the beginning to the current end."""
-    with cluster.consumer(stop_at_end=True, value_deserializer=serde.json(value_type)) as consumer:
-        consumer.assign([partition.topic_partition for partition in cluster.topic(topic)])
-        for record in consumer:
-            yield record.value
+        prices = {record.key: record.value for record in latest.read()}
+        return prices, [record.value for record in alerts.read()], count
 
 
 def write_sample_ticks(directory: Path) -> list[Path]:

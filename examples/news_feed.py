@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import streamlog
-from streamlog import files
+from streamlog import Topic, files
 
 NEWS = "news"
 PARTITIONS = 3
@@ -45,9 +45,9 @@ class Summary(NamedTuple):
 class Reader:
     """A subscriber, which is the only member of its consumer group."""
 
-    def __init__(self, cluster: Any, name: str) -> None:
+    def __init__(self, cluster: Any, news: Topic[str, str], name: str) -> None:
         self.name = name
-        self.group = cluster.consumer_group(name, [NEWS])
+        self.group = cluster.consumer_group(name, [news])
         self.sections: dict[str, Any] = {}
         self.stories = 0
         self.half_read = threading.Event()
@@ -62,7 +62,7 @@ class Reader:
     def follow(self, published: threading.Event, leave_after: int | None = None) -> None:
         """Read stories as they arrive, until all are published and read or `leave_after` have been read."""
         try:
-            with self.group.consumer(key_deserializer="str", value_deserializer="str") as consumer:
+            with self.group.consumer() as consumer:
                 while True:
                     # Check before polling, so that stories published during the poll are not missed.
                     was_published = published.is_set()
@@ -80,9 +80,7 @@ class Reader:
 
     def catch_up(self) -> None:
         """Read the remaining stories and return."""
-        with self.group.consumer(
-            key_deserializer="str", value_deserializer="str", stop_at_end=True
-        ) as consumer:
+        with self.group.consumer(stop_at_end=True) as consumer:
             for record in consumer:
                 self.read_story(record)
 
@@ -94,11 +92,11 @@ class Reader:
         return Summary(self.name, self.stories, len(self.sections), combined.hexdigest()[:16])
 
 
-def publish(cluster: Any, section: str, stories: list[str]) -> None:
+def publish(cluster: Any, news: Topic[str, str], section: str, stories: list[str]) -> None:
     """Publish the stories of one section with a separate producer."""
-    with cluster.producer(key_serializer="str", value_serializer="str") as producer:
+    with cluster.producer() as producer:
         for start in range(0, len(stories), BATCH_SIZE):
-            producer.send_many(NEWS, [(section, story) for story in stories[start : start + BATCH_SIZE]])
+            producer.send_many(news, [(section, story) for story in stories[start : start + BATCH_SIZE]])
             producer.flush()
 
 
@@ -110,8 +108,8 @@ def run(sections: dict[str, list[str]], data: str) -> list[Summary]:
     """
     total = sum(map(len, sections.values()))
     with streamlog.open(data) as cluster:
-        cluster.create_topic(NEWS, PARTITIONS, exist_ok=True, config={"retention.ms": -1})
-        alice, bob, carol = readers = [Reader(cluster, name) for name in ("alice", "bob", "carol")]
+        news = cluster.declare_topic(NEWS, key=str, value=str, partitions=PARTITIONS)
+        alice, bob, carol = readers = [Reader(cluster, news, name) for name in ("alice", "bob", "carol")]
         published = threading.Event()
         followers = [
             threading.Thread(target=alice.follow, args=(published,)),
@@ -121,7 +119,7 @@ def run(sections: dict[str, list[str]], data: str) -> list[Summary]:
             thread.start()
         try:
             with ThreadPoolExecutor(len(sections)) as publishers:
-                list(publishers.map(partial(publish, cluster), sections, sections.values()))
+                list(publishers.map(partial(publish, cluster, news), sections, sections.values()))
         finally:
             published.set()
         for thread in followers:

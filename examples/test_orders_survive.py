@@ -6,18 +6,18 @@ import streamlog
 from streamlog.testing import Simulation
 
 
-def simulate_shop(seed: int) -> tuple[list[bytes], list[bytes], int, int]:
+def simulate_shop(seed: int) -> tuple[list[int], list[int], int, int]:
     """Send 100 orders across a leader crash. Return acknowledged and billed orders, epoch and digest."""
     simulation = Simulation(seed)
     acknowledged, billed = [], []
     with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
-        orders = cluster.create_topic("orders", replication_factor=3, config={"min.insync.replicas": 2})
+        orders = cluster.declare_topic("orders", value=int, replication_factor=3, min_insync_replicas=2)
 
         def send_orders() -> None:
             with cluster.producer(acks="all") as producer:
                 for number in range(100):
-                    producer.send("orders", b"order %d" % number, key=b"alice").result(timeout=30)
-                    acknowledged.append(b"order %d" % number)
+                    producer.send(orders, number).result(timeout=30)
+                    acknowledged.append(number)
                     simulation.sleep(0.01)
 
         sender = simulation.spawn(send_orders)
@@ -27,7 +27,7 @@ def simulate_shop(seed: int) -> tuple[list[bytes], list[bytes], int, int]:
         simulation.sleep(0.3)
         leader.start()
         sender.result()
-        with cluster.consumer_group("billing", ["orders"]).consumer(stop_at_end=True) as consumer:
+        with cluster.consumer_group("billing", [orders]).consumer(stop_at_end=True) as consumer:
             billed += [record.value for record in consumer]
         return acknowledged, billed, orders[0].leader_epoch, simulation.digest
 

@@ -5,9 +5,9 @@ A failed payment is retried three times. If it still fails, the order goes to th
     streamlog consume orders.dead --dir shop-data
 """
 
-from shop import Invoice, Order, cluster
+from shop import Invoice, Order, cluster, invoices, orders
 
-from streamlog import Record, serde
+from streamlog import Record
 
 CENTS_EACH = 250
 seen: set[str] = set()
@@ -23,21 +23,17 @@ def charge(order_id: str, order: Order) -> int:
     return order.quantity * CENTS_EACH
 
 
-def bill(record: Record) -> Invoice:
+def bill(record: Record[str, Order]) -> Invoice:
     return Invoice(order_id=record.key, cents=charge(record.key, record.value))
 
 
 if __name__ == "__main__":
     with cluster:
         cluster.process(
-            cluster.consumer_group("billing", ["orders"]),
+            cluster.consumer_group("billing", [orders]),
             bill,
-            to="invoices",
+            to=invoices,
             retries=3,
             backoff="20ms",
             dead_letters="orders.dead",
-            key_deserializer="str",
-            value_deserializer=serde.json(Order),
-            key_serializer="str",
-            value_serializer="json",
         )

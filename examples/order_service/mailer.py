@@ -6,14 +6,14 @@ the topic `invoices.dead`. A mail may be sent twice if its worker is killed.
 
 import sys
 
-from shop import Invoice, cluster
+from shop import Invoice, cluster, invoices
 
-from streamlog import Job, serde
+from streamlog import Job
 
 
-def send_mail(job: Job) -> None:
+def send_mail(job: Job[str, Invoice]) -> None:
     """Simulate a mail server that defers the first attempt for a large invoice."""
-    invoice: Invoice = job.value
+    invoice = job.value
     if invoice.cents > 2_000 and job.delivery_count == 1:
         raise TimeoutError("the mail server did not respond")
     sys.stdout.write(f"mailed the invoice for order {invoice.order_id}\n")
@@ -22,5 +22,5 @@ def send_mail(job: Job) -> None:
 
 if __name__ == "__main__":
     with cluster:
-        jobs = cluster.share_group("mailers", ["invoices"], dead_letters="invoices.dead")
-        jobs.run(send_mail, workers=8, backoff="20ms", value_deserializer=serde.json(Invoice))
+        jobs = cluster.share_group("mailers", [invoices], dead_letters="invoices.dead")
+        jobs.run(send_mail, workers=8, backoff="20ms")

@@ -22,5 +22,5 @@ class Invoice(BaseModel):
 
 
 cluster = streamlog.open(os.environ.get("SHOP_DATA", "shop-data"), shared=True)
-cluster.create_topic("orders", partitions=4, retention_ms=-1, exist_ok=True)
-cluster.create_topic("invoices", partitions=4, exist_ok=True)
+orders = cluster.declare_topic("orders", key=str, value=Order, partitions=4)
+invoices = cluster.declare_topic("invoices", key=str, value=Invoice, partitions=4)

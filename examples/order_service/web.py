@@ -15,10 +15,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from fastapi import FastAPI
-from shop import Order, cluster
+from shop import Order, cluster, orders
 from totals import sales
-
-producer = cluster.producer(key_serializer="str", value_serializer="json")
 
 
 @asynccontextmanager
@@ -34,7 +32,7 @@ app = FastAPI(lifespan=lifespan)
 @app.put("/orders/{order_id}", status_code=202)
 def place_order(order_id: str, order: Order) -> dict[str, int]:
     """Store an order. The response is sent once the order is on disk."""
-    stored = producer.send("orders", order, key=order_id).result()
+    stored = orders.write(order, key=order_id)
     return {"partition": stored.partition, "offset": stored.offset}
 
 

@@ -8,11 +8,10 @@ import os
 
 from flask import Flask, request
 from pydantic import ValidationError
-from shop import Order, cluster
+from shop import Order, cluster, orders
 from totals import sales
 
 app = Flask(__name__)
-producer = cluster.producer(key_serializer="str", value_serializer="json")
 
 
 @app.put("/orders/<order_id>")
@@ -22,7 +21,7 @@ def place_order(order_id: str) -> tuple[dict[str, int | str], int]:
         order = Order.model_validate_json(request.data)
     except ValidationError as error:
         return {"detail": str(error)}, 422
-    stored = producer.send("orders", order, key=order_id).result()
+    stored = orders.write(order, key=order_id)
     return {"partition": stored.partition, "offset": stored.offset}, 202
 
 
