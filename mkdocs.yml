@@ -65,37 +65,28 @@ nav:
       - quickstart.md
       - Tutorial: tutorial.md
       - Concepts and glossary: concepts.md
-  - How-to guides:
-      - Add a worker: how-to/add-a-worker.md
-      - Run background jobs in a queue: queues.md
-      - Run jobs from Django and FastAPI: how-to/jobs-in-django-and-fastapi.md
-      - Retry and handle dead letters: how-to/retry-and-dead-letters.md
-      - Keep a read model: how-to/keep-a-read-model.md
-      - Event sourcing: how-to/event-sourcing.md
-      - Transactional outbox: how-to/transactional-outbox.md
-      - Ship logs to OpenSearch: how-to/ship-logs.md
-      - Test Kafka code: how-to/test-kafka-code.md
-      - Benchmark a pipeline: how-to/benchmark-a-pipeline.md
-      - Deploy: how-to/deploy.md
-      - Change a running application: how-to/change-a-running-application.md
-      - Back up and restore: how-to/back-up-and-restore.md
-      - Erase a user: how-to/erase-a-user.md
-      - Move to Apache Kafka: how-to/move-to-kafka.md
-  - Topics:
+      - Comparison: comparison.md
+  - Core:
       - topics.md
       - Producing and consuming: guide.md
+      - Job queues: queues.md
       - Transactions and exactly-once: transactions.md
-      - Testing, Testcontainers and fault injection: testing.md
-      - Durability, fsync and backups: durability.md
       - Multiple processes: processes.md
-      - deployment.md
       - asyncio: asyncio.md
-      - Streams: streams.md
-      - Aggregations and windows: streams-aggregations.md
-      - Joins: streams-joins.md
-      - Custom state and timers: streams-state.md
-      - Operating streams applications: streams-operations.md
-      - streams-deploying.md
+      - Testing, Testcontainers and fault injection: testing.md
+      - How-to guides:
+          - Add a worker: how-to/add-a-worker.md
+          - Retry and handle dead letters: how-to/retry-and-dead-letters.md
+          - Keep a read model: how-to/keep-a-read-model.md
+          - Run jobs from Django and FastAPI: how-to/jobs-in-django-and-fastapi.md
+          - Test Kafka code: how-to/test-kafka-code.md
+          - Benchmark a pipeline: how-to/benchmark-a-pipeline.md
+  - Extensions:
+      - Streams:
+          - Overview: streams.md
+          - Aggregations and windows: streams-aggregations.md
+          - Joins: streams-joins.md
+          - Custom state and timers: streams-state.md
       - SQL:
           - Overview and pull queries: sql.md
           - Streams, tables and formats: sql-streams.md
@@ -103,7 +94,6 @@ nav:
           - Functions, types and limits: sql-functions.md
           - Differences from ksqlDB: sql-differences.md
       - Schema registry, Avro and Protobuf: schemas.md
-      - Web console: console.md
       - Columns, Arrow and state stores: columns.md
       - Connectors:
           - Running connectors: connectors.md
@@ -116,32 +106,50 @@ nav:
           - Kafka Connect: kafka-connect.md
       - Kafka clients, authentication and TLS: listener.md
       - Running on Apache Kafka: kafka.md
-      - Mirroring: mirroring.md
+      - How-to guides:
+          - Event sourcing: how-to/event-sourcing.md
+          - Transactional outbox: how-to/transactional-outbox.md
+          - Ship logs to OpenSearch: how-to/ship-logs.md
+  - Operations:
+      - deployment.md
+      - Operating streams applications: streams-operations.md
+      - Web console: console.md
+      - Metrics, Prometheus and OpenTelemetry: metrics.md
+      - Performance: performance.md
+      - Durability, fsync and backups: durability.md
       - Replication and failover: replication.md
+      - Mirroring: mirroring.md
+      - upgrading.md
+      - How-to guides:
+          - Change a running application: how-to/change-a-running-application.md
+          - Back up and restore: how-to/back-up-and-restore.md
+          - Erase a user: how-to/erase-a-user.md
+          - Move to Apache Kafka: how-to/move-to-kafka.md
   - Reference:
       - Python API:
           - Overview: api/index.md
-          - api/cluster.md
-          - api/topics.md
-          - api/producer.md
-          - api/consumer.md
-          - api/queues.md
-          - api/event-stores.md
-          - api/aio.md
-          - api/testing.md
-          - api/streams.md
-          - api/sql.md
-          - api/schemas.md
-          - api/connectors.md
-          - api/utilities.md
+          - Core:
+              - api/cluster.md
+              - api/topics.md
+              - api/producer.md
+              - api/consumer.md
+              - api/queues.md
+              - api/aio.md
+              - api/testing.md
+              - api/utilities.md
+          - Extensions:
+              - api/streams.md
+              - api/sql.md
+              - api/event-stores.md
+              - api/schemas.md
+              - api/connectors.md
+          - Operations:
+              - api/operations.md
       - Command line: command-line.md
       - Options: options.md
       - Errors: errors.md
       - Pitfalls and warnings: pitfalls.md
-      - Metrics, Prometheus and OpenTelemetry: metrics.md
-      - Performance: performance.md
       - differences-from-kafka.md
-      - upgrading.md
       - Changelog: repository/CHANGELOG.md
       - Security: repository/SECURITY.md
   - Internals:

@@ -48,8 +48,14 @@ def test_snippets(section: Section, tmp_path: Path) -> None:
 
 def test_there_are_snippets() -> None:
     guides = {str(page.relative_to(ROOT)) for page in ROOT.glob("docs/how-to/*.md")}
-    guides.remove("docs/how-to/deploy.md")  # tests/examples/test_order_service.py runs its files
-    expected = {"README.md", "docs/tutorial.md", "docs/guide.md", "docs/command-line.md", *guides}
+    expected = {
+        "README.md",
+        "docs/index.md",
+        "docs/tutorial.md",
+        "docs/guide.md",
+        "docs/command-line.md",
+        *guides,
+    }
     assert expected <= {section.page for section in ALL}
     assert sum(len(section.blocks) for section in ALL) > 25
 

@@ -79,8 +79,7 @@ def committed(cluster, topic):
 
 
 def test_manual_shows_the_tested_files():
-    docs = EXAMPLE.parents[1] / "docs"
-    page = (docs / "deployment.md").read_text() + (docs / "how-to" / "deploy.md").read_text()
+    page = (EXAMPLE.parents[1] / "docs" / "deployment.md").read_text()
     files = [file for file in (EXAMPLE / "deploy").iterdir() if file.is_file()]
     assert len(files) == 4 and all(f"\n{file.read_text()}```" in page for file in files)
 

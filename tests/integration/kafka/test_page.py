@@ -47,7 +47,7 @@ def test_documentation_example_runs_over_the_kafka_protocol(
 def test_readme_example_runs_over_the_kafka_protocol(elsewhere: str, name: str, tmp_path: Path) -> None:
     """Run it with a kafka:// URL and unique names, because other tests share the broker."""
     readme = sections("README.md", (ROOT / "README.md").read_text())
-    [program] = [section for section in readme if section.heading == "First code"]
+    [program] = [section for section in readme if section.heading == "Build an application"]
     first = program.blocks[0]
     assert first.shown is not None and first.text.count('streamlog.open("streamlog-data/")') == 1
     text = first.text.replace('streamlog.open("streamlog-data/")', f'streamlog.connect("{elsewhere}")')
