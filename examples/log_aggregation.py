@@ -54,10 +54,6 @@ def aggregate(
             worker.source("logs", files, to=lines, **options)
             worker.run(stop_at_end=not follow)
             print(f"copied {worker.copied} new lines")
-        for path in sorted(files.unfinished):
-            print(
-                f"{path} does not end with a newline, so its last line was not copied; use --complete to copy it"
-            )
         return list(cluster.sql("SELECT file, level, lines FROM log_levels"))
 
 

@@ -11,6 +11,8 @@ from types import ModuleType
 
 import pytest
 
+from tests.named_warnings import warnings_as_errors
+
 RealData = Callable[..., "list[Path]"]
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "log_aggregation.py"
 
@@ -36,7 +38,8 @@ def test_only_new_lines_are_copied(
 ) -> None:
     log, data = tmp_path / "app.log", str(tmp_path / "data")
     log.write_text("INFO one\nWarning: two\nERROR not yet wh", newline="")
-    assert levels(example.aggregate([log], data)) == {"info": 1, "warn": 1}
+    with warnings_as_errors("file-not-read"):
+        assert levels(example.aggregate([log], data)) == {"info": 1, "warn": 1}
     log.rename(tmp_path / "app.log.1")
     with (tmp_path / "app.log.1").open("a", newline="") as file:
         file.write("ole\n")
@@ -44,11 +47,7 @@ def test_only_new_lines_are_copied(
     found = example.aggregate([tmp_path / "app.log", tmp_path / "app.log.1"], data)
     assert levels(found) == {"info": 1, "warn": 1, "error": 1, "other": 1}
     output = capsys.readouterr().out.splitlines()
-    assert output == [
-        "copied 2 new lines",
-        f"{log.as_posix()} does not end with a newline, so its last line was not copied; use --complete to copy it",
-        "copied 2 new lines",
-    ]
+    assert output == ["copied 2 new lines"] * 2
 
 
 @pytest.mark.parametrize("lines", [1, 401, 1000])
