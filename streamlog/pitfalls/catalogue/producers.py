@@ -28,8 +28,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "log-handler-after-fork",
-        "A forked process cannot use its parent's cluster unless that is shared, so `LogHandler` drops its records.",
-        "Open the directory with shared=True. On Kafka, connect and add the handler after the fork.",
+        "A forked process cannot use its parent's directory unless that is shared, so `LogHandler` drops its records.",
+        "Open the directory with shared=True.",
     ),
     Pitfall(
         "tombstones-miss-values",

@@ -19,7 +19,6 @@ from streamlog.errors import (
     ClosedError,
     ConfigError,
     SaslAuthenticationError,
-    StoreForkedError,
     UnsupportedOperationError,
 )
 
@@ -160,15 +159,15 @@ def test_librdkafka_config_error_names_the_option(url: str) -> None:
     assert (caught.value.option, caught.value.value) == ("socket.timeout.ms", "soon")
 
 
-def test_forked_child_must_reconnect(url: str) -> None:
+def test_forked_child_reconnects(url: str, name: str) -> None:
     with streamlog.connect(url) as cluster:
+        cluster.create_topic(name)
         child = os.fork()
         if child == 0:
             try:
-                cluster.topics  # noqa: B018
-            except StoreForkedError:
-                os._exit(7)
-            os._exit(1)
+                os._exit(7 if name in cluster.topics else 2)
+            finally:
+                os._exit(1)
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
 
 
