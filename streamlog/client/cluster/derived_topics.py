@@ -74,9 +74,8 @@ def missing_brokers(cluster: Cluster, topic: str, prefix: str) -> str:
         return ""
     config, brokers = readable_broker_config(cluster), len(cluster.brokers)
     factor = int(config.get(f"{prefix}.replication.factor", 1))
-    is_listener = (
-        "background.threads" not in config
-    )  # streamlog's own server reports a factor, but ignores it
+    # The listener reports a factor, but ignores it.
+    is_listener = "background.threads" not in config
     if factor <= brokers or is_listener:
         return ""
     return (

@@ -126,9 +126,8 @@ class Queues:
                 kafka.declare(name, (), {option: value}, {}, validate_only=True)
                 if option == config.DOTTED["record_lock_duration_ms"]:
                     lock_ms = int(value)
-        if not is_remote(
-            self._copies.source
-        ):  # its workers renew their locks, and job durations are not stored
+        # A directory's workers renew their locks, and job durations are not stored.
+        if not is_remote(self._copies.source):
             longest = readable_broker_config(self._copies.target).get(LONGEST_LOCK)
             self.cautions.append(
                 f"queue {name!r}: Kafka cannot renew its locks of {lock_ms} ms, so a job that takes more than two "

@@ -103,9 +103,8 @@ class TopicPlanner:
             return UNKNOWN_REPLICAS
         default = int(self._config.get("default.replication.factor", 1))
         if default > self._brokers and is_remote(self._target):
-            with suppress(
-                *_REJECTIONS
-            ):  # Kafka does not list a stopped broker, but still assigns replicas to it
+            # Kafka does not list a stopped broker, but still assigns replicas to it.
+            with suppress(*_REJECTIONS):
                 self._validate(replace(topic, replicas=default), {})
                 return default
         return max(wanted, min(default, self._brokers))
