@@ -130,3 +130,16 @@ def test_headers_that_differ_in_case_are_reported(cluster, tmp_path):
     assert both in warning.message
     rows = cluster.sql(f"SELECT SUM({both}) FROM t")
     assert [row[0] for row in rows] == [11] and not rows.warnings
+
+
+def test_sink_suggests_a_new_topic_after_a_key_is_renamed(cluster, url, tmp_path):
+    target = f"sqlite:///{tmp_path}/out.db"
+    connect(cluster, url, table="t")
+    connect(cluster, "t", target, "export")
+    run(url, "ALTER TABLE t RENAME id TO pid")
+    connect(cluster, url, table="t")
+    with pytest.raises(streamlog.errors.ConnectorError, match="new topic"):
+        connect(cluster, "t", target, "export")
+    connect(cluster, url, "fresh", table="t")
+    connect(cluster, "fresh", target, "fresh")
+    assert sorted(run(target, "SELECT pid, n FROM fresh")) == [(1, 5), (2, 6)]

@@ -28,9 +28,13 @@ from streamlog.connectors.databases.tables import Target
 from streamlog.connectors.running.refusals import Refusal
 from streamlog.connectors.running.schema_headers import key_spellings, key_versions
 from streamlog.errors import ConnectorError
+from streamlog.files.change_headers import is_change
 from streamlog.values.keys import is_typed_string
 
 _LOOKUPS_MAX: Final = 900
+_CHANGED_KEY: Final = (
+    "If the source's primary key has changed, import it into a new topic and copy that to a new table"
+)
 _INTEGER: Final = re.compile(r"\s*[+-]?[0-9]{1,100}\s*")
 
 
@@ -82,7 +86,7 @@ class RowIdentity:
                     doubts.append((entry, row, key))
                 rows.append((entry, row, not is_complete and entry.key not in (None, {})))
             except ValueError as error:
-                errors[id(entry)] = error
+                errors[id(entry)] = _with_key_advice(error, target, entry)
         for entry, key in _contradicted(target, doubts):
             fields = target.by_column(entry.fields or {})
             problem = _difference(entry, key)
@@ -229,7 +233,8 @@ class RowIdentity:
             )
             remedy = f"Add it to the primary key, or set key={','.join(target.keys)!r} to ignore it"
             if added and self._key is None:
-                raise ConnectorError(f"{message}. {remedy}")
+                advice = f". {_CHANGED_KEY}" if is_change(entry.record.headers) else ""
+                raise ConnectorError(f"{message}. {remedy}{advice}")
             _warn("key-has-extra-field", target, message, remedy)
 
     def _adopt_stored_keys(self, target: Target, entries: list[RowEntry]) -> None:
@@ -344,6 +349,18 @@ def _fill(target: Target, entry: RowEntry, row: Fields) -> Fields:
     if missing := ", ".join(name for name in target.keys if row[name] is None):
         raise ValueError(f"the record has no value for {missing}, which identifies {target.rows_name}")
     return differing
+
+
+def _with_key_advice(error: ValueError, target: Target, entry: RowEntry) -> ValueError:
+    """Add a remedy to the error for an imported row that lacks a key column of the table."""
+    if not (is_change(entry.record.headers) and isinstance(entry.key, dict)) or target.keys in (
+        [KEY],
+        [ALTERNATE_KEY],
+    ):
+        return error
+    if target.by_column({**entry.key, **(entry.fields or {})}).keys() >= set(target.keys):
+        return error
+    return ValueError(f"{error}. {_CHANGED_KEY}")
 
 
 def _contradicted(
