@@ -40,7 +40,7 @@ _ON_BYTES: Final = re.compile("^byte indices|^'bytes' object")
 class Faults:
     """An application's error policy, its error counters, and the dead letters of the current batch."""
 
-    _late_remedy = (
+    late_remedy = (
         "Increase grace to include late records, or set late='topic' to keep them. With a longer grace, "
         "app.reset(store, publish=True) recovers the dropped ones"
     )
@@ -89,7 +89,7 @@ class Faults:
                 f"dropped {plural(count, 'record')} that arrived too late for {windows}: stream time is "
                 f"already {stream_ms} ms"
             )
-            remedy = self._late_remedy
+            remedy = self.late_remedy
             if self.is_in_future(stream_ms):
                 message += f" ({format_time(stream_ms)}), because a record had a time in the future"
                 remedy = self.future_remedy

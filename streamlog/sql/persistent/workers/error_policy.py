@@ -148,7 +148,7 @@ class QueryFaults(Faults):
         nulls: The values of the current batch that became NULL. Pass this to `conversions.collecting`.
     """
 
-    _late_remedy = "Increase the GRACE PERIOD to include late records"
+    late_remedy = "Increase the GRACE PERIOD to include late records"
 
     def __init__(
         self,
@@ -177,7 +177,7 @@ class QueryFaults(Faults):
         )
         recovery = f". Then run REBUILD {name} to recover the dropped ones" if name else ""
         self.future_remedy += recovery
-        self._late_remedy += recovery
+        self.late_remedy += recovery
         statement = f"run RESUME {name}" if name else "create a persistent query"
         self.idle_remedy = (
             f"To release them, {statement} WITH (skip_idle_partitions=true); older records that the partition "
