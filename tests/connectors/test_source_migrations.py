@@ -143,3 +143,24 @@ def test_sink_suggests_a_new_topic_after_a_key_is_renamed(cluster, url, tmp_path
     connect(cluster, url, "fresh", table="t")
     connect(cluster, "fresh", target, "fresh")
     assert sorted(run(target, "SELECT pid, n FROM fresh")) == [(1, 5), (2, 6)]
+
+
+def test_renamed_text_key_is_not_stored_as_json(cluster, url, tmp_path):
+    target = f"sqlite:///{tmp_path}/out.db"
+    run(url, "CREATE TABLE items (sku TEXT PRIMARY KEY, n INT)", "INSERT INTO items VALUES ('a', 1)")
+    connect(cluster, url, table="items")
+    connect(cluster, "t", target, "export")
+    run(url, "ALTER TABLE items RENAME sku TO code")
+    connect(cluster, url, table="items")
+    with pytest.raises(streamlog.errors.ConnectorError, match="new topic"):
+        connect(cluster, "t", target, "export")
+
+
+def test_copy_follows_a_column_that_becomes_text(cluster, url, tmp_path):
+    target = f"sqlite:///{tmp_path}/out.db"
+    connect(cluster, url, table="t")
+    connect(cluster, "t", target, "export")
+    run(url, "ALTER TABLE t DROP n", "ALTER TABLE t ADD n TEXT", "UPDATE t SET n = IIF(id = 1, 'A-1', '01')")
+    connect(cluster, url, table="t")
+    connect(cluster, "t", target, "export")
+    assert run(target, "SELECT n FROM t ORDER BY id") == [("A-1",), ("01",)]

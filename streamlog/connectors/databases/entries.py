@@ -18,6 +18,7 @@ from streamlog.connectors.running.schema_headers import (
     key_versions,
     value_schema,
 )
+from streamlog.files.change_headers import is_change
 from streamlog.files.column_types import ColumnTypes, types_of
 from streamlog.files.json_numbers import LOSSLESS, quote_non_finite
 from streamlog.record import Record
@@ -55,6 +56,8 @@ class RowEntry(msgspec.Struct, gc=False):
         types = types_of(self.record.headers)
         if (schema := value_schema(self.record)) and schema.described:
             return dict.fromkeys(schema.described)
+        if not self.cells and not schema and (types or is_change(self.record.headers)):
+            return self.fields or {}  # the header of an imported row omits its strings
         return self.cells or (types.types if types else {})
 
     def key_in(self, columns: list[str]) -> Fields | str | None:

@@ -81,12 +81,17 @@ class RowIdentity:
             try:
                 row = target.row_of(entry)
                 is_complete = None not in map(row.get, target.keys)
+                if not is_complete and entry.fields and self._has_lost_key(target, entry):
+                    raise ValueError(
+                        f"the row has no column {target.keys[0]!r}, which identifies {target.rows_name}"
+                    )
                 key = self._key_in_doubt(target, entry, row) if is_complete else _fill(target, entry, row)
                 if key:
                     doubts.append((entry, row, key))
                 rows.append((entry, row, not is_complete and entry.key not in (None, {})))
             except ValueError as error:
-                errors[id(entry)] = _with_key_advice(error, target, entry)
+                has_changed = _has_changed_key(target, entry)
+                errors[id(entry)] = ValueError(f"{error}. {_CHANGED_KEY}") if has_changed else error
         for entry, key in _contradicted(target, doubts):
             fields = target.by_column(entry.fields or {})
             problem = _difference(entry, key)
@@ -237,6 +242,11 @@ class RowIdentity:
                 raise ConnectorError(f"{message}. {remedy}{advice}")
             _warn("key-has-extra-field", target, message, remedy)
 
+    def _has_lost_key(self, target: Target, entry: RowEntry) -> bool:
+        """Return whether the source has renamed its only key column, which would then get the whole key as JSON."""
+        is_from_source = target.is_inferred and self._key is None and len(target.keys) == 1
+        return is_from_source and _has_changed_key(target, entry)
+
     def _adopt_stored_keys(self, target: Target, entries: list[RowEntry]) -> None:
         """Give entries the spelling of their key that the text key columns already have, if any."""
         for name in target.keys:
@@ -351,16 +361,12 @@ def _fill(target: Target, entry: RowEntry, row: Fields) -> Fields:
     return differing
 
 
-def _with_key_advice(error: ValueError, target: Target, entry: RowEntry) -> ValueError:
-    """Add a remedy to the error for an imported row that lacks a key column of the table."""
-    if not (is_change(entry.record.headers) and isinstance(entry.key, dict)) or target.keys in (
-        [KEY],
-        [ALTERNATE_KEY],
-    ):
-        return error
-    if target.by_column({**entry.key, **(entry.fields or {})}).keys() >= set(target.keys):
-        return error
-    return ValueError(f"{error}. {_CHANGED_KEY}")
+def _has_changed_key(target: Target, entry: RowEntry) -> bool:
+    """Return whether an imported row lacks a key column of the table."""
+    has_whole_keys = target.keys in ([KEY], [ALTERNATE_KEY])
+    if has_whole_keys or not (is_change(entry.record.headers) and isinstance(entry.key, dict)):
+        return False
+    return not target.by_column({**entry.key, **(entry.fields or {})}).keys() >= set(target.keys)
 
 
 def _contradicted(
