@@ -113,6 +113,13 @@ def collect_garbage_before_module() -> None:
     gc.freeze()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def forget_abandoned_transactions() -> None:
+    """A test that simulates a crash leaves its transaction open in this thread, so later writes would warn."""
+    if queue := sys.modules.get("streamlog.client.transactions.queue"):
+        queue._context_entries.set(())
+
+
 @pytest.fixture
 def without_gc() -> Generator[None]:
     """Disable the garbage collector, for a test whose signal handler raises at an arbitrary point.
