@@ -26,7 +26,7 @@ class _Repeats:
         """Count a message, and return whether to log it.
 
         One line of code can raise different errors. A new text is therefore logged even after the limit, unless
-        the texts keep changing. If only their numbers do, that still applies to a new wording.
+        the messages keep changing. If only their numbers do, that still applies to a new wording.
         """
         self.count += 1
         is_logged = self.count <= MESSAGES_MAX

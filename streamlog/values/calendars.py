@@ -11,7 +11,7 @@ from streamlog.values.zones import zone_of
 
 DAY_MS: Final = 86_400_000
 CLOCK_CHANGE_MS_MAX: Final = 3 * 3_600_000
-"""How much longer a change of the clocks can make a period."""
+"""The most that a change of the clocks can add to a period."""
 UNITS: Final = {"DAY": 1, "WEEK": 7, "MONTH": 31}
 """The highest number of days in each kind of period."""
 _EPOCH_DAY: Final = date(1970, 1, 1).toordinal()

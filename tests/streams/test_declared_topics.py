@@ -37,9 +37,9 @@ def write_tickets(cluster, keys):
     return tickets
 
 
-def write_plans(cluster, texts):
+def write_plans(cluster, strings):
     plans = cluster.create_topic("plans", cleanup_policy="compact")
-    for text in texts:
+    for text in strings:
         plans.write(text.encode(), text.encode(), timestamp=1)
 
 
@@ -83,12 +83,12 @@ JOINS = {
     ("kind", "spelling"), [("uuid", "{}"), ("uuid", '"{}"'), ("date", "{}"), ("enum", "{}")]
 )
 def test_computed_keys_join_keys_with_or_without_quotes(cluster, join, kind, spelling):
-    texts = sorted(map(spelling.format, KEYS[kind].values()))
-    write_plans(cluster, texts)
+    strings = sorted(map(spelling.format, KEYS[kind].values()))
+    write_plans(cluster, strings)
     app = Streams(cluster, "app")
     join(app, app.stream(write_tickets(cluster, KEYS[kind]))).to("out", value="str")
     app.run(stop_at_end=True)
-    assert sorted(record.value.decode() for record in committed(cluster, "out") if record.value) == texts
+    assert sorted(record.value.decode() for record in committed(cluster, "out") if record.value) == strings
 
 
 def test_store_keeps_its_keys_when_the_join_is_removed(cluster):

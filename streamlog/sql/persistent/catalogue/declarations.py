@@ -74,7 +74,7 @@ class Declaration(msgspec.Struct, frozen=True):
     """Whether it was declared as SOURCE: other programs write the topic, and statements cannot."""
     event_time: EventTime | None = None
     max_ahead_ms: int | None = None
-    """How far ahead of the wall clock an event time may be in a persistent or push query."""
+    """The most that an event time may be ahead of the wall clock in a persistent or push query."""
     is_wrapped: bool = True
     """Whether a JSON value is an object. If not, it is the only value column itself."""
     writes_numbers: bool = False
