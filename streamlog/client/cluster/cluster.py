@@ -17,7 +17,7 @@ from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
 from streamlog.client.cluster.connectors import HasConnectors
 from streamlog.client.cluster.event_stores import HasEventStores
 from streamlog.client.cluster.inspecting import InspectingMixin
-from streamlog.client.cluster.internals import processing_producer
+from streamlog.client.cluster.internals import processing_producer, without_handle
 from streamlog.client.cluster.listening import ListenerMixin
 from streamlog.client.cluster.monitoring import MonitoringMixin
 from streamlog.client.cluster.options import topic_overrides
@@ -450,9 +450,9 @@ class Cluster(
         from streamlog.client.record_serdes import RecordSerializer
 
         self._check_open()
-        serializer = RecordSerializer(config.key_serializer, config.value_serializer, self)
+        serializer = RecordSerializer(config.key_serializer, config.value_serializer, without_handle(self))
         backend, lifeline = self._clients.producer(config, loop), Lifeline()
-        tombstones = TombstoneCheck(self, config.partitioner, may_block=loop is None)
+        tombstones = TombstoneCheck(without_handle(self), config.partitioner, may_block=loop is None)
         producer = Producer(backend, self._producers.remove, None, serializer, tombstones)
         handle = Producer(
             backend, lambda _: self._producers.remove(producer), lifeline, serializer, tombstones

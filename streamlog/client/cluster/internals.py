@@ -144,6 +144,11 @@ def closed_with(cluster: Cluster) -> list[object]:
     return [call.__self__ for call in calls if hasattr(call, "__self__")]
 
 
+def without_handle(cluster: Cluster) -> Cluster:
+    """Return an object that does not keep a private cluster's handle alive, unless that holds the schema registry."""
+    return cluster if cluster._has_remote_schemas else getattr(cluster, "_cluster", cluster)
+
+
 def component_of(cluster: Cluster, key: object, create: Callable[[Cluster], ComponentT]) -> ComponentT:
     """Return the cluster's object for `key`, whose `close` method runs like a `before_closing` callback.
 
@@ -152,10 +157,7 @@ def component_of(cluster: Cluster, key: object, create: Callable[[Cluster], Comp
     """
     close: Any = cluster._called_before_closing.get(key)
     if close is None:
-        # Do not keep the handle of a private cluster alive, unless it holds the schema registry.
-        created: Any = create(
-            cluster if cluster._has_remote_schemas else getattr(cluster, "_cluster", cluster)
-        )
+        created: Any = create(without_handle(cluster))
         close = cluster._called_before_closing.setdefault(key, created.close)
     component: ComponentT = close.__self__
     return component
