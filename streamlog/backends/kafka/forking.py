@@ -47,6 +47,8 @@ class CurrentConnection:
         forks.notice()
         return self._connection
 
+    current_connection = property(get)
+
     def renew(self) -> None:
         """Replace the parent's connection in a forked child."""
         self._connection = self._connection.for_child()

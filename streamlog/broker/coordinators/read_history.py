@@ -69,5 +69,6 @@ _histories: Final[WeakKeyDictionary[object, ReadHistory]] = WeakKeyDictionary()
 
 
 def history_of(backend: object) -> ReadHistory:
-    """Return the history of a cluster's backend. The consumers of a shared directory use its guest."""
-    return _histories.setdefault(getattr(backend, "guest", None) or backend, ReadHistory())
+    """Return the history of a cluster's backend. Consumers know only its guest or its connection to Kafka."""
+    own = getattr(backend, "guest", None) or getattr(backend, "current_connection", backend)
+    return _histories.setdefault(own, ReadHistory())
