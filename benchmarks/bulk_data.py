@@ -106,14 +106,14 @@ def step(cell: Cell, arguments: list[str], setup: list[str] | None) -> Metrics:
     }
 
 
-def _bench(name: str, programs: dict[str, list[str]], *goals: Goal) -> Bench:
+def _bench(name: str, programs: dict[str, list[str]], *goals: Goal, sync: str) -> Bench:
     kinds = {STREAMLOG: stores.STREAMLOG, DUCKDB: stores.DUCKDB, SCRIPT: stores.SQLITE_DEFAULTS}
     setups = {} if programs is IMPORTS else IMPORTS
     contestants = [
         Contestant(system, partial(step, arguments=arguments, setup=setups.get(system)), kinds[system])
         for system, arguments in programs.items()
     ]
-    return Bench(f"bulk data, {name}", "bulk", contestants, goals, sync="full")
+    return Bench(f"bulk data, {name}", "bulk", contestants, goals, sync=sync)
 
 
 _speed = partial(Goal, "rows_per_s", STREAMLOG)
@@ -123,18 +123,21 @@ BENCHES = [
         IMPORTS,
         _speed(at_least=0.3, of=DUCKDB),
         Goal("written_mb", STREAMLOG, at_most=1, of_metric="csv_mb"),
+        sync="full",
     ),
-    _bench("GROUP BY", {STREAMLOG: command("sql", QUERY), DUCKDB: duckdb(QUERY)}),
+    _bench("GROUP BY", {STREAMLOG: command("sql", QUERY), DUCKDB: duckdb(QUERY)}, sync="full"),
     _bench(
         "to Parquet",
         {STREAMLOG: command("connect", "flights", "lake/"), DUCKDB: duckdb("COPY flights TO 'peer.parquet'")},
         _speed(at_least=0.2, of=DUCKDB),
         Goal("peak_mb", STREAMLOG, at_most=250),
+        sync="full",
     ),
     _bench(
         "to SQLite",
         {STREAMLOG: command("connect", "flights", "sqlite:///flights.db"), SCRIPT: ["-c", TO_SQLITE]},
         _speed(at_least=0.45, of=SCRIPT),
+        sync="full",
     ),
-    _bench("to Arrow", {STREAMLOG: ["-c", TO_ARROW]}),
+    _bench("to Arrow", {STREAMLOG: ["-c", TO_ARROW]}, sync="full"),
 ]

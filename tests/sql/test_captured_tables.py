@@ -133,4 +133,7 @@ def test_query_created_before_the_first_rows_reports_their_keys(cluster, type):
     cluster.sql("CREATE STREAM j AS SELECT s.id, m, n FROM s JOIN t ON s.id = t.id")
     send(cluster, "t", ({"id": 1}, {"n": 1}))
     result = cluster.sql("SELECT * FROM j")
-    assert not list(result) and "DROP the query and create it again" in result.warnings[0].message
+    assert (
+        not list(result)
+        and "DROP the query with DELETE TOPIC and create it again" in result.warnings[0].message
+    )

@@ -64,7 +64,7 @@ def test_stored_group_by_of_an_untyped_date_resumes(cluster, monkeypatch):
     query = "SELECT d + INTERVAL 1 DAY AS due, COUNT(*) AS n FROM s GROUP BY d + INTERVAL 1 DAY"
     plan = planner.Planner.persistent_query
 
-    def as_second_version(self, text, query, parameters, before=None, *others):
+    def as_second_version(self, text, query, parameters, before=None, *others, **options):
         return plan(
             self,
             text,
@@ -72,6 +72,7 @@ def test_stored_group_by_of_an_untyped_date_resumes(cluster, monkeypatch):
             parameters,
             before or planner.CatalogueEntry(None, semantics_version=2),
             *others,
+            **options,
         )
 
     with monkeypatch.context() as patch:

@@ -18,6 +18,7 @@ def cluster():
 def sell(cluster, build, *orders):
     """Run an application once for each order, so that each one updates the output."""
     cluster.create_topic("orders", partitions=2, exist_ok=True)
+    cluster.create_topic("sold", partitions=2, exist_ok=True)  # so that the application does not describe it
     app = Streams(cluster, "shop")
     build(app.stream("orders", value="json")).to("sold")
     for product, quantity in orders:
