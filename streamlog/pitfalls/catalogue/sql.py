@@ -48,6 +48,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "To start with an empty topic, DROP the table with DELETE TOPIC and create it again.",
     ),
     Pitfall(
+        "query-rounds-values",
+        "A persistent query rounds or truncates values to the type that their column had when it was created.",
+        "Once the column has a wider type, repeat the query with `CREATE OR REPLACE` and `WITH (on_change='rebuild')`.",
+    ),
+    Pitfall(
         "star-omits-field",
         "The input of a persistent `SELECT *` has gained a field, which its results lack.",
         "To include it in later results, repeat the statement with CREATE OR REPLACE. To leave it out, list "

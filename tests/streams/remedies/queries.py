@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from dataclasses import make_dataclass
 from uuid import uuid4
 
 from msgspec.structs import replace
@@ -363,3 +364,16 @@ def failed_cast(shop):
     list(shop.sql("SELECT CAST(id AS INT) FROM sales")), gc.collect(0)
     rows = shop.sql("SELECT TRY_CAST(id AS INT) FROM sales")
     assert [row[0] for row in rows] == [None] * len(shop.sales) and not rows.warnings
+
+
+@follows("[query-rounds-values]")
+def widened_field(shop):
+    for kind, amount in (int, 10), (float, 10.75):
+        fee = make_dataclass("Fee", [("id", str), ("n", kind)])
+        shop.cluster.declare_topic("fees", key=str, value=fee, partitions=2).write(fee("a", amount), key="a")
+        shop.sql(f"CREATE TABLE IF NOT EXISTS totals {SUMS.replace('sales', 'fees')}")
+    assert shop.sql("SELECT * FROM totals").warnings
+    shop.sql("PAUSE totals; RESUME totals")  # waits for the query's thread, which warns after its commit
+    option = quoted(shop.warning("query-rounds-values"), r"WITH \(.*?\)")
+    shop.sql(f"CREATE OR REPLACE TABLE totals {option} {SUMS.replace('sales', 'fees')}")
+    shop.check_table({"a": 20.75})

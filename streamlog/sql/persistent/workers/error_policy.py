@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from streamlog import pitfalls
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster.derived_topics import DerivedTopics
 from streamlog.client.cluster.internals import runtime_of
@@ -207,10 +208,7 @@ class QueryFaults(Faults):
         # Unlike a NULL, a changed value looks right to the sinks and consumers, which get no result's warnings.
         changed = {name: problem for name, problem in self.nulls.items() if name.startswith(CHANGED)}
         for warning in null_warnings(changed) if self._entry is not None else ():
-            advice = (
-                "If the column has a wider type now, use CREATE OR REPLACE ... WITH (on_change='rebuild')"
-            )
-            self.log.warn("changed values", "%s. %s", warning, advice)
+            pitfalls.warn("query-rounds-values", self.subject, warning.message, count=0)
 
     def watch_size(self, topic: str) -> bool:
         """Check a topic's records against its current limit from now on. Return False if that is so already."""
