@@ -40,6 +40,8 @@ def test_sql_table(topic: Topic) -> None:
         definition = "AS SELECT pid, MAX(message) AS message, MAX(time) AS time FROM t GROUP BY pid"
     else:
         definition = "(pid INT PRIMARY KEY, message STRING, time TIMESTAMP, price DECIMAL(10, 2)) WITH (kafka_topic='t')"
+    if topic.source is SOURCES["http"]:  # a feed expires by default, which a table would warn of
+        topic.cluster.topic("t").alter_config(cleanup_policy="compact")
     topic.cluster.sql(f"CREATE TABLE latest {definition}")
     expected = [row[: len(topic.columns)] for row in EXACT]
     topic.check(topic.query("latest"), expected)

@@ -51,15 +51,15 @@ def test_join_matches_equal_keys_of_different_formats(cluster, format, how):
     assert sorted(found) == sorted(f"c{number}" for number in NUMBERS)
 
 
-def test_join_of_keys_that_are_never_equal_is_an_error(cluster):
+def test_computed_uuids_join_with_text_keys(cluster):
     keys = [UUID(int=number) for number in range(9)]
     write(cluster, "customers", "str", [(str(key), {}) for key in keys])
     write(cluster, "orders", "str", [("o", {"customer": str(key)}) for key in keys])
     app = Streams(cluster, "shop")
     orders = app.stream("orders", value="json").rekey(lambda order: UUID(order["customer"]))
     orders.join(app.table("customers", key="str", value="json")).to("pairs")
-    with pytest.raises(ConfigError, match=r"can never match.*text in quotes"):
-        app.run(stop_at_end=True)
+    app.run(stop_at_end=True)
+    assert sorted(record.key.decode() for record in cluster.topic("pairs").read()) == list(map(str, keys))
 
 
 @pytest.mark.parametrize("format", FORMATS.values(), ids=FORMATS)

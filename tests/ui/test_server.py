@@ -191,6 +191,10 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.values.branches"] = ["TAG", "without_tags"]  # likewise
     public["streamlog.client.recording"] = ["total_of"]  # likewise
     public["streamlog.client.cluster.letters"] = ["ERROR_HEADER"]  # likewise
+    public["streamlog.values.descriptions"] = ["Description", "type_name"]  # likewise
+    public["streamlog.values.described_values"] = ["BINARY_FORMATS", "from_text", "readable"]  # likewise
+    public["streamlog.client.cluster.descriptions"] = ["description_of"]
+    public["streamlog.client.cluster.internals"] = ["component_of", "runtime_of"]  # to cache descriptions
     public["streamlog.client.events.reading"] = ["has_key_index", "records_between"]
     public["streamlog.client.cluster.staleness"] = staleness.__all__  # these accept every kind of cluster
     public["streamlog.client.cluster.queue_reports"] = ["QueueReport", "queue_names", "queue_reports"]
