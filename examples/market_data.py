@@ -59,7 +59,7 @@ class Alert(msgspec.Struct):
 
 def declare_topics(
     cluster: streamlog.Cluster,
-) -> tuple[Topic[str, Tick], Topic[str, Alert], Topic[str, Tick]]:
+) -> tuple[Topic[str, Tick], Topic[str, Alert], Topic[str, Tick | None]]:
     """Return the topics of ticks, alerts and latest prices."""
     # Set no retention time: ticks have historical timestamps, so they would be deleted immediately.
     return (
@@ -136,7 +136,7 @@ def run(
             app.reset("prices")
             app.run(stop_at_end=True)
         cluster.clean()
-        prices = {record.key: record.value for record in latest.read()}
+        prices = {record.key: record.value for record in latest.read() if record.value is not None}
         return prices, [record.value for record in alerts.read()], count
 
 
