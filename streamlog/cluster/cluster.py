@@ -305,8 +305,6 @@ class BrokerCluster:
     def set_running_brokers(self, brokers: list[Broker]) -> None:
         """Set the running brokers, sorted by id, and update `admit_produce` and `put_produce`."""
         self.brokers = brokers
-        for owner in brokers:
-            owner.busy = self.metadata.busy
         if not brokers:
             return  # all are stopped: keep the entry points, so that callers get a stopped broker's error
         self.broker = broker = brokers[0]
@@ -350,9 +348,13 @@ class BrokerCluster:
 
     def new_broker(self, broker_id: int, environment: Environment) -> Broker:
         config = self.config_of(broker_id)
-        return Broker(
+        broker = Broker(
             broker_id, environment, self.metadata, self.runtime, config, self.incarnation, self.metrics
         )
+        # Share it before another thread can reach the broker. A turn that was marked in the broker's own dict
+        # would go unnoticed afterwards, and another turn could run inside it.
+        broker.busy = self.metadata.busy
+        return broker
 
     def _default_counts(self) -> tuple[int, int]:
         return self.config.num_partitions, min(

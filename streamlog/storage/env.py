@@ -290,7 +290,7 @@ class Environment:
             self._check_free_space(reclaiming)
         try:
             # Never bind the LMDB transaction to a local variable. After an interrupt, a traceback frame would
-            # keep it alive and block the next turn. In `newest_write` it can always be environments and aborted.
+            # keep it alive and block the next turn. In `newest_write` it can always be found and aborted.
             self.newest_write = self._begin_write(None, None, True, True)
             return WriteTransaction(
                 self, self.newest_write, self.newest_write.id(), None if self.journaled is None else []

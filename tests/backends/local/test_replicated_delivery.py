@@ -382,6 +382,27 @@ def test_retried_records_are_counted(seed: int) -> None:
         )
 
 
+def test_a_turn_that_begins_while_its_broker_starts_is_not_entered_again(monkeypatch) -> None:
+    with streamlog.open(":memory:") as cluster:
+        local = brokers_of(cluster)
+        cluster.brokers[0].stop()
+        set_running_brokers = type(local).set_running_brokers
+        is_in_turn = []
+
+        def set_during_a_turn(self, brokers):
+            def decide(turn, pending, request):
+                set_running_brokers(self, brokers)
+                is_in_turn.append(brokers[0].is_runner)
+                turn.reply(pending, None)
+
+            brokers[0].deciders[str] = decide
+            brokers[0].call("request")
+
+        monkeypatch.setattr(type(local), "set_running_brokers", set_during_a_turn)
+        cluster.brokers[0].start()
+        assert is_in_turn == [True]
+
+
 @pytest.mark.parametrize("round", range(12))
 def test_the_only_broker_stops_while_threads_send(round: int) -> None:
     """Requests already in its inbox were queued before it knew that leadership could change."""
