@@ -8,7 +8,7 @@ from __future__ import annotations
 import argparse
 import os
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final, NoReturn
@@ -106,6 +106,8 @@ class Parser(argparse.ArgumentParser):
         options.setdefault("formatter_class", argparse.RawDescriptionHelpFormatter)
         options.setdefault("allow_abbrev", False)
         super().__init__(*args, **options)
+        self.summary = ""
+        """The command's line in `streamlog --help`."""
         self._given: Sequence[str] = ()
         self._intermixed = False
 
@@ -183,26 +185,28 @@ def build_parser(words: Sequence[str] = ()) -> Parser:
     """Build the parser for all commands, or only for the one that `words` runs, which saves imports."""
     parser = Parser(
         prog="streamlog",
+        usage="%(prog)s [options] COMMAND ...",
         description="An embedded Kafka: durable, ordered event logs in a local directory, with no server.",
         epilog=EPILOG,
     )
     parser.add_argument("--version", action=VersionAction, nargs=0, help="show the version and exit")
     _add_shared(parser, first=True)
+    # argparse would list all commands under one heading, so `_list_by_tier` replaces its list.
     commands = parser.add_subparsers(
-        metavar="COMMAND", dest="command", help="one of the commands below", parser_class=Parser
+        prog=parser.prog, metavar="COMMAND", dest="command", help=argparse.SUPPRESS, parser_class=Parser
     )
     for module in _modules_for(words):
         import_module(f"streamlog.cli.{module}").add_parser(commands)
-    _list_by_tier(parser, commands)
+    _list_by_tier(parser, commands.choices)
     return parser
 
 
-def _list_by_tier(parser: Parser, commands: Commands) -> None:
-    """Move each command's line of help under the heading of its tier. argparse has no public way to do so."""
-    lines = {action.dest: action for action in commands._choices_actions}
-    commands._choices_actions.clear()
+def _list_by_tier(parser: Parser, commands: Mapping[str, Parser]) -> None:
+    """Add a section of help for each tier, with a line for each of its commands."""
+    width = max(map(len, COMMANDS))
     for title, names in TIERS.items():
-        parser.add_argument_group(title)._group_actions.extend(lines[name] for name in names if name in lines)
+        lines = [f"{name:{width}}  {commands[name].summary}" for name in names if name in commands]
+        parser.add_argument_group(title, "\n".join(lines))
 
 
 def _modules_for(words: Sequence[str]) -> list[str]:
@@ -257,18 +261,15 @@ def add_command(
     run: Run | None,
     help: str,
     description: str = "",
-    *,
-    listed: bool = True,
     **options: Any,
 ) -> Parser:
     """Add a command or subcommand with the shared options.
 
-    `run` is None for a command that only has subcommands. If `listed` is false, `streamlog --help` omits it.
+    `run` is None for a command that only has subcommands.
     """
     text = f"{help[0].upper()}{help[1:]}." + (f"\n\n{description}" if description else "")
-    if listed:
-        options["help"] = help
-    parser: Parser = commands.add_parser(name, description=text, **options)
+    parser: Parser = commands.add_parser(name, help=help, description=text, **options)
+    parser.summary = help
     if run is not None:
         parser.set_defaults(run=run)
         _add_shared(parser, first=False)

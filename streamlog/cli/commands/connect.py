@@ -146,7 +146,6 @@ def add_parser(commands: Commands) -> None:
         run_file,
         "run the connectors in a configuration file",
         FILE_DESCRIPTION,
-        listed=False,
     )
     running.add_argument("file", metavar="FILE")
     _add_shared(running)

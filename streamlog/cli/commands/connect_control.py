@@ -62,7 +62,6 @@ def add_parsers(commands: Commands) -> None:
         run_status,
         "list connectors with their state and lag",
         STATUS,
-        listed=False,
     )
     offsets = add_command(
         commands,
@@ -70,7 +69,6 @@ def add_parsers(commands: Commands) -> None:
         run_offsets,
         "show a connector's offsets",
         "For a source, shows its position. For a sink, shows the next offset of each partition it reads.",
-        listed=False,
     )
     offsets.add_argument("name", metavar="NAME", help=NAME)
     resend = add_command(
@@ -79,7 +77,6 @@ def add_parsers(commands: Commands) -> None:
         run_resend,
         "resend the records in a dead-letter topic",
         RESEND,
-        listed=False,
     )
     resend.add_argument("topic", metavar="TOPIC", help="the dead-letter topic")
     resend.add_argument(
@@ -95,14 +92,10 @@ def add_parsers(commands: Commands) -> None:
     for parser in (status, offsets, resend):
         add_kafka_config(parser)
     for verb, (help, description) in VERBS.items():
-        parser = add_command(
-            commands, f"connect {verb}", partial(run_verb, verb=verb), help, description, listed=False
-        )
+        parser = add_command(commands, f"connect {verb}", partial(run_verb, verb=verb), help, description)
         parser.add_argument("name", metavar="NAME", help=NAME)
     for verb, (help, _) in REMOVALS.items():
-        parser = add_command(
-            commands, f"connect {verb}", partial(run_removal, verb=verb), help, REMOVAL, listed=False
-        )
+        parser = add_command(commands, f"connect {verb}", partial(run_removal, verb=verb), help, REMOVAL)
         parser.add_argument("name", metavar="NAME", help=NAME)
         parser.add_argument(
             "--url",
