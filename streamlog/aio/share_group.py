@@ -90,7 +90,7 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
         return await self._call(lambda group: group.offsets())
 
     async def status(self) -> QueueStatus:
-        """Return the numbers of waiting, running, delayed and dead jobs, and the age of the oldest."""
+        """Return the numbers of waiting, running, delayed and failed jobs, and the age of the oldest."""
         return await self._call(lambda group: group.status())
 
     async def delete(self) -> None:

@@ -74,7 +74,7 @@ class QueueStatus(msgspec.Struct, frozen=True):
             and from an open transaction on, offsets are counted, which include transaction markers.
         running: The jobs that consumers hold.
         delayed: The jobs that are scheduled for later or wait for the end of their backoff.
-        dead: The jobs that were ever rejected or reached the delivery limit.
+        dead: All jobs that have ever failed, by being rejected or reaching the delivery limit.
         oldest_age: The age in seconds of the oldest unfinished job, or `None` if there is none. That of a
             scheduled job starts when it is due.
         members: The number of consumers.

@@ -202,7 +202,7 @@ class ShareConsumer(Generic[K_co, V_co]):
         Args:
             job: A job, or several, which is faster than one call for each.
             outcome: `"accept"` finishes the job. `"release"` makes it available for another attempt. `"reject"`
-                makes it a dead job. `"renew"` restarts its lock, and the job must be acknowledged again later.
+                fails the job. `"renew"` restarts its lock, and the job must be acknowledged again later.
             delay: With `"release"`, the time until the next attempt, as seconds, a `timedelta` or a string
                 such as `"2s"`.
 

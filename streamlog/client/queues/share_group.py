@@ -155,7 +155,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         """Count the jobs of `topics`, and the group's scheduled jobs.
 
         Returns:
-            The numbers of waiting, running, delayed and dead jobs, and the age of the oldest.
+            The numbers of waiting, running, delayed and failed jobs, and the age of the oldest.
         """
         # In this order, a job that is moved in between is counted twice rather than not at all.
         scheduled = schedule_of(self._cluster, self.group_id).status()
@@ -379,9 +379,9 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             handler: A function that takes a `Job`. For coroutine functions, use `streamlog.aio`.
             workers: The number of consumers to run, each in its own thread.
             on_error: The policy for a job whose last attempt fails, or that cannot be deserialized. `"skip"`
-                makes it a dead job. So does `"raise"` if the group has dead letters; otherwise it ends the run,
+                fails the job. So does `"raise"` if the group has dead letters; otherwise it ends the run,
                 and the job stays in the queue. A function is called as `on_error(job, exception)` before the
-                job dies, and may raise to end the run instead. For a job that has ended its process up to the
+                job fails, and may raise to end the run instead. For a job that has ended its process up to the
                 delivery limit, the exception is a `JobFailedError`.
             retries: The number of attempts after the first. It defaults to all that `delivery_count_limit`
                 allows. A higher number raises that limit, unless you have passed it to `Cluster.share_group`.
@@ -392,12 +392,12 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
                 handler's stack. A thread cannot be stopped, so that call continues in the background. If it
                 succeeds before the retry starts, the job is accepted.
             dead_letters: Set the group's `dead_letters` option.
-            stop_at_end: Return once the jobs that were enqueued or due at the start are accepted or dead,
+            stop_at_end: Return once the jobs that were enqueued or due at the start are accepted or failed,
                 which includes waiting for their retries.
             **options: Consumer options. See `ShareConsumerConfig`.
 
         Returns:
-            The throughput and latency of the run. It counts each finished job once, and dead ones as skipped.
+            The throughput and latency of the run. It counts each finished job once, and failed ones as skipped.
 
         Raises:
             ConfigError: An argument is invalid, or the group has no topics.
@@ -487,7 +487,7 @@ def prepare_run(
 
 
 def write_dead_letters(cluster: Cluster, group_id: str) -> None:
-    """Write the letters of a group's dead jobs on behalf of the listener's clients, which cannot."""
+    """Write the letters of a group's failed jobs on behalf of the listener's clients, which cannot."""
     groups, config = admin_of(cluster).share_groups(), ShareConsumerConfig()
     join = partial(groups.join, group_id, tuple(groups.topics(group_id)), config, is_worker=False)
     engine = ShareEngine(cluster, group_id, config, join)
