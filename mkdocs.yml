@@ -94,6 +94,7 @@ nav:
           - Functions, types and limits: sql-functions.md
           - Differences from ksqlDB: sql-differences.md
       - Schema registry, Avro and Protobuf: schemas.md
+      - schema-types.md
       - Columns, Arrow and state stores: columns.md
       - Connectors:
           - Running connectors: connectors.md
@@ -106,6 +107,7 @@ nav:
           - Kafka Connect: kafka-connect.md
       - Kafka clients, authentication and TLS: listener.md
       - Running on Apache Kafka: kafka.md
+      - kafka-queues.md
       - How-to guides:
           - Event sourcing: how-to/event-sourcing.md
           - Transactional outbox: how-to/transactional-outbox.md
@@ -164,15 +166,11 @@ nav:
       - internals/sharing.md
       - internals/kafka.md
       - internals/clients.md
-      - internals/forks.md
       - internals/listener.md
       - internals/streams.md
       - internals/sql.md
-      - internals/console.md
       - internals/schemas.md
       - internals/connectors.md
-      - internals/database-sink.md
-      - internals/file-and-http-connectors.md
       - internals/simulation.md
       - internals/benchmarks.md
       - internals/performance.md
