@@ -4,7 +4,7 @@
     position:    the committed offsets at the first commit or the last clean stop (`Position`)
     swap:        present while rebuilt changelogs replace the old ones (`Swap`)
     grown:ID     present if the input topic with this ID is known to have gained partitions
-    evicted:NAME present if this store has evicted windows; the last start that a shorter retention evicted, or -1
+    evicted:NAME present if this store has evicted windows; by partition, the last start that a shorter retention evicted
 
 The values are JSON. Add fields only with a default. Earlier releases ignore these keys.
 """
@@ -166,7 +166,16 @@ def write_recorded(cluster: Cluster, application: str, entries: dict[str, object
     )
 
 
+def read_evictions(cluster: Cluster, application: str) -> dict[str, dict[int, int]]:
+    """Return the `evicted:` entry of each store that has one. A plain number names no partition."""
+    return {
+        key.removeprefix(EVICTED): msgspec.json.decode(text, type=dict[int, int]) if text[0] == "{" else {}
+        for key, text in stored_entries(cluster, application).items()
+        if key.startswith(EVICTED)
+    }
+
+
 def note_eviction(cluster: Cluster, application: str, store: str) -> None:
     """Record that a store has evicted windows, which its changelog does not show."""
-    if EVICTED + store not in stored_entries(cluster, application):
-        write_recorded(cluster, application, {EVICTED + store: -1})
+    if store not in read_evictions(cluster, application):
+        write_recorded(cluster, application, {EVICTED + store: {}})

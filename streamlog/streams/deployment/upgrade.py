@@ -25,7 +25,14 @@ from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.cluster.record_sizes import any_size, size_limit
 from streamlog.errors import ProducerFencedError
 from streamlog.record import OffsetAndMetadata, TopicPartition
-from streamlog.streams.deployment.manifest import EVICTED, MANIFEST, EarlierPartials, Manifest, read_recorded
+from streamlog.streams.deployment.manifest import (
+    EVICTED,
+    MANIFEST,
+    EarlierPartials,
+    Manifest,
+    read_evictions,
+    read_recorded,
+)
 from streamlog.streams.deployment.survey import count_records, read_committed
 from streamlog.streams.rows.topology import changelog_topic, stores_topic
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows
@@ -109,7 +116,7 @@ def _upgrade(
             evicted = _evicted_starts(program, cluster, name, change)
             if evicted:
                 key = EVICTED + name
-                producer.send(stores_topic(application), b"%d" % max(evicted.values()), key=key.encode())
+                producer.send(stores_topic(application), msgspec.json.encode(evicted), key=key.encode())
             for partition, records in _changelog_records(program, cluster, name, change, times, evicted):
                 keys, values, timestamps, _ = records
                 target = changelog_topic(application, name)
@@ -184,14 +191,19 @@ def newest_changes(cluster: Cluster, application: str, store: str) -> dict[int, 
 
 
 def _evicted_starts(program: Program, cluster: Cluster, name: str, change: StoreChange) -> dict[int, int]:
-    """Return the last window start that each partition has evicted, if the store now keeps windows for longer."""
+    """Return the last window start that each partition has evicted under a shorter retention."""
     windows = program.topology.stores[name][0].windows
-    if not isinstance(windows, TimeWindows) or not 0 < change.evicted_ms < windows.keep_ms:
-        return {}
+    starts = read_evictions(cluster, program.name).get(change.was, {})
+    if not isinstance(windows, TimeWindows | KeyWindows) or not 0 < change.evicted_ms < windows.keep_ms:
+        return starts
     times = newest_changes(cluster, program.name, change.was) | committed_times(
         cluster, program.name, change.was
     )
-    return {number: time - change.evicted_ms for number, time in times.items() if time >= change.evicted_ms}
+    return starts | {
+        number: time - change.evicted_ms
+        for number, time in times.items()
+        if time - change.evicted_ms > starts.get(number, -1)
+    }
 
 
 def _changelog_records(
@@ -214,6 +226,8 @@ def _changelog_records(
             time,
         ) in times.items():  # a task that commits no stream time takes it from the changelog
             yield partition, ChangelogRecords([windowed_key(b"", 0)], [None], [time])
+    if isinstance(spec.windows, KeyWindows):  # their entries are right, and the store hides partial windows
+        evicted = {}
     is_rewritten = change.rearrangement is not None or change.was != name
     if not is_rewritten and not evicted:
         return

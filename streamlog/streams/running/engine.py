@@ -30,7 +30,7 @@ from streamlog.errors import (
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.deployment.code_digests import digest_of
-from streamlog.streams.deployment.manifest import note_eviction
+from streamlog.streams.deployment.manifest import note_eviction, read_evictions
 from streamlog.streams.rows.async_calls import AsyncRunner
 from streamlog.streams.rows.error_policy import Faults
 from streamlog.streams.rows.time_analysis import Timing
@@ -535,6 +535,8 @@ class Engine:
         inputs: dict[tuple[int, int], dict[str, TimeProgress]] = {}
         for tp, progress in added.items():
             inputs.setdefault((readers[tp.topic].number, tp.partition), {})[tp.topic] = progress
+        has_windows = any(spec.windows for spec, _ in self.program.topology.stores.values())
+        evictions = read_evictions(self.cluster, self.program.name) if inputs and has_windows else {}
         for key in sorted(inputs):
             task = self.tasks.get(key) or Task(
                 self.plans[key[0]],
@@ -552,6 +554,9 @@ class Engine:
                 self.program, self.cluster, task, self._consumer, self._checkpoints, first_offsets
             )
             task.time.after_restoring(inputs[key])
+            for name, fold in task.folds.items():
+                if fold.spec.windows:
+                    fold.store.restore_eviction(evictions.get(name), task.partition)
             task.stream_ms = task.committed_ms = max(task.stream_ms, *task.time.input_ms.values())
             for timer in task.timers:
                 timer.restore(inputs[key].values(), self.wall_ms())

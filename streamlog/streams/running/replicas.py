@@ -20,6 +20,7 @@ from streamlog.client.consuming.consumer import engine_of
 from streamlog.columns import FIELDS
 from streamlog.errors import StreamlogTimeoutError, TopicAuthorizationError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
+from streamlog.streams.deployment.manifest import read_evictions
 from streamlog.streams.tasks.checkpoint import LoggedStore
 from streamlog.streams.tasks.disk_files import REPLICAS, Disks
 from streamlog.streams.tasks.progress import decode_progress
@@ -203,7 +204,11 @@ class Replicas:
 
     def _new_replica(self, tp: TopicPartition) -> Replica:
         open_disk = None if self._disks is None else self._disks.open
-        return Replica(self._spec, new_store(self._spec, open_disk), tp)
+        replica = Replica(self._spec, new_store(self._spec, open_disk), tp)
+        if self._spec.windows is not None:
+            evictions = read_evictions(self.cluster, self._program.name)
+            replica.store.restore_eviction(evictions.get(self._spec.name), tp.partition)
+        return replica
 
     def _await_markers(
         self, consumer: Consumer, ends: Mapping[TopicPartition, int], stable: dict[TopicPartition, int]

@@ -150,8 +150,8 @@ def _reset_all(program: Program, cluster: Cluster, grown: list[str]) -> None:
 
 def rebuild(
     program: Program, stores: Sequence[str], *, publish: bool = False, is_alone: bool = False
-) -> None:
-    """Rebuild stores of an application that is not running.
+) -> bool:
+    """Rebuild stores of an application that is not running. Return False if old windows were left alone.
 
     Args:
         publish: Whether to correct the outputs. A SQL query has only one, and needs no store for this.
@@ -216,12 +216,13 @@ def rebuild(
         progress = [(*tp, commit.offset, commit.metadata) for tp, commit in offsets.items()]
         swap = Swap(sources, _with_rebuilt(manifest, deployment, names), skipped, progress)
         swap_changelogs(cluster, program.name, swap)
-        evictions = {
-            EVICTED + name: -1 if name in engine.evicting else None for name in sources.keys() - cutoffs
+        evictions: dict[str, object] = {
+            EVICTED + name: {} if name in engine.evicting else None for name in sources.keys() - cutoffs
         }
-        write_recorded(cluster, program.name, {**evictions})
+        write_recorded(cluster, program.name, evictions)
         delete_unused_files(program, cluster)
     _delete(again, cluster, part.stores)
+    return not cutoffs
 
 
 def has_replayable_input(program: Program) -> bool:

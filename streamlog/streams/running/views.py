@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog import pitfalls
 from streamlog.client.suggestions import Listed
-from streamlog.errors import ClosedError, ConfigError, StreamlogError
-from streamlog.streams.deployment.manifest import EVICTED
+from streamlog.errors import ConfigError, StreamlogError
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.copies import copied, copied_column
 from streamlog.streams.rows.event_time import format_time, to_ms
@@ -24,7 +23,6 @@ from streamlog.streams.steps.joins.join_keys import KeyEncoder
 from streamlog.streams.steps.sessions import KeyWindows, span_key
 from streamlog.streams.tasks.key_window_store import KeyWindowStore
 from streamlog.streams.tasks.store import Store, windowed_key
-from streamlog.streams.tasks.store_signatures import stored_entries
 from streamlog.values.keys import plain_forms, written_key
 from streamlog.values.times import timestamp_of
 from streamlog.values.zones import to_utc
@@ -275,18 +273,16 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         self, keys: tuple[bytes, ...], windows: Windows, low: int | None, found: list[WindowValue]
     ) -> None:
         """Warn if a range begins among the evicted windows or, without a beginning, has no others."""
-        recorded_ms = self._recorded_eviction_ms
 
         def last_evicted_ms(stores: list[Any]) -> int:
             own = [store for store in stores if any(self._states(store, key, windows) for key in keys)]
             times = [
-                store.now_ms - windows.keep_ms
+                _last_evicted_ms(store, windows)
                 for store in own or stores
-                if recorded_ms is not None
-                or store.has_evicted
+                if store.has_evicted
                 or (isinstance(store, KeyWindowStore) and any(map(store.has_expired, keys)))
             ]
-            return int(max([*times, -1 if recorded_ms is None else recorded_ms]))
+            return max(times, default=-1)
 
         last_ms = min([self._read(last_evicted_ms), *(window.start_ms - 1 for window in found)])
         if last_ms < 0:
@@ -300,27 +296,12 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
                 "windows-evicted", f"{self._program.subject}, store {self._spec.name!r}", message, count=0
             )
 
-    @cached_property
-    def _recorded_eviction_ms(self) -> int | None:
-        """The store's `evicted:` entry. Evictions after it was read are seen in the stores themselves."""
-        program = self._program.run.substitute or self._program
-        try:
-            text = stored_entries(program.cluster, program.name).get(EVICTED + self._spec.name)
-        except ClosedError:  # the stores of a finished run remain readable
-            return None
-        return None if text is None else int(text)
-
     @property
     def kept_since_ms(self) -> int:
         """The start time from which all windows are retained. Earlier windows may have expired."""
         windows = self._spec.windows
-        now_ms = self._read(lambda stores: max((store.now_ms for store in stores), default=-1))
-        if windows is None:
-            return 0
-        recorded_ms = self._recorded_eviction_ms
-        return 1 + (
-            now_ms - windows.keep_ms if recorded_ms is None else max(now_ms - windows.keep_ms, recorded_ms)
-        )
+        times = self._read(lambda stores: [_last_evicted_ms(store, windows) for store in stores if windows])
+        return max(times, default=-1) + 1
 
     def written(
         self,
@@ -377,6 +358,11 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
             for start_ms, entries in list(store.windows.items())
             if key in entries.committed
         ]
+
+
+def _last_evicted_ms(store: Store, windows: Windows) -> int:
+    """Return the last start of a window that one partition may have evicted."""
+    return max(store.now_ms - windows.keep_ms, store.evicted_ms)
 
 
 def _limit_ms(given: object, windows: Windows) -> int:

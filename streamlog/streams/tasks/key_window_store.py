@@ -174,7 +174,7 @@ class KeyWindowStore(StreamTime):
             found = RetainedEntries(
                 self._entry(slot, box) for slot in slots if (box := get(slot[2])) is not None
             )
-        found.complete_ms = oldest_ms + 1
+        found.complete_ms = max(oldest_ms, self.evicted_ms) + 1
         return found
 
     # -- the store interface ---------------------------------------------------------------------------------

@@ -24,13 +24,19 @@ class StreamTime:
         limit_ms: The watermark that applies while the batch's records are processed.
         end_limit_ms: The watermark that applies after the batch's last record.
         reached_ms: A time that the input is known to have reached, even if no record with it arrives here.
-        has_evicted: For a windowed store, whether it has removed a window since it was opened.
+        has_evicted: For a windowed store, whether it has removed a window.
+        evicted_ms: The last window start that an earlier, shorter retention has evicted, or -1.
     """
 
     def __init__(self) -> None:
         self.now_ms = self.next_now_ms = self.newest_ms = self.reached_ms = -1
         self.limit_ms = self.end_limit_ms = UNLIMITED
-        self.has_evicted = False
+        self.has_evicted, self.evicted_ms = False, -1
+
+    def restore_eviction(self, starts: dict[int, int] | None, partition: int) -> None:
+        """Apply what earlier runs have recorded about evicted windows, if anything."""
+        if starts is not None:
+            self.has_evicted, self.evicted_ms = True, starts.get(partition, -1)
 
     def observe(self, timestamp: int) -> int:
         """Account for a record's timestamp, and return the stream time at which the record is processed."""

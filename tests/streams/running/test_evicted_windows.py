@@ -42,3 +42,25 @@ def test_longer_retention_does_not_revive_an_incomplete_window(cluster):
     store = counts(cluster, tumbling("1d"), 25)
     assert store.windows("a", since=START) == [(START + DAY, START + 2 * DAY, 2)]
     assert list(warned()) == ["windows-evicted"]
+
+
+def test_longer_retention_shows_no_partial_sliding_window(cluster):
+    def program(keep):
+        app = Streams(cluster, "parcels", commit_records=2)
+        app.stream("scans", key="str").group_by_key().window(sliding("5h", keep=keep)).count("n")
+        return app
+
+    # The partition of "d" is far behind, and has evicted nothing.
+    send(cluster, "scans", [("d", 1, START), *(("a", 1, START + hour * HOUR) for hour in range(40))])
+    app = program("10h")
+    app.run(stop_at_end=True)
+    before = list(app.store("n").items())
+    for keep in ("15h", "7d"):
+        app = program(keep)
+        app.run(stop_at_end=True)
+        for store in (program(keep).store("n"), app.store("n")):
+            assert list(store.items()) == before
+            assert store.windows("d", since=START - 5 * HOUR) and not warned()
+            assert store.windows("a", since=START) and list(warned()) == ["windows-evicted"]
+    app.reset("n")
+    assert store.windows("a", since=START - DAY)[0] == (START - 5 * HOUR, START, 1) and not warned()
