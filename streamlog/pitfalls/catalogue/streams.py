@@ -31,8 +31,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "merged-keys-never-match",
         "The keys of merged streams are written differently, so a later step never finds them equal.",
-        "Declare the format of each topic's keys with `key=`, or use `rekey(...)` to compute the same key on "
-        "both sides.",
+        "Use `rekey(...)` to compute the same key on both sides. If one topic has binary keys, declaring their "
+        "format with `key=` is enough.",
     ),
     Pitfall(
         "key-schema-ids-mixed",

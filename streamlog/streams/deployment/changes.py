@@ -27,6 +27,7 @@ _AGGREGATION: Final = re.compile(r"aggregate\('[^']*', (.*?)\)(?: in (\w+\([^()]
 _AGGREGATES: Final = re.compile(rf"(?<={THEN})(aggregate\('[^']*').*?(?={THEN}| \+ stream\(|$)", re.DOTALL)
 _WINDOW: Final = re.compile(r"\b((?:tumbling|hopping|session|sliding)\([^()]*?)(?:, grace=(\w+))?\)")
 _KEEP: Final = re.compile(r"\bkeep_ms=(\d+|\[[^]]*])")
+_LATE: Final = re.compile(r", late='[^']*'")
 _ROWS: Final = "value=json(Row)"
 """The argument of the step that `DECODER` matches."""
 _TOKEN: Final = re.compile(r"""'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*"|.""", re.DOTALL)
@@ -200,8 +201,8 @@ def _steps(signature: str, names: set[str], ignores_columns: bool) -> str:
 
 
 def _items(arguments: str, names: set[str], ignores_columns: bool) -> Counter[str]:
-    """Return the arguments of each step, without retentions."""
-    items = _KEEP.sub("keep_ms", _without_names(arguments, names)).split("; ")
+    """Return the arguments of each step, without retentions and topics for late records."""
+    items = _KEEP.sub("keep_ms", _without_names(_LATE.sub("", arguments), names)).split("; ")
     return Counter(item for item in items if item and not (ignores_columns and item == _ROWS))
 
 

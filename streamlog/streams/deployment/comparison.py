@@ -83,6 +83,9 @@ def known_manifest(parts: Parts, facts: Facts) -> Manifest:
             stores[name] = replace(part, signature=signature, is_retired=manifest is not None)
     if manifest is not None:
         return replace(manifest, stores=stores)
+    # A remedy for one finding records this manifest, after which the other wrong stores must still be refused.
+    mixed = {name for topic in parts.shared.keys() & facts.written for name in parts.shared[topic]}
+    stores |= {name: retire(stores[name], None) for name in stores.keys() & mixed}
     read = {tp.topic for tp in facts.committed} & parts.inputs
     inputs = {
         topic: InputPart(facts.topics[topic].topic_id, len(facts.topics[topic].first_offsets))
@@ -397,8 +400,8 @@ def _resumed_store(
             f"table {name!r} has {plural(count, 'row')} whose deletion compaction removed before it was read, "
             "because the application was stopped for longer than delete.retention.ms"
         )
-        yield Finding(Kind.UNDELETED, name, problem, (REBUILD,))
-    elif before.is_retired and before.retired_at != facts.offsets_of(store.inputs):
+        yield Finding(Kind.UNDELETED, name, problem, (REBUILD,) if parts.is_sql else (PUBLISH, REBUILD))
+    elif manifest and before.is_retired and before.retired_at != facts.offsets_of(store.inputs):
         problem = f"store {name!r} lacks the records that versions without it have read"
         is_coupled = parts.tables[name] or name in parts.table_topics
         yield Finding(Kind.STALE, name, problem, (REBUILD,) if is_coupled else (REBUILD, ACCEPT))

@@ -30,7 +30,10 @@ class Obstacle(NamedTuple):
     @property
     def advice(self) -> str:
         if self.topic is None:
-            return "Give the store another name, or start over with app.reset(), from the input that remains"
+            return (
+                "Give the store another name, which starts it empty if its steps were edited, "
+                "or start over with app.reset(), from the input that remains"
+            )
         return (
             f"To rebuild it from the remaining records, first call app.accept({self.topic!r}) (streamlog streams "
             f"accept PROGRAM {self.topic})"

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import make_dataclass
+import re
 from datetime import datetime, timezone
-from decimal import Decimal
 
-from streamlog import col, count, max_, sum_, tumbling
+from streamlog import col, count, sum_, tumbling
 from streamlog.connectors import resend
-from streamlog.files.column_types import HEADER
+from streamlog.streams.deployment.findings import Kind
+from streamlog.streams.deployment.manifest import MANIFEST, POSITION, write_recorded
+from streamlog.streams.rows.event_time import TimeRule
 from streamlog.streams.running.main_loop import opened
 from tests.streams.remedies.findings import CALL, counting
 from tests.streams.remedies.shop import follows, hourly, quoted, summing, totals
@@ -19,10 +20,12 @@ def future_ms():
     return int(datetime.now(timezone.utc).timestamp() * 1000) + HOUR // 2
 
 
-def windowed(emit="updates", is_moved=False, **options):
+def windowed(emit="updates", is_moved=False, late=None, **options):
     def build(app, sales):
         groups = (sales.repartition(3) if is_moved else sales).group_by_key()
-        groups.window(tumbling("1h", **options)).aggregate("totals", sum_(col.n)).emit(emit).to("out")
+        groups.window(tumbling("1h", **options), late=late).aggregate("totals", sum_(col.n)).emit(emit).to(
+            "out"
+        )
 
     return build
 
@@ -52,6 +55,44 @@ def idle_partition(shop):
     option = quoted(shop.warning("idle-partition-holds-results"), r"`(\w+)=True`")
     shop.run(windowed("final"), **{option: True})
     assert sorted(written(shop.cluster, "out")) == sorted(hourly(shop.sales).items())
+
+
+@follows("[idle-partition-holds-results]")
+def idle_partition_awaited(shop):
+    send(shop.cluster, "sales", [("a", {"n": 1}, START + DAY)])
+    shop.run(windowed("final")), shop.warning("idle-partition-holds-results")
+    shop.run(windowed("final"), skip_idle_partitions=False)
+    delayed = ("d", {"n": 1000}, START + HOUR)
+    send(shop.cluster, "sales", [delayed, ("d", {"n": 1}, START + DAY)])
+    shop.run(windowed("final"), skip_idle_partitions=False)
+    assert latest(shop.cluster, "out") == hourly([*shop.sales, delayed]) and not warned()
+
+
+@follows("With a longer grace")
+def late_records_kept(shop):
+    send(shop.cluster, "sales", [("a", {"n": 1000}, START)]), shop.run(windowed())
+    topic = quoted(shop.warning("late-records"), "late='(.*?)'")
+    send(shop.cluster, "sales", [("a", {"n": 2000}, START)]), shop.run(windowed(late=topic))
+    assert written(shop.cluster, topic) == [("a", {"n": 2000})]
+    assert latest(shop.cluster, "out") == hourly(shop.sales)
+    assert list(warned()) == ["output-topic-missing"]  # the topic lacks the first late record
+
+
+@follows("With a longer grace")
+def rebuild_after_a_rejected_time_has_passed(shop, monkeypatch):
+    options = {"source": {"max_ahead": "5m"}, "on_error": "skip"}
+    send(shop.cluster, "sales", early := [("a", {"n": 1}, START + DAY)]), shop.sell()
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            TimeRule,
+            "check_all",
+            lambda *given, check=TimeRule.check_all: check(*given[:-1], START + 2 * HOUR),
+        )
+        app = shop.run(windowed(), **options)
+    assert latest(shop.cluster, "out") == hourly(shop.sales) and not warned()
+    app.reset("totals", publish=True)
+    rebuild(shop, shop.app(windowed(grace="1d"), **options), shop.warning("late-records"))
+    assert latest(shop.cluster, "out") == hourly(shop.sales + early)
 
 
 def wrong_clock(shop, emit, is_moved):
@@ -104,7 +145,9 @@ def idle_partition_and_a_wrong_clock(shop):
 
 @follows("[windows-evicted]")
 def evicted_windows(shop):
-    shop.run(windowed(keep="0ms")).store("totals").windows("a", since=START)
+    store = shop.run(windowed(keep="0ms")).store("totals")
+    kept = store.windows("a", since=store.kept_since_ms)
+    assert not warned() and kept == store.windows("a", since=START) != []
     app = shop.app(windowed(keep="1d"))
     rebuild(shop, app, shop.warning("windows-evicted"))
     app.run(stop_at_end=True)
@@ -172,6 +215,7 @@ def input_expired(shop):
     shop.delete_before(START + 2 * HOUR)
     assert start_over(shop, windowed()) == hourly(shop.remaining)
     for name in ("windows-not-rebuilt", "reset-loses-results"):
+        shop.cluster.topic("sales").alter_config(retention_ms=HOUR)
         shop.call(
             shop.warning(name), "`(alter_config.*?)`", alter_config=shop.cluster.topic("sales").alter_config
         )
@@ -179,12 +223,72 @@ def input_expired(shop):
     assert start_over(shop, windowed()) == hourly(shop.remaining)
 
 
-def numbering(factor):
+@follows("[reset-loses-results]")
+def loss_accepted_in_advance(shop):
+    app = shop.run(summing)
+    shop.sell(), shop.delete_before(START + HOUR), app.reset(), app.run(stop_at_end=True)
+    shop.delete_before(START + 2 * HOUR)
+    shop.call(shop.warning("reset-loses-results"), CALL, app=app, topic="sales"), app.reset()
+    shop.check(app, totals(shop.remaining))
+    assert not warned()
+
+
+@follows()
+def state_of_a_generated_name_kept(shop):
+    def build(amount):
+        return lambda app, sales: sales.group_by_key().aggregate(sum_(amount)).to("out")
+
+    shop.run(build(col.n + 0)), shop.sell()
+    app = shop.app(build(col.n))
+    shop.call(shop.error(app.run, stop_at_end=True), r"app\.accept\([^)]*was=.*?\)", app=app)
+    shop.check(app, totals(shop.sales), *app.program.aggregates)
+
+
+@follows(ways="reset accept")
+def repartition_topic_was_shared(shop, way):
+    def build(app, sales):
+        for store in ("totals", "others"):
+            moved = sales.flat_map(lambda sale: [sale] * copies).repartition(2)
+            moved.group_by_key().aggregate(store, sum_(col.n)).to(store)
+
+    copies = 2  # An early release gave each store the records of both steps, and wrote no manifest.
+    shop.run(build)
+    copies = 1
+    write_recorded(shop.cluster, "shop", {MANIFEST: None, POSITION: None})
+    app = shop.app(build)
+    assert [finding.kind for finding in app.plan().findings] == [Kind.SHARED] * 2
+    for _ in range(2):
+        shop.call(shop.error(app.run, stop_at_end=True), rf"app\.{way}\([^)]*\)", app=app)
+    expected = totals(shop.sales * (2 if way == "accept" else 1) + shop.sell())
+    app.run(stop_at_end=True)
+    for store in ("totals", "others"):
+        assert app.store(store) == latest(shop.cluster, store) == expected
+
+
+@follows(ways="publish rebuild")
+def deletion_compacted_unread(shop, way):
+    def build(app, _):
+        app.table("shops", key="str", value="json").group_by(col.id).count("totals").to("out")
+
+    open_shops(shop), shop.cluster.topic("shops").alter_config(delete_retention_ms=0)
+    app = shop.run(build)
+    send(shop.cluster, "shops", [("a", None)])
+    for _ in range(3):
+        send(shop.cluster, "shops", [(key, {"id": key}) for key in "bde"]), shop.cluster.clean()
+    assert [finding.kind for finding in app.plan().findings] == [Kind.UNDELETED]
+    message = shop.error(app.run, stop_at_end=True)
+    shop.call(message, CALL if way == "publish" else f"its inputs: ({CALL})", app=app)
+    app.run(stop_at_end=True)
+    assert app.store("totals") == dict.fromkeys("bde", 1)
+    assert latest(shop.cluster, "out") == dict.fromkeys("bde" if way == "publish" else KEYS, 1)
+
+
+def numbering(factor, store="totals"):
     def add(record, state):
         state[record.key] = state.get(record.key, 0) + factor * record.value["n"]
         return record.key, state[record.key]
 
-    return lambda app, sales: sales.process(add, store="totals").to("out")
+    return lambda app, sales: sales.process(add, store=store).to("out")
 
 
 @follows("[output-not-corrected]", expires=True)
@@ -206,6 +310,17 @@ def store_with_a_timer(shop):
     assert not shop.expires or shop.warning("reset-loses-results")
 
 
+@follows("or start over with app.reset()")
+def store_with_a_timer_renamed(shop):
+    def builds(store, lowest):
+        return lambda app, sales: numbering(1, store)(
+            app, sales.filter(col.n >= lowest)
+        ), lambda app, _: app.every("1h", store=store)(lambda now_ms, state: None)
+
+    shop.error(shop.run(*builds("old", 50)).reset, "old")
+    shop.check(shop.app(*builds("totals", 0)), totals(shop.sell()))
+
+
 @follows("[output-topic-missing]", "[application-offsets-restored]", expires=True)
 def output_and_offsets_deleted(shop):
     shop.run(summing), shop.age()
@@ -216,8 +331,8 @@ def output_and_offsets_deleted(shop):
     shop.check(app, totals(shop.remaining))
 
 
-@follows("(--stop-at-end) to process them", "and then reset the store")
-def records_waiting(shop):
+@follows("(--stop-at-end) to process them", "and then reset the store", ways="run accept")
+def records_waiting(shop, way):
     def before(app, sales):
         moved = sales.repartition(2)
         summing(app, moved), counting(app, moved)
@@ -225,7 +340,13 @@ def records_waiting(shop):
     with opened(shop.app(before).program) as engine:
         while not engine.batches_sent:
             engine.step(0.0)
-    shop.error(shop.run, summing), shop.error(shop.app(before).reset, "totals")
+    message, _ = shop.error(shop.run, summing), shop.error(shop.app(before).reset, "totals")
+    if way == "accept":
+        app = shop.app(summing)
+        for call in re.findall(r"app\.accept\(.*?\)", message):
+            shop.call(call, CALL, app=app)
+        shop.check(app, totals(shop.sell()))
+        return
     shop.run(before).reset("totals")
     shop.check(shop.app(before), totals(shop.sales))
     assert "wait in" not in str(shop.app(summing).plan())
@@ -247,6 +368,15 @@ def letter_resent_after_a_rebuild(shop):
     app.reset("totals"), resend(shop.cluster, "dead"), app.run(stop_at_end=True), shop.age()
     rebuild(shop, app, shop.warning("resent-record-repeats"))
     shop.check(app, totals(shop.remaining))
+
+
+@follows("set on_error='skip' or dead_letters=")
+def failing_record_skipped(shop):
+    def build(app, sales):
+        summing(app, sales.filter(lambda sale: 1 / (sale["n"] - 2)))
+
+    policy = quoted(shop.error(shop.run, build), "on_error='(.*?)'")
+    shop.check(shop.app(build, on_error=policy), totals(sale for sale in shop.sales if sale[1]["n"] != 2))
 
 
 @follows("to ignore such failures")
@@ -288,6 +418,13 @@ def rows_of_that_time_compacted(shop):
     shop.check(app, totals(shop.sales))
 
 
+@follows("[rows-newer-than-events]")
+def rows_backdated(shop):
+    open_shops(shop, START + DAY), shop.run(joining())
+    shop.cluster.delete_topic("shops"), open_shops(shop)
+    assert start_over(shop, joining()) == totals(shop.sales)
+
+
 @follows("[topics-not-copartitioned]", "Write them with the same partitioner", expires=True)
 def other_partitioner(shop):
     open_shops(shop), shop.run(joining()), shop.age()
@@ -296,6 +433,25 @@ def other_partitioner(shop):
     app = shop.run(joining())
     shop.call(shop.warning("topics-not-copartitioned"), r"app\.reset\(\)", app=app)
     shop.check(app, totals(shop.remaining + more))
+
+
+@follows("Write them with the same partitioner", ways="rewritten repartitioned")
+def other_partitioner_corrected(shop, way):
+    def repartitioned(app, sales):
+        shops = app.stream("shops", key="str", value="json").repartition(2).to_table()
+        summing(app, sales.repartition(2).join(shops, lambda sale, _: sale))
+
+    open_shops(shop), shop.run(joining())
+    more = [(f"shop-{number}", {"n": 1}, START + DAY) for number in range(20)]
+    send(shop.cluster, "shops", more, partitioner="murmur2"), send(shop.cluster, "sales", more)
+    app = shop.run(joining())
+    if way == "rewritten":
+        send(shop.cluster, "shops", more), app.run(stop_at_end=True)
+        app.reset("totals", publish=True)
+    else:
+        app = shop.app(repartitioned)
+        rebuild(shop, app, shop.error(app.run, stop_at_end=True))
+    shop.check(app, totals(shop.sales + more))
 
 
 @follows("[join-sees-later-rows]")
@@ -330,19 +486,27 @@ def retention(shop):
     assert start_over(shop, joining("global_table")) == totals(shop.sales)
 
 
-@follows("[stream-input-compacted]")
-def compacted_stream(shop):
-    def pause():
+@follows("[stream-input-compacted]", ways="lag accept table")
+def compacted_stream(shop, way):
+    def pause(build=summing, store="totals"):
         for _ in range(5):
             send(shop.cluster, "sales", [("a", {"n": 1})])
         shop.cluster.clean()
-        return shop.run(summing).store("totals")["a"]
+        return shop.run(build).store(store)["a"]
 
     topic = shop.cluster.topic("sales")
     shop.run(summing), topic.alter_config(cleanup_policy="compact")
     before = pause()
-    shop.call(shop.warning("stream-input-compacted"), "`(alter_config.*?)`", alter_config=topic.alter_config)
-    assert pause() == before + 5
+    message = shop.warning("stream-input-compacted")
+    if way == "lag":
+        shop.call(message, "`(alter_config.*?)`", alter_config=topic.alter_config)
+        assert pause() == before + 5
+    elif way == "accept":
+        shop.call(message, CALL, app=shop.app(summing), topic="sales")
+        assert before < pause() < before + 5
+    else:
+        assert pause(lambda app, _: app.table("sales", key="str", value="json"), "sales") == {"n": 1}
+    assert "stream-input-compacted" not in warned()
 
 
 @follows("[table-rows-undecodable]")
@@ -353,132 +517,31 @@ def wrong_table_format(shop):
     assert dict(app.store("shops").items()) == latest(shop.cluster, "shops")
 
 
-# -- keys and values -----------------------------------------------------------------------------------------
+@follows("[table-rows-undecodable]")
+def table_rows_written_again(shop):
+    def read(value):
+        return shop.run(lambda app, _: app.table("shops", key="str", value=value)).store("shops")
 
-
-def corrects(name, records, wrong, right, expected):
-    """Register a scenario in which the steps `wrong` cause a warning, and `right` are those that it advises."""
-
-    def scenario(shop):
-        def build(steps):
-            return lambda app, _: steps(app, app.stream("rows", key="str", value="json")).to("out")
-
-        send(shop.cluster, "rows", records)
-        app = shop.run(build(wrong))
-        for store in app.program.topology.stores:
-            list(app.store(store))
-        shop.warning(name)
-        assert start_over(shop, build(right)) == expected and name not in warned()
-
-    scenario.__name__ = name.replace("-", "_")
-    follows(f"[{name}]")(scenario)
-
-
-def highest(of):
-    return lambda app, rows: rows.group_by_key().aggregate("highest", max_(of)).map(lambda top: [str(top)])
-
-
-def grouped(by):
-    return lambda app, rows: rows.group_by(by).count("n")
-
-
-def remember(record, state):
-    state[record.value["id"]] = state.get(record.value["id"], 0) + 1
-    return record.value["id"], state[record.value["id"]]
-
-
-corrects("incomparable-value", [("a", "1_0"), ("a", 3)], highest(col), highest(float), {"a": ["10.0"]})
-corrects(
-    "numbers-ordered-as-text", [("a", "9.5"), ("a", "10")], highest(col), highest(Decimal), {"a": ["10"]}
-)
-corrects(
-    "dates-compared-as-text",
-    [("a", "12/01/2025"), ("a", "01/25/2026")],
-    highest(col),
-    highest(lambda day: datetime.strptime(day, "%m/%d/%Y").date()),
-    {"a": ["2026-01-25"]},
-)
-corrects("keys-with-mixed-numbers", [("a", 1), ("d", 1.0)], grouped(col), grouped(float), {"1.0": 2})
-corrects(
-    "keys-with-utc-offsets",
-    [("a", "2025-01-01T01:00+01:00"), ("d", "2025-01-01T02:00+02:00")],
-    grouped(datetime.fromisoformat),
-    lambda *given: (
-        grouped(lambda text: datetime.fromisoformat(text).astimezone(timezone.utc))(*given)
-        .to_stream()
-        .rekey(lambda _: "n")
-    ),
-    {"n": 2},
-)
-corrects(
-    "records-without-keys",
-    [(None, {"id": "a"})],
-    lambda app, rows: rows.group_by_key().count(),
-    lambda app, rows: rows.rekey(col.id).group_by_key().count(),
-    {"a": 1},
-)
-corrects(
-    "table-records-without-keys",
-    [(None, {"id": "a"})],
-    lambda app, rows: app.table("rows"),
-    lambda app, rows: rows.rekey(col.id).to_table(),
-    {"a": {"id": "a"}},
-)
-corrects(
-    "store-key-split",
-    [(key, {"id": "x"}) for key in KEYS],
-    lambda app, rows: rows.process(remember, store="n"),
-    lambda app, rows: rows.rekey(col.id).process(remember, store="n"),
-    {"x": 4},
-)
-
-
-@follows("[key-field-added]", expires=True)
-def key_class_changed(shop):
-    def build(*more):
-        key = make_dataclass("Key", [("n", int), *more], frozen=True)
-        return lambda app, sales: sales.group_by(lambda sale: key(sale["n"])).count("totals").to("out")
-
-    shop.run(build()), shop.sell(), shop.age()
-    app = shop.run(build(("region", str, "EU")))
-    rebuild(shop, app, shop.warning("key-field-added"))
-    assert sum(latest(shop.cluster, "out").values()) == len(shop.remaining)
-
-
-@follows("[merged-keys-never-match]")
-def merged_keys(shop):
-    def build(convert):
-        return lambda app, sales: summing(app, sales.merge(convert(app.stream("more", value="json"))))
-
-    send(shop.cluster, "more", [(f'"{key}"', {"id": key, **row}, time) for key, row, time in shop.sales])
-    shop.run(build(lambda more: more))
-    assert start_over(shop, build(lambda more: more.rekey(col.id))) == totals(shop.sales * 2)
-
-
-@follows("[csv-cells-as-text]")
-def csv_cells(shop):
-    def build(double):
-        return lambda app, _: app.stream("cells", value="json").map(double).to("out")
-
-    send(shop.cluster, "cells", [])
-    with shop.cluster.producer() as producer:
-        producer.send("cells", b'{"price": "3"}', key=b"a", headers=[(HEADER, b'{"price": "integer"}')])
-    shop.run(build(lambda row: row["price"] * 2))
-    assert start_over(shop, build(lambda row: float(row["price"]) * 2)) == {"a": 6}
+    open_shops(shop), read("json"), read(list[int])
+    send(shop.cluster, "shops", [(key, [1]) for key in KEYS])
+    assert read(list[int]) == latest(shop.cluster, "shops")
 
 
 # -- definitions and internal topics -------------------------------------------------------------------------
 
 
-@follows("To join by a field", "To join a stream with it", "To read it, call app.store")
-def misplaced_arguments(shop):
+@follows("To join by a field", "To join a stream with it", "To read it, call app.store", ways="rekey global")
+def misplaced_arguments(shop, way):
     def build(app, sales):
         shops = app.table("shops", key="str", value="json")
         sales = sales.map(lambda key, sale: {"id": key, **sale}, with_key=True)
         shop.error(shops.join, sales), shop.error(sales.join, shops, col.id)
-        summing(app, sales.rekey(col.id).join(shops, lambda sale, _: sale))
+        if way == "rekey":
+            summing(app, sales.rekey(col.id).join(shops, lambda sale, _: sale))
+        else:
+            summing(app, sales.join(app.global_table("ids", key="str"), lambda sale, _: sale, key=col.id))
 
-    open_shops(shop)
+    open_shops(shop), send(shop.cluster, "ids", [(key, 1) for key in KEYS])
     app = shop.app(build)
     message = shop.error(app.every("1h", store="totals"), lambda now_ms, state: None)
     shop.check(app, totals(shop.sales))
@@ -496,6 +559,7 @@ def name_in_use(shop):
 def changelog_created_by_hand(shop):
     app = shop.app(summing)
     shop.cluster.create_topic("shop-totals-changelog", partitions=3)
+    shop.check(shop.app(summing, name="other"), totals(shop.sales)), shop.cluster.delete_topic("out")
     shop.call(shop.error(app.run, stop_at_end=True), CALL, app=app)
     changelog = shop.cluster.create_topic("shop-totals-changelog", partitions=2, cleanup_policy="delete")
     app.run(stop_at_end=True)

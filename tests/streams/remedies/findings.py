@@ -17,14 +17,21 @@ def provokes(kind, remedies, *fragments, lowest=0):
 
     def register(provoke):
         PROVOKED.add(kind)
-        for remedy in remedies.split():
 
-            def scenario(shop, remedy=remedy):
-                build, kept = provoke(shop)
-                follow(shop, shop.app(build), kind, remedies.split(), remedy, kept, lowest)
+        def scenario(shop, way):
+            build, kept = provoke(shop)
+            follow(shop, shop.app(build), kind, remedies.split(), way, kept, lowest)
 
-            scenario.__name__ = f"{provoke.__name__}_{remedy}"
-            follows(*fragments, expires=True)(scenario)
+        def after_loss(shop):
+            shop.expires = True
+            scenario(shop, "reset")
+
+        scenario.__name__, after_loss.__name__ = provoke.__name__, f"{provoke.__name__}_reset_after_loss"
+        follows(*fragments, expires=True, ways=remedies)(scenario)
+        if (
+            "reset" not in remedies and "accept" not in remedies
+        ):  # a reset is offered in place of an impossible rebuild
+            follows(*fragments)(after_loss)
 
     return register
 

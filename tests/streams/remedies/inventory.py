@@ -30,7 +30,7 @@ def strings_in(node):
 def remedies():
     """Return the name of each warning in brackets, and the text of each other message with a remedy."""
     found = [f"[{pitfall.name}]" for area in (deployments, sql, streams) for pitfall in area.PITFALLS]
-    found.append("[late-records]")  # it is declared with the warnings of workers
+    found += ["[late-records]", "[records-missed]"]  # they are declared with those of workers and consumers
     for package in ("streams", "sql"):
         for path in sorted((Path(streamlog.__file__).parent / package).rglob("*.py")):
             found += filter(REMEDY.search, strings_in(ast.parse(path.read_text(encoding="utf-8"))))

@@ -9,11 +9,12 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from streamlog import count
+from streamlog.connectors import resend
 from streamlog.sql.exports import Export
 from streamlog.sql.persistent.catalogue.entries import Catalogue
 from tests.streams.remedies.applications import future_ms
 from tests.streams.remedies.shop import follows, hourly, quoted, totals
-from tests.streams.scenes import DAY, HOUR, KEYS, START, latest, send, written
+from tests.streams.scenes import DAY, HOUR, KEYS, START, latest, send, warned, written
 
 SALES = "STREAM sales (id STRING KEY, n INT)"
 SUMS = "AS SELECT id, SUM(n) AS n FROM sales GROUP BY id"
@@ -102,6 +103,16 @@ def field_added(shop):
         send(shop.cluster, "sales", [("a", {"n": 0, "coupon": "SPRING"})])
         shop.sql("SELECT * FROM copy"), shop.age()
     assert written(shop.cluster, "copy") == [("a", {"n": 0}), ("a", {"n": 0, "coupon": "SPRING"})]
+
+
+@follows("[star-omits-field]")
+def added_field_left_out(shop):
+    send(shop.cluster, "sales", shop.sell() * 300)
+    for columns in ("*", "n"):
+        shop.sql(f"CREATE OR REPLACE STREAM copy AS SELECT {columns} FROM sales WHERE n = 0")
+        shop.messages += warned().values()
+        send(shop.cluster, "sales", [("a", {"n": 0, "coupon": "SPRING"})]), shop.sql("SELECT * FROM copy")
+    assert written(shop.cluster, "copy") == [("a", {"n": 0})] * 2 and not warned()
 
 
 @follows("are inferred; use CREATE OR REPLACE", "DROP it without DELETE TOPIC", "DROP TYPE it first")
@@ -201,12 +212,13 @@ def changelog_grown(shop):
     shop.check_table(totals(shop.remaining))
 
 
-@follows("RESUME {} WITH (on_error='skip')", "to skip such records, run")
-def function_fails(shop):
+@follows("RESUME {} WITH (on_error='skip')", "to skip such records, run", ways="on_error dead_letters")
+def function_fails(shop, way):
     shop.sql.function(lambda n: 1 // (n - 2), name="fails_at_two", returns="INT")
     message = shop.error(start, shop, f"CREATE STREAM copy AS {COPY} WHERE fails_at_two(n) < 9", "copy")
-    shop.sql(quoted(message, r"RESUME .*?\)"))
+    shop.sql(quoted(message, r"RESUME \w+ ") + quoted(message, rf"WITH \({way}.*?\)"))
     check_stream(shop, [sale for sale in shop.sales if sale[1]["n"] != 2])
+    assert way == "on_error" or latest(shop.cluster, "topic") == {key: {"n": 2} for key in KEYS}
 
 
 @follows("To release them, {} WITH", "run RESUME {}", expires=True)
@@ -215,6 +227,79 @@ def query_with_an_idle_partition(shop):
     start(shop, f"CREATE TABLE totals {HOURS} EMIT FINAL")
     shop.sql(quoted(shop.warning("idle-partition-holds-results"), r"RESUME .*?\)"))
     check_hours(shop)
+
+
+@follows("To keep waiting, set it")
+def query_awaits_an_idle_partition(shop):
+    send(shop.cluster, "sales", [("a", {"n": 1}, START + DAY)])
+    start(shop, f"CREATE TABLE totals {HOURS} EMIT FINAL")
+    resume = quoted(shop.warning("idle-partition-holds-results"), r"RESUME .*?\)")
+    shop.sql(resume.replace("true", "false")), warned(), shop.sql("SELECT * FROM totals")
+    shop.sales.append(("d", {"n": 1000}, START + HOUR))
+    send(shop.cluster, "sales", [shop.sales[-1], ("d", {"n": 1}, START + DAY)])
+    check_hours(shop)
+    assert not warned()
+
+
+@follows("To release them, {} WITH")
+def push_query_with_an_idle_partition(shop):
+    send(shop.cluster, "sales", [("a", {"n": 1}, START + DAY)])
+    list(shop.sql(f"CREATE {SALES}; {HOURS.removeprefix('AS')} EMIT FINAL LIMIT 6"))
+    message = shop.warning("idle-partition-holds-results")
+    assert "set it to false" not in message
+    shop.sql(f"CREATE TABLE totals {quoted(message, 'persistent query (WITH .*?[)])')} {HOURS} EMIT FINAL")
+    check_hours(shop)
+
+
+@follows("[results-wait-for-grace]")
+def query_with_the_default_grace(shop):
+    create = f"CREATE OR REPLACE TABLE totals {HOURS} EMIT FINAL"
+    start(shop, create.replace(", GRACE PERIOD 0 SECONDS", "")), shop.sql(create)
+    send(shop.cluster, "sales", [(key, {"n": 1}, START + 2 * HOUR) for key in KEYS])
+    check_hours(shop)
+
+
+@follows("[event-time-in-seconds]")
+def query_with_seconds(shop):
+    send(shop.cluster, "timed", [(key, {**row, "ts": time // 1000}) for key, row, time in shop.sales])
+    shop.sql(f"""
+        CREATE STREAM timed (id STRING KEY, n INT, ts BIGINT) WITH (timestamp='ts');
+        CREATE TABLE wrong {HOURS.replace("sales", "timed")}; SELECT * FROM wrong;
+        CREATE STREAM scaled WITH (timestamp='ms') AS SELECT id, n, ts * 1000 AS ms FROM timed;
+        CREATE TABLE totals {HOURS.replace("sales", "scaled")}
+    """)
+    check_hours(shop)
+
+
+@follows("To rebuild it regardless")
+def warnings_after_a_rebuild_with_loss(shop):
+    shop.expires = True
+    start(shop, f"CREATE TABLE totals {SUMS.replace('SUM(n)', 'SUM(COALESCE(CAST(id AS INT), n))')}")
+    rebuild(shop, "REBUILD totals")
+    assert [warning.count for warning in shop.sql("SELECT * FROM totals").warnings] == [len(shop.remaining)]
+
+
+@follows("[resent-record-repeats]")
+def query_rebuilt_before_a_resend(shop):
+    bad, name = [2], f"check_{uuid4().hex}"
+    shop.sql.function(lambda n: 1 // (n not in bad) * n, name=name, returns="INT")
+    start(shop, f"CREATE TABLE totals WITH (dead_letters='dead') {SUMS.replace('(n)', f'({name}(n))')}")
+    (skipped,) = shop.sql("REBUILD totals; SELECT * FROM totals").warnings
+    assert "skipped 4 records, see topic dead" in skipped.message
+    bad.clear()
+    assert not shop.sql("REBUILD totals; SELECT * FROM totals").warnings
+    resend(shop.cluster, "dead"), shop.sql("SELECT * FROM totals; REBUILD totals")
+    shop.check_table(totals(shop.sales))
+
+
+@follows("[function-edited]")
+def function_of_a_query_edited(shop):
+    name = f"amount_{uuid4().hex}"
+    shop.sql.function(lambda n: -n, name=name, returns="INT")
+    start(shop, f"CREATE TABLE totals {SUMS.replace('(n)', f'({name}(n))')}"), shop.sql("PAUSE totals")
+    shop.sql.function(lambda n: n, name=name, returns="INT")
+    shop.sql("RESUME totals; SELECT * FROM totals; REBUILD totals")
+    shop.check_table(totals(shop.sales))
 
 
 @follows("use CREATE OR REPLACE STREAM ... WITH", "Then run REBUILD", expires=True)
@@ -240,15 +325,17 @@ def query_with_late_records(shop):
     assert not shop.sql("SELECT * FROM totals").warnings
 
 
-@follows("RESUME or TERMINATE it")
-def upstream_paused(shop):
+@follows("RESUME or TERMINATE it", ways="RESUME TERMINATE")
+def upstream_paused(shop, way):
     start(
         shop, f"CREATE STREAM copy AS {COPY}; CREATE TABLE totals {HOURS.replace('sales', 'copy')} EMIT FINAL"
     )
     shop.sql("PAUSE copy")
     send(shop.cluster, "sales", [(key, {"n": 1}, START + DAY) for key in KEYS])
     shop.messages += [warning.message for warning in shop.sql("SELECT * FROM totals").warnings]
-    shop.sql("RESUME copy")
+    shop.sql(f"{way} copy")
+    if way == "TERMINATE":
+        send(shop.cluster, "copy", [(key, {"n": 1}, START + DAY) for key in KEYS])
     check_hours(shop)
 
 

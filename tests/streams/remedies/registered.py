@@ -5,10 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from decimal import Decimal
 
-from streamlog import col, serde
-from tests.schemas.samples import field, proto, record
+from streamlog import Streams, col, serde
+from streamlog.testing import read_records
+from tests.schemas.other_registries import Confluent
+from tests.schemas.samples import ID, Order, field, proto, record
 from tests.streams.remedies.applications import start_over
-from tests.streams.remedies.shop import follows
+from tests.streams.remedies.shop import follows, quoted
+from tests.streams.scenes import warned
 
 
 @dataclass
@@ -51,12 +54,13 @@ def ids_in_headers_and_prefixes(shop):
 
 @follows("[decimals-read-as-text]")
 def decimals(shop):
-    def build(format):
-        return lambda app, _: app.stream("t", value=format).map(col.price * 2).to("out", value="json")
+    def build(format, double=col.price * 2):
+        return lambda app, _: app.stream("t", value=format).map(double).to("out", value="json")
 
     write(shop, Sale(Decimal("1.5")), values=serde.json_schema(Sale))
     shop.run(build("schema"))
     assert start_over(shop, build(serde.json_schema(Sale))) == {"a": "3.0"}
+    assert start_over(shop, build("schema", lambda sale: Decimal(sale["price"]) * 2)) == {"a": "3.0"}
 
 
 @follows("when the query was created, and cannot hold")
@@ -92,3 +96,21 @@ def key_schema_without_values(shop):
         shop.sql(f"CREATE OR REPLACE STREAM t {columns} WITH (key_format='AVRO')")
     write(shop, {"n": 5}, {"id": 1}, serde.avro(record(field("id", "int"))))
     assert shop.sql("SELECT SUM(n) FROM t")[0][0] == 5
+
+
+@follows("[input-subject-reused]")
+def subject_denied(shop):
+    def total():
+        write(shop, {"id": 1}, values=serde.avro(record(ID), subject="orders"))
+        app = Streams(shop.cluster, "shop")
+        orders = app.stream("t", key="str", value=serde.avro(Order, subject="orders"))
+        orders.group_by(col.id).reduce(lambda a, b: Order(a.id + b.id)).to_stream().to("out")
+        app.run(stop_at_end=True)
+        return shop.cluster.schemas.decode(read_records(shop.cluster, "out")[-1]).value["id"]
+
+    with Confluent() as registry, registry.connect() as shop.cluster:
+        registry.overrides["POST /subjects/shop-.*"] = 403, {"error_code": 40301}
+        assert [total(), total()] == [1, 2]
+        subject = quoted(shop.warning("input-subject-reused"), r"because (\S+)")
+        registry.overrides.clear()
+        assert total() == 3 and subject in shop.cluster.schemas.subjects() and not warned()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from functools import partial
 
 import pytest
 
@@ -15,11 +16,20 @@ SCENARIOS = {}
 """For each scenario, a fragment of each message that it follows, and whether retention can affect it."""
 
 
-def follows(*fragments, expires=False):
-    """Register a scenario. It fails unless it gets messages with these fragments."""
+def follows(*fragments, expires=False, ways=""):
+    """Register a scenario. It fails unless it gets messages with these fragments.
+
+    `ways` names the alternatives of a message. The scenario runs with each as its last argument, `way`.
+    Other arguments after the shop are fixtures.
+    """
 
     def register(scenario):
-        SCENARIOS[scenario] = fragments, expires
+        for way in ways.split():
+            variant = partial(scenario, way=way)
+            variant.__name__ = f"{scenario.__name__}_{way}"
+            SCENARIOS[variant] = fragments, expires
+        if not ways:
+            SCENARIOS[scenario] = fragments, expires
         return scenario
 
     return register

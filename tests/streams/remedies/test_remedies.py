@@ -1,24 +1,16 @@
 """Advice is code: provoke each message that names a remedy, do what it says, and compare with plain Python."""
 
 import re
+from inspect import signature
 
 import pytest
 
 from streamlog import pitfalls
 from streamlog.streams.deployment.findings import Kind
-from tests.streams.remedies import applications, findings, queries, registered  # noqa: F401 (they register the scenarios)
+from tests.sql.persistent.workers.chained_queries import driven, stopped  # noqa: F401 (fixtures)
+from tests.streams.remedies import applications, chains, findings, operations, queries, registered, values  # noqa: F401 (they register the scenarios)
 from tests.streams.remedies.inventory import remedies
 from tests.streams.remedies.shop import SCENARIOS, Shop
-
-UNFOLLOWED = {
-    "[resent-duplicates]": "needs the command line",
-    "[input-subject-reused]": "needs a remote registry that denies access",
-    "[upstream-query-not-visible]": "needs a listener with ACLs",
-    "[upstream-query-stalled]": "needs a query that hangs in another process",
-    "[table-query-stalled]": "needs a query that hangs in another process",
-    "[internal-topic-under-replicated]": "needs several brokers",
-}
-"""The remedies that have no scenario. Do not add to them."""
 
 
 @pytest.mark.parametrize(
@@ -35,9 +27,12 @@ UNFOLLOWED = {
         for expires in sorted({False, can_expire})
     ],
 )
-def test_advice_gives_the_right_result(cluster, scenario, expires):
+def test_advice_gives_the_right_result(cluster, request, scenario, expires):
     shop = Shop(cluster, expires)
-    scenario(shop)
+    _, *fixtures = (
+        name for name, each in signature(scenario).parameters.items() if each.default is each.empty
+    )
+    scenario(shop, *map(request.getfixturevalue, fixtures))
     messages = "\n".join([*shop.messages, *pitfalls.take()])
     for fragment in SCENARIOS[scenario][0]:
         assert re.search(".*".join(map(re.escape, fragment.split("{}"))), messages), fragment
@@ -46,10 +41,7 @@ def test_advice_gives_the_right_result(cluster, scenario, expires):
 def test_every_remedy_has_a_scenario():
     every = set(remedies())
     messages = set(every)
-    for fragment in {
-        *UNFOLLOWED,
-        *(fragment for fragments, _ in SCENARIOS.values() for fragment in fragments),
-    }:
+    for fragment in {fragment for fragments, _ in SCENARIOS.values() for fragment in fragments}:
         matches = [fragment] if fragment in every else [message for message in every if fragment in message]
         assert len(matches) == 1, f"{fragment!r} must identify one message, but matches {matches}"
         messages.discard(matches[0])
@@ -58,6 +50,5 @@ def test_every_remedy_has_a_scenario():
 
 def test_every_kind_of_finding_is_provoked():
     without_calls = {Kind.REMOVED, Kind.GROWN, Kind.RUNNING, Kind.OWNER}
-    in_applications = {Kind.RESTORED, Kind.UPGRADED, Kind.WAITING}
-    in_test_plan = {Kind.SHARED, Kind.UNDELETED}
-    assert set(Kind) - findings.PROVOKED == without_calls | in_applications | in_test_plan
+    in_applications = {Kind.RESTORED, Kind.UPGRADED, Kind.WAITING, Kind.SHARED, Kind.UNDELETED}
+    assert set(Kind) - findings.PROVOKED == without_calls | in_applications

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog.errors import TopologyChangedError
-from streamlog.sql.conversions import collecting
-from streamlog.sql.persistent.catalogue.status import HEALTHY, LATE, QueryStatus
+from streamlog.sql.conversions import collecting, combined
+from streamlog.sql.persistent.catalogue.status import DROPPED, HEALTHY, LATE, MISSED, QueryStatus
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.worker import QueryHooks
 from streamlog.streams.deployment.findings import ACCEPT, Finding, Kind
@@ -89,15 +89,16 @@ class StoredState:
             return False
         self._problems = HEALTHY
         with collecting(self._faults.nulls):
-            rebuild(self.program, stores, publish=self.owns_table)
-        if self.owns_table and not accepted:  # No row of the earlier runs is left.
+            is_whole = rebuild(self.program, stores, publish=self.owns_table)
+        if self.owns_table and is_whole:  # No row of the earlier runs is left.
             self._context.statuses.update(self._entry.name, self._with_new_problems)
         return has_replayable_input(self.program)
 
     def _with_new_problems(self, status: QueryStatus) -> QueryStatus:
-        """Replace the counts of converted values and late records by those of the rebuild."""
-        skipped = {kind: problem for kind, problem in status.skipped.items() if kind != LATE}
-        skipped |= {kind: problem for kind, problem in self._problems.skipped.items() if kind == LATE}
+        """Replace the counts of problems by those of the rebuild, which writes no dead letters."""
+        skipped = {kind: problem for kind, problem in status.skipped.items() if kind == MISSED}
+        for kind, problem in self._problems.skipped.items():
+            skipped = combined(skipped, {kind if kind in (LATE, *status.skipped) else DROPPED: problem})
         return replace(status, skipped=skipped, nulls=self._problems.nulls)
 
     def drain(self) -> None:

@@ -176,13 +176,14 @@ class QueryFaults(Faults):
         self.future_remedy = (
             "To reject such records, use CREATE OR REPLACE STREAM ... WITH (max_ahead='5 MINUTES')"
         )
-        recovery = f". Then run REBUILD {name} to recover the dropped ones" if name else ""
+        is_table = entry is not None and entry.into is None and entry.declared.kind == "TABLE"
+        recovery = f". Then run REBUILD {name} to recover the dropped ones" if is_table else ""
         self.future_remedy += recovery
         self.late_remedy += recovery
         statement = f"run RESUME {name}" if name else "create a persistent query"
         self.idle_remedy = (
             f"To release them, {statement} WITH (skip_idle_partitions=true); older records that the partition "
-            "receives afterwards are late. To keep waiting, set it to false"
+            "receives afterwards are late" + (". To keep waiting, set it to false" if name else "")
         )
         self._entry, self._inputs, self._on_commit = entry, inputs, on_commit
         if entry is None or (entry.on_error is None and entry.dead_letters is None):

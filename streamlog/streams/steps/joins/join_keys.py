@@ -173,15 +173,21 @@ class SpellingCheck:
         """The difference between the sides, once both have samples."""
         return f"can never match: the left keys are {self._example(0)}, and the right keys are {self._example(1)}"
 
+    @property
+    def remedy(self) -> str:
+        """The advice for `problem`. A merge does not convert between quoted and plain text, even if declared."""
+        can_convert = not (self._step.kind == "merge" and self.differs_in_quotes)
+        return ("Declare the format of each topic's keys with key=, or use" if can_convert else "Use") + (
+            " rekey(...) to compute the same key on both sides, as in rekey(lambda order: str(order['customer']))"
+        )
+
     def check(self) -> None:
         """Compare the samples."""
         left, right = self._examples
         self.is_done = "" in left or "" in right or not left.keys().isdisjoint(right)
         if left and right and not self.is_done:
             raise ConfigError(
-                f"{self._step!r} {self.problem}. "
-                "Declare the format of each topic's keys with key=, or use rekey(...) to compute the same key "
-                "on both sides, as in rekey(lambda order: str(order['customer']))",
+                f"{self._step!r} {self.problem}. {self.remedy}",
                 option="key",
                 value=self._example(0),
                 allowed="keys that are written in the same way",
@@ -213,7 +219,9 @@ def guard_merge(node: Node, program: Program, formats: list[Format], result: For
                 raise
             check.is_done = True
             subject = f"{program.subject}, {node!r} of inputs {pair[0] + 1} and {pair[1] + 1}"
-            pitfalls.warn("merged-keys-never-match", subject, f"its keys {check.problem}", count=0)
+            pitfalls.warn(
+                "merged-keys-never-match", subject, f"its keys {check.problem}", count=0, remedy=check.remedy
+            )
 
     def open(task: Task) -> Operate:
         merge = open_merge(task)

@@ -1,0 +1,67 @@
+"""Scenarios that follow the advice about brokers, retention and exports."""
+
+from __future__ import annotations
+
+import re
+import shlex
+
+import streamlog
+from streamlog.cli import main
+from streamlog.sql.exports import Export
+from tests.sql.pull.resent_orders import IDS, fail_and_resend, send_orders
+from tests.streams.remedies.queries import SALES, SUMS, start
+from tests.streams.remedies.shop import follows, quoted, summing, totals
+from tests.streams.scenes import HOUR, latest, send, warned
+from tests.waiting import until
+
+
+@follows("[internal-topic-under-replicated]")
+def broker_was_down(shop):
+    with streamlog.open(":memory:", brokers=3, sync="off") as shop.cluster:
+        cluster = shop.cluster
+        cluster.create_topic("sales", 2, 3, retention_ms=-1), send(cluster, "sales", shop.sales)
+        cluster.brokers[2].stop(), shop.run(summing), cluster.brokers[2].start()
+        shop.warning("internal-topic-under-replicated")
+        for message in shop.messages:
+            topic = cluster.topic(quoted(message, "topic '(.*?)'"))
+            cluster.reassign(topic.name, dict.fromkeys(range(len(topic)), cluster.topic("sales")[0].replicas))
+            until(lambda topic=topic: all(len(partition.isr) == 3 for partition in topic))
+        shop.sell(), shop.check(shop.app(summing), totals(shop.sales))
+        assert not warned()
+
+
+@follows("[records-missed]")
+def input_expired_unread(shop):
+    def pause(retention_ms):
+        shop.sql("PAUSE totals"), shop.cluster.topic("sales").alter_config(retention_ms=retention_ms)
+        shop.sell(), shop.cluster.clean(), shop.sql("RESUME totals; SELECT * FROM totals")
+
+    start(shop), pause(HOUR)
+    policy = quoted(shop.warning("records-missed"), 'auto_offset_reset="(.*?)"')
+    pause(-1), shop.check_table(totals(shop.sales[:16] + shop.sales[24:]))
+    assert "records-missed" not in warned()
+    with shop.cluster.consumer(auto_offset_reset=policy, stop_at_end=True) as consumer:
+        consumer.assign([("sales", 0)]), consumer.seek(("sales", 0), 0)
+        shop.error(list, consumer)
+
+
+@follows("[resent-duplicates]")
+def export_after_a_resend(shop, tmp_path, capfd):
+    with streamlog.open(tmp_path, sync="off") as cluster:
+        send_orders(cluster), fail_and_resend(cluster)
+    assert main(["consume", "orders", "--dir", str(tmp_path)]) == 0
+    assert len(capfd.readouterr().out.splitlines()) > len(IDS)
+    command = quoted(shop.warning("resent-duplicates"), "use `streamlog (.*?)`").replace("topic", "orders")
+    assert main([*shlex.split(command), "--dir", str(tmp_path)]) == 0
+    assert sorted(map(int, re.findall(r"id\W+(\d+)", capfd.readouterr().out))) == IDS
+
+
+@follows("[query-behind]", ways="run select")
+def export_of_a_stopped_query(shop, stopped, way):
+    cluster = stopped(f"CREATE {SALES} WITH (partitions=2); CREATE TABLE totals {SUMS}")
+    send(cluster, "sales", shop.sales), Export(cluster, ["totals"]).check_queries()
+    if way == "run":
+        cluster.sql.run(stop_at_end=True)
+    else:
+        cluster.sql("SELECT * FROM totals")
+    assert {key: row["n"] for key, row in latest(cluster, "totals").items()} == totals(shop.sales)

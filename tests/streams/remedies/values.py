@@ -1,0 +1,190 @@
+"""Scenarios that follow the warnings about keys and values."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from dataclasses import make_dataclass
+from datetime import datetime, timezone
+from decimal import Decimal
+
+from streamlog import col, max_
+from streamlog.files.column_types import HEADER
+from tests.streams.remedies.applications import rebuild, start_over
+from tests.streams.remedies.shop import follows, quoted, summing, totals
+from tests.streams.scenes import KEYS, latest, send, warned
+
+
+def corrects(name, records, wrong, right, expected, way=""):
+    """Register a scenario in which the steps `wrong` cause a warning, and `right` are those that it advises."""
+
+    def scenario(shop):
+        def build(steps):
+            return lambda app, _: steps(app, app.stream("rows", key="str", value="json")).to("out")
+
+        send(shop.cluster, "rows", records)
+        app = shop.run(build(wrong))
+        for store in app.program.topology.stores:
+            list(app.store(store))
+        shop.warning(name)
+        assert start_over(shop, build(right)) == expected and name not in warned()
+
+    scenario.__name__ = f"{name}_{way}".replace("-", "_").strip("_")
+    follows(f"[{name}]")(scenario)
+
+
+def highest(of):
+    return lambda app, rows: rows.group_by_key().aggregate("highest", max_(of)).map(lambda top: [str(top)])
+
+
+def grouped(by):
+    return lambda app, rows: rows.group_by(by).count("n")
+
+
+def remember(record, state):
+    state[record.value["id"]] = state.get(record.value["id"], 0) + 1
+    return record.value["id"], state[record.value["id"]]
+
+
+corrects("incomparable-value", [("a", "1_0"), ("a", 3)], highest(col), highest(float), {"a": ["10.0"]})
+corrects(
+    "numbers-ordered-as-text", [("a", "9.5"), ("a", "10")], highest(col), highest(Decimal), {"a": ["10"]}
+)
+corrects(
+    "dates-compared-as-text",
+    [("a", "12/01/2025"), ("a", "01/25/2026")],
+    highest(col),
+    highest(lambda day: datetime.strptime(day, "%m/%d/%Y").date()),
+    {"a": ["2026-01-25"]},
+)
+corrects("keys-with-mixed-numbers", [("a", 1), ("d", 1.0)], grouped(col), grouped(float), {"1.0": 2})
+corrects(
+    "keys-with-mixed-numbers",
+    [("a", "-0.0"), ("d", "0.00")],
+    grouped(Decimal),
+    grouped(lambda text: Decimal(text).quantize(Decimal("0.01")) + 0),
+    {'"0.00"': 2},
+    "quantize",
+)
+corrects(
+    "keys-with-utc-offsets",
+    [("a", "2025-01-01T01:00+01:00"), ("d", "2025-01-01T02:00+02:00")],
+    grouped(datetime.fromisoformat),
+    lambda *given: (
+        grouped(lambda text: datetime.fromisoformat(text).astimezone(timezone.utc))(*given)
+        .to_stream()
+        .rekey(lambda _: "n")
+    ),
+    {"n": 2},
+)
+corrects(
+    "records-without-keys",
+    [(None, {"id": "a"})],
+    lambda app, rows: rows.group_by_key().count(),
+    lambda app, rows: rows.rekey(col.id).group_by_key().count(),
+    {"a": 1},
+)
+corrects(
+    "table-records-without-keys",
+    [(None, {"id": "a"})],
+    lambda app, rows: app.table("rows"),
+    lambda app, rows: rows.rekey(col.id).to_table(),
+    {"a": {"id": "a"}},
+)
+corrects(
+    "store-key-split",
+    [(key, {"id": "x"}) for key in KEYS],
+    lambda app, rows: rows.process(remember, store="n"),
+    lambda app, rows: rows.rekey(col.id).process(remember, store="n"),
+    {"x": 4},
+)
+
+
+@follows("[key-field-added]", expires=True, ways="rebuild dict")
+def key_class_changed(shop, way):
+    def build(*more):
+        key = make_dataclass("Key", [("n", int), *more], frozen=True)
+        return lambda app, sales: sales.group_by(lambda sale: key(sale["n"])).count("totals").to("out")
+
+    shop.run(build()), shop.sell(), shop.age()
+    app = shop.run(build(("region", str, "EU")))
+    if way == "dict":
+        app = shop.app(
+            lambda app, sales: sales.group_by(lambda sale: {"n": sale["n"]}).count("totals").to("out")
+        )
+    rebuild(shop, app, shop.warning("key-field-added"))
+    counts = {json.loads(key)["n"]: count for key, count in latest(shop.cluster, "out").items()}
+    assert counts == Counter(row["n"] for _, row, _ in shop.remaining)
+
+
+@follows("[merged-keys-never-match]")
+def merged_keys(shop):
+    def build(convert):
+        return lambda app, sales: summing(app, sales.merge(convert(app.stream("more", value="json"))))
+
+    send(shop.cluster, "more", [(f'"{key}"', {"id": key, **row}, time) for key, row, time in shop.sales])
+    shop.run(build(lambda more: more))
+    assert start_over(shop, build(lambda more: more.rekey(col.id))) == totals(shop.sales * 2)
+    assert "key=" not in shop.warning("merged-keys-never-match")
+
+
+@follows("[merged-keys-never-match]")
+def merged_keys_declared(shop):
+    def build(*formats):
+        def steps(app, _):
+            left, right = (
+                app.stream(topic, key=key) for topic, key in zip(("json", "int64"), formats, strict=True)
+            )
+            left.merge(right).group_by_key().count("n").to("out")
+
+        return steps
+
+    for format in ("json", "int64"):
+        shop.cluster.create_topic(format, partitions=2)
+        with shop.cluster.producer(key_serializer=format) as producer:
+            producer.send(format, b"1", key=7)
+    shop.run(build("json", "bytes"))
+    assert "key=" in shop.warning("merged-keys-never-match")
+    assert start_over(shop, build("json", "int64")) == {"7": 2}
+
+
+@follows("[csv-cells-as-text]")
+def csv_cells(shop):
+    def build(double):
+        return lambda app, _: app.stream("cells", value="json").map(double).to("out")
+
+    send(shop.cluster, "cells", [])
+    with shop.cluster.producer() as producer:
+        producer.send("cells", b'{"price": "3"}', key=b"a", headers=[(HEADER, b'{"price": "integer"}')])
+    shop.run(build(lambda row: row["price"] * 2))
+    assert start_over(shop, build(lambda row: float(row["price"]) * 2)) == {"a": 6}
+    assert start_over(shop, build(col.price * 2)) == {"a": 6}
+
+
+@follows("[numbers-ordered-as-text]", "[dates-compared-as-text]")
+def text_ordered_in_sql(shop):
+    rows = [{"price": "9.50", "day": "12/01/2025"}, {"price": "100.00", "day": "01/25/2026"}]
+    send(shop.cluster, "rows", [("a", row) for row in rows])
+    for field, name, expected in (
+        ("price", "numbers-ordered-as-text", "100.00"),
+        ("day", "dates-compared-as-text", "2026-01-25"),
+    ):
+        shop.run(
+            lambda app, _, field=field: highest(col[field])(app, app.stream("rows", value="json")), name=field
+        )
+        call = quoted(shop.warning(name), "in SQL.*`(.+)`")
+        shop.sql(f"CREATE TABLE max_{field} AS SELECT key AS id, MAX({call}) AS n FROM `rows` GROUP BY key")
+        assert [str(row.n) for row in shop.sql(f"SELECT n FROM max_{field}")] == [expected]
+
+
+@follows("[table-records-without-keys]")
+def keys_added(shop):
+    def build(app, _):
+        app.table("stock", key="str", value="json").to("out")
+
+    rows = {key: {"id": key, "n": 1} for key in KEYS}
+    send(shop.cluster, "stock", [(None, row) for row in rows.values()]), shop.run(build)
+    shop.sql("CREATE TABLE totals AS SELECT id, LATEST_BY_OFFSET(n) AS n FROM stock GROUP BY id")
+    shop.check_table(dict.fromkeys(KEYS, 1))
+    send(shop.cluster, "stock", rows.items())
+    shop.check(shop.app(build), rows, "stock")
