@@ -25,6 +25,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.config.durations import Duration, in_unit_of
 from streamlog.connectors.databases.column_values import json_text, warn_of_text
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, fields_of, hides_key
@@ -184,6 +185,7 @@ class ParquetFormat:
         arrays = {name: arrays[name] for name in kinds}  # the order of all other files
         if refused:
             raise Refused((records[number], error) for number, error in sorted(refused.items()))
+        _warn_of_similar_names(kinds, records[0].topic)
         if _has_plain_keys(columns) and kinds.get(_key_column(kinds)) in STRINGS:
             kinds[_key_column(kinds)] = PLAIN_KEY
         table = self._arrow.table({**arrays, **self._origins(records)})
@@ -380,6 +382,15 @@ class ParquetFormat:
         sink = self._arrow.BufferOutputStream()
         self._arrow.parquet.write_table(table, sink, compression="zstd")
         return bytes(sink.getvalue())
+
+
+def _warn_of_similar_names(kinds: Mapping[str, str], topic: str) -> None:
+    """Warn of columns that DuckDB and Spark cannot tell apart, as after an export has respelled its header."""
+    first_names: dict[str, str] = {}
+    for name, kind in kinds.items():
+        if kind != UNTYPED and (first := first_names.setdefault(name.lower(), name)) != name:
+            message = f"the files also have the column {first!r}"
+            pitfalls.warn("parquet-names-differ", f"column {name!r} of topic {topic!r}", message, count=0)
 
 
 def _schemas(records: list[Record]) -> list[ValueSchema]:

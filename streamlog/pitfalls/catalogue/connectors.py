@@ -60,6 +60,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         unit="write",
     ),
     Pitfall(
+        "parquet-names-differ",
+        "Two Parquet columns have names that differ only in letter case. A reader that ignores case finds only one.",
+        "If they are one field, combine them when reading, or rename it in the input and import that into a new topic.",
+    ),
+    Pitfall(
         "parquet-types-differ",
         "A topic's Parquet files have different types for one column, and cannot be converted without loss.",
         "Read them with `union_by_name=true`, or export the topic to a new directory.",

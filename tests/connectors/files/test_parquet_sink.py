@@ -67,6 +67,14 @@ def test_a_column_is_the_same_in_the_files_of_all_partitions(cluster, export, la
     assert [rows(path) for path in files_in(lake)] == [[{"n": 1}]]
 
 
+def test_names_that_differ_only_in_case_cause_a_warning(export, lake: Path, caplog) -> None:
+    export({"Key": 1, "Amount": 100})
+    assert "parquet-names-differ" not in caplog.text
+    export({"Key": 2, "amount": 10})
+    assert "parquet-names-differ" in caplog.text
+    assert [row["Amount"] or row["amount"] for row in rows(lake)] == [100, 10]
+
+
 def test_fields_are_columns(export) -> None:
     [path] = export(
         Record(key=b"a", value=b'{"n": 1, "price": 2, "is": true, "tags": ["x"], "none": null}', timestamp=7),
