@@ -169,7 +169,6 @@ nav:
       - internals/listener.md
       - internals/streams.md
       - internals/sql.md
-      - internals/schemas.md
       - internals/connectors.md
       - internals/simulation.md
       - internals/benchmarks.md

@@ -44,5 +44,5 @@ def test_other_cells(bench, path):
 
 
 def test_manual_has_each_error_and_warning():
-    manual = (Path(__file__).parents[2] / "docs" / "internals" / "schemas.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs" / "schema-types.md").read_text()
     assert [entry for entry in INEXACT if f"| `{entry.message}` |" not in manual] == []
