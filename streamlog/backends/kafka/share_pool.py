@@ -374,7 +374,7 @@ class SharePool:
             for held, error in failed
             if held.deliveries >= self.deliveries_max or held.job.delivery_count >= limit
         ]:
-            message = "%s at the delivery limit will be dead to any other run or consumer: %s"
+            message = "%s at the delivery limit will count as failed in any other run or consumer: %s"
             self.log.warn("last deliveries", message, plural(len(last), "unfinished job"), last[0][1])
         elif failed:
             message = "releasing %s counts toward the delivery limit: %s"

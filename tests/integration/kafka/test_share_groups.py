@@ -189,7 +189,7 @@ def test_uncopied_job_is_retried_and_its_death_is_reported(world, caplog):
     world.cluster.topic(world.name).alter_config({"cleanup.policy": "compact"})
     with pytest.raises(ZeroDivisionError):
         jobs.run(lambda job: 1 / 0, on_error="raise", backoff=1, stop_at_end=True)
-    assert "stays locked" in caplog.text and "will be dead" in caplog.text
+    assert "stays locked" in caplog.text and "will count as failed" in caplog.text
     assert world.rest() == [] and "is dropped" in caplog.text
 
 
