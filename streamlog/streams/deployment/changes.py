@@ -116,7 +116,7 @@ def compare_store(
         offers_accept=change.can_accept and can_work and (change.is_safe or not follows),
         grace_ms=sum(_graces(new_last[2] or "")) - sum(_graces(old_last[2] or "")),
         kept_ms=int(min(_keeps(before.arguments), default=0)),
-        evicted_ms=max(_keeps(before.arguments), default=0),
+        evicted_ms=longest_retention_ms(before),
     )
 
 
@@ -217,6 +217,11 @@ def _graces(signature: str) -> list[int]:
 
 def _keeps(arguments: str) -> list[int]:
     return sorted(int(number) for text in _KEEP.findall(arguments) for number in re.findall(r"\d+", text))
+
+
+def longest_retention_ms(store: StorePart) -> int:
+    """Return the longest retention among the steps of a store, or 0 if they have none."""
+    return max(_keeps(store.arguments), default=0)
 
 
 def _keeps_as_long(before: StorePart, store: StorePart) -> bool:

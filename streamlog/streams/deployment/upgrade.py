@@ -113,7 +113,7 @@ def _upgrade(
         partials = dict(manifest.partials)
         for name, change in changes.items():
             times = stream_times(program, cluster, parts, name, change, offsets)
-            evicted = _evicted_starts(program, cluster, name, change)
+            evicted = evicted_starts(program, cluster, name, change.was, change.evicted_ms)
             if evicted:
                 key = EVICTED + name
                 producer.send(stores_topic(application), msgspec.json.encode(evicted), key=key.encode())
@@ -190,19 +190,15 @@ def newest_changes(cluster: Cluster, application: str, store: str) -> dict[int, 
     return newest
 
 
-def _evicted_starts(program: Program, cluster: Cluster, name: str, change: StoreChange) -> dict[int, int]:
-    """Return the last window start that each partition has evicted under a shorter retention."""
+def evicted_starts(program: Program, cluster: Cluster, name: str, was: str, kept_ms: int) -> dict[int, int]:
+    """Return the last window start that each partition has evicted under a shorter retention, `kept_ms`."""
     windows = program.topology.stores[name][0].windows
-    starts = read_evictions(cluster, program.name).get(change.was, {})
-    if not isinstance(windows, TimeWindows | KeyWindows) or not 0 < change.evicted_ms < windows.keep_ms:
+    starts = read_evictions(cluster, program.name).get(was, {})
+    if not isinstance(windows, TimeWindows | KeyWindows) or not 0 < kept_ms < windows.keep_ms:
         return starts
-    times = newest_changes(cluster, program.name, change.was) | committed_times(
-        cluster, program.name, change.was
-    )
+    times = newest_changes(cluster, program.name, was) | committed_times(cluster, program.name, was)
     return starts | {
-        number: time - change.evicted_ms
-        for number, time in times.items()
-        if time - change.evicted_ms > starts.get(number, -1)
+        number: time - kept_ms for number, time in times.items() if time - kept_ms > starts.get(number, -1)
     }
 
 

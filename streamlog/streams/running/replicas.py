@@ -13,6 +13,7 @@ Invariants:
 from __future__ import annotations
 
 from bisect import bisect_left
+from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.internals import backend_of, runtime_of
@@ -20,7 +21,9 @@ from streamlog.client.consuming.consumer import engine_of
 from streamlog.columns import FIELDS
 from streamlog.errors import StreamlogTimeoutError, TopicAuthorizationError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
-from streamlog.streams.deployment.manifest import read_evictions
+from streamlog.streams.deployment.changes import longest_retention_ms
+from streamlog.streams.deployment.manifest import read_evictions, read_recorded
+from streamlog.streams.deployment.upgrade import evicted_starts
 from streamlog.streams.tasks.checkpoint import LoggedStore
 from streamlog.streams.tasks.disk_files import REPLICAS, Disks
 from streamlog.streams.tasks.progress import decode_progress
@@ -172,6 +175,7 @@ class Replicas:
                 self._tombstone_retention_ms = ASSUMED_TOMBSTONE_RETENTION_MS
         with backend_of(self.cluster).together():
             firsts, stable = consumer.beginning_offsets(ends), consumer.end_offsets(ends)
+        evicted = cache(self._evicted_starts)
         for tp, end in ends.items():
             replica = self._replicas.get(tp.partition)
             if (
@@ -181,6 +185,8 @@ class Replicas:
             ):
                 replica = self._replicas[tp.partition] = self._new_replica(tp)
                 replica.next_offset, replica.updated_ms = firsts[tp], now_ms
+                if self._spec.windows is not None:
+                    replica.store.restore_eviction(evicted(), tp.partition)
         stable = self._await_markers(consumer, ends, stable)
         if self._spec.keep_ms is not None:
             self._apply_stream_times()
@@ -204,11 +210,15 @@ class Replicas:
 
     def _new_replica(self, tp: TopicPartition) -> Replica:
         open_disk = None if self._disks is None else self._disks.open
-        replica = Replica(self._spec, new_store(self._spec, open_disk), tp)
-        if self._spec.windows is not None:
-            evictions = read_evictions(self.cluster, self._program.name)
-            replica.store.restore_eviction(evictions.get(self._spec.name), tp.partition)
-        return replica
+        return Replica(self._spec, new_store(self._spec, open_disk), tp)
+
+    def _evicted_starts(self) -> dict[int, int] | None:
+        """Return the store's evictions, even if no run has recorded yet that its retention has grown."""
+        program, name = self._program, self._spec.name
+        manifest = read_recorded(self.cluster, program.name).manifest
+        kept_ms = longest_retention_ms(manifest.stores[name]) if manifest and name in manifest.stores else 0
+        starts = evicted_starts(program, self.cluster, name, name, kept_ms)
+        return starts or read_evictions(self.cluster, program.name).get(name)
 
     def _await_markers(
         self, consumer: Consumer, ends: Mapping[TopicPartition, int], stable: dict[TopicPartition, int]

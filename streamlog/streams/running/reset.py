@@ -33,7 +33,7 @@ from streamlog.streams.deployment.changelog_swap import finish_swap, swap_change
 from streamlog.streams.deployment.comparison import known_manifest, retire, store_changes
 from streamlog.streams.deployment.findings import Kind, refusal
 from streamlog.streams.deployment.future_times import corrected_times, last_valid_ms
-from streamlog.streams.deployment.incomplete_windows import find_cutoff, keep_old_windows
+from streamlog.streams.deployment.incomplete_windows import Cutoff, find_cutoff, keep_old_windows
 from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.deployment.manifest import (
     EVICTED,
@@ -42,6 +42,7 @@ from streamlog.streams.deployment.manifest import (
     Manifest,
     Offsets,
     Swap,
+    read_evictions,
     read_recorded,
     write_recorded,
 )
@@ -216,13 +217,21 @@ def rebuild(
         progress = [(*tp, commit.offset, commit.metadata) for tp, commit in offsets.items()]
         swap = Swap(sources, _with_rebuilt(manifest, deployment, names), skipped, progress)
         swap_changelogs(cluster, program.name, swap)
-        evictions: dict[str, object] = {
-            EVICTED + name: {} if name in engine.evicting else None for name in sources.keys() - cutoffs
-        }
-        write_recorded(cluster, program.name, evictions)
+        _record_evictions(program, names, engine, cutoffs)
         delete_unused_files(program, cluster)
     _delete(again, cluster, part.stores)
     return not cutoffs
+
+
+def _record_evictions(
+    program: Program, names: list[str], engine: Engine, cutoffs: Mapping[str, Cutoff]
+) -> None:
+    """Record what rebuilt stores have evicted. Earlier evictions apply only to the windows that were left alone."""
+    entries: dict[str, object] = {EVICTED + name: {} if name in engine.evicting else None for name in names}
+    for name, starts in read_evictions(program.cluster, program.name).items():
+        if cutoff := cutoffs.get(name):
+            entries[EVICTED + name] = {number: min(ms, cutoff.start_ms) for number, ms in starts.items()}
+    write_recorded(program.cluster, program.name, entries)
 
 
 def has_replayable_input(program: Program) -> bool:

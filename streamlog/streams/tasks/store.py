@@ -374,6 +374,8 @@ class Store(StreamTime):
         super().commit_time()
         if self._keep_ms is not None:
             expired = bisect_right(self._starts, self.now_ms - self._keep_ms)
+            if self.evicted_ms >= 0:
+                expired = max(expired, bisect_right(self._starts, self.evicted_ms))
             for start_ms in self._starts[:expired]:
                 entries = self.windows.pop(start_ms)
                 self._window_entries -= len(entries)

@@ -3,7 +3,7 @@
 import pytest
 
 from streamlog import Streams, hopping, session, sliding, tumbling
-from tests.streams.scenes import DAY, HOUR, KEYS, START, send, warned
+from tests.streams.scenes import DAY, HOUR, KEYS, START, expire, send, warned
 
 WINDOWS = [tumbling("1d"), hopping("1d", "12h"), sliding("1d"), session("1h")]
 
@@ -39,6 +39,9 @@ def test_range_is_reported_only_once_windows_are_evicted(cluster, windows):
 def test_longer_retention_does_not_revive_an_incomplete_window(cluster):
     counts(cluster, tumbling("1d", keep="0ms"), 9)
     counts(cluster, tumbling("1d", keep="0ms"), 23, 24)
+    reader = Streams(cluster, "parcels")
+    reader.stream("scans", key="str").group_by_key().window(tumbling("1d")).count("n")
+    assert [window.start_ms for window in reader.store("n").windows("a")] == [START + DAY]
     store = counts(cluster, tumbling("1d"), 25)
     assert store.windows("a", since=START) == [(START + DAY, START + 2 * DAY, 2)]
     assert list(warned()) == ["windows-evicted"]
@@ -57,6 +60,7 @@ def test_longer_retention_shows_no_partial_sliding_window(cluster):
     before = list(app.store("n").items())
     for keep in ("15h", "7d"):
         app = program(keep)
+        assert list(app.store("n").items()) == before
         app.run(stop_at_end=True)
         for store in (program(keep).store("n"), app.store("n")):
             assert list(store.items()) == before
@@ -64,3 +68,13 @@ def test_longer_retention_shows_no_partial_sliding_window(cluster):
             assert store.windows("a", since=START) and list(warned()) == ["windows-evicted"]
     app.reset("n")
     assert store.windows("a", since=START - DAY)[0] == (START - 5 * HOUR, START, 1) and not warned()
+
+
+def test_rebuild_from_the_remaining_input_restores_evicted_windows(cluster):
+    counts(cluster, tumbling("1h", keep="0ms"), *range(6))
+    app = Streams(cluster, "parcels")
+    app.stream("scans", key="str").group_by_key().window(tumbling("1h")).count("n")
+    app.run(stop_at_end=True), expire(cluster, "scans", START + HOUR)
+    app.accept("scans"), app.reset("n")
+    assert [window.value for window in app.store("n").windows("a", since=START + 2 * HOUR)] == [1] * 4
+    assert list(warned()) == ["windows-not-rebuilt"]
