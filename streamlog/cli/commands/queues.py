@@ -18,9 +18,9 @@ from streamlog.errors.wording import plural
 
 FIGURES: Final = (
     "Waiting jobs could start now, and running ones are held by a consumer. Delayed jobs are scheduled for\n"
-    "later or wait for a retry. Failed jobs were rejected or used all their attempts. `failed` counts those\n"
-    "in the dead-letter topic that were neither retried nor purged, and `ever-failed` (`dead` in JSON)\n"
-    "counts all of them. Kafka does not report that total, and counts running jobs as waiting."
+    "later or wait for a retry. Failed jobs were rejected or used all their attempts. The column `failed`\n"
+    "counts those in the dead-letter topic that were neither retried nor purged, and `dead` counts all that\n"
+    "have ever failed. Kafka does not report that total, and counts running jobs as waiting."
 )
 PURGED: Final = {
     "waiting": "the jobs that wait for a worker or a retry (the default)",
@@ -281,8 +281,7 @@ def _print_counts(terminal: Terminal, reports: list[QueueReport]) -> None:
     for report in reports:
         counts = [getattr(report, name) for name in COUNTS]
         rows.append((report.queue, report.topics, *counts, report.failed, _age(report.oldest_age)))
-    headings = ["ever-failed" if name == "dead" else name for name in COUNTS]
-    terminal.table(("queue", "topics", *headings, "failed", "oldest"), rows)
+    terminal.table(("queue", "topics", *COUNTS, "failed", "oldest"), rows)
 
 
 def _finish(reports: list[QueueReport]) -> int:

@@ -23,9 +23,7 @@ def filled(cli: Any, store: str) -> Any:
 
 def test_list_describe_and_delete(filled: Any) -> None:
     header, row = filled("queues", "list").text.splitlines()
-    assert (
-        " ".join(header.split()) == "queue topics waiting running delayed ever-failed members failed oldest"
-    )
+    assert header.split() == ["queue", "topics", *COUNTS, "failed", "oldest"]
     assert row.split()[:-2] == ["mailers", "emails", "9", "0", "3", "2", "0", "2"]
     [queue] = filled("queues", "describe", "mailers", "--json").json
     assert sorted(row["start"] for row in queue["partitions"]) == [0, 2]
