@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from streamlog import Record, Streams, serde, tumbling
 from streamlog.benchmarking import figures
+from streamlog.broker.broker import Broker
 from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.testing import BenchmarkResult, benchmark_pipeline, read_records
 
@@ -76,6 +77,18 @@ def test_last_stage_is_included_after_a_filter_a_fan_out_and_a_repartition(exact
         assert trial.latency.count == 10 and trial.latency.max_ms >= 200
     else:
         assert trial.latency is None and trial.achieved_rate <= 10 / 0.3
+
+
+def test_last_stage_is_included_if_a_turn_stalls_between_its_offsets_and_its_records(monkeypatch):
+    apply = Broker._apply
+
+    def apply_late(broker, turn):
+        if turn.shard_drafts and len(turn.partition_drafts) > 2:
+            time.sleep(0.025)  # longer than the observer's polling interval
+        apply(broker, turn)
+
+    monkeypatch.setattr(Broker, "_apply", apply_late)
+    test_last_stage_is_included_after_a_filter_a_fan_out_and_a_repartition(True, {"backlog": 10})
 
 
 @pytest.mark.parametrize("options", [{}, {"output": "out", "workers": 2}])
