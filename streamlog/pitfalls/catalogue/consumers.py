@@ -21,7 +21,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "records-missed",
         "Retention or `delete_records` removed records before a consumer had read them.",
-        'Keep records for longer. A consumer that you create yourself can pass `auto_offset_reset="none"` to stop at a gap.',
+        'Keep records for longer. A consumer of your own can pass `auto_offset_reset="none"` to stop at a gap.',
     ),
     Pitfall(
         "offset-past-end",
