@@ -31,6 +31,12 @@ def cluster_of_kind(kind: str, path: Path, **options: Any) -> Iterator[Any]:
             yield remote
 
 
+def skip_without_kafka_queues() -> None:
+    """Skip the test if the installed Kafka client is too old for share groups."""
+    if not hasattr(pytest.importorskip("confluent_kafka"), "ShareConsumer"):
+        pytest.skip("needs confluent-kafka 2.16")
+
+
 def committed(cluster: Any, topic: str) -> list[Any]:
     """Return a topic's committed records, in the order of their partitions and offsets."""
     with cluster.consumer(isolation_level="read_committed", stop_at_end=True) as consumer:

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.posix("fork")
 
 LEAVING = """
 import os, sys, threading, streamlog
+from tests.backend_kinds import skip_without_kafka_queues
 from streamlog.client.producing.producer import backend_of
 is_held, is_over = threading.Event(), threading.Event()
 def hold():
@@ -111,6 +112,7 @@ def test_child_exits_immediately_and_parent_continues() -> None:
 
 
 def test_inherited_objects_reconnect_or_raise_and_each_record_is_sent_once():
+    skip_without_kafka_queues()
     with streamlog.open(":memory:") as cluster:
         assert output_of(PRELOADED, cluster) == "job\n"
         keys = sorted(record.key for partition in cluster.topic("orders") for record in partition.read())

@@ -7,7 +7,7 @@ import pytest
 
 import streamlog
 from streamlog.testing import MovingClock
-from tests.backend_kinds import cluster_of_kind
+from tests.backend_kinds import cluster_of_kind, skip_without_kafka_queues
 from tests.waiting import until
 
 
@@ -20,8 +20,8 @@ def queue(cluster):
 
 @pytest.mark.parametrize("kind", ["owner", "guest", "kafka"])
 def test_success_during_the_backoff_finishes_the_job(kind, tmp_path, caplog):
-    if kind == "kafka" and not hasattr(pytest.importorskip("confluent_kafka"), "ShareConsumer"):
-        pytest.skip("needs confluent-kafka 2.16")
+    if kind == "kafka":
+        skip_without_kafka_queues()
     with cluster_of_kind(kind, tmp_path) as cluster, ThreadPoolExecutor(1) as pool:
         jobs = queue(cluster)
 

@@ -15,7 +15,7 @@ from streamlog.client.scheduling.recurrence import Recurrence, microseconds_of
 from streamlog.connectors import resend
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.testing import MovingClock
-from tests.backend_kinds import cluster_of_kind
+from tests.backend_kinds import cluster_of_kind, skip_without_kafka_queues
 from tests.promises.archives import archives, extract, open_after
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -291,7 +291,7 @@ def test_asyncio_skips_occurrences_too(clock):
     asyncio.run(main())
 
 
-def test_impossible_schedules_are_rejected(cluster, jobs, tmp_path):
+def test_impossible_schedules_are_rejected(cluster, jobs):
     cluster.create_topic("other")
     for topic, when, reason in [
         ("jobs", {"cron": "@reboot"}, "@daily"),
@@ -300,6 +300,10 @@ def test_impossible_schedules_are_rejected(cluster, jobs, tmp_path):
     ]:
         with pytest.raises(errors.ConfigError, match=reason):
             jobs.schedule(topic, "x", id="a", skip_if_unfinished=True, **when)
+
+
+def test_kafka_cannot_skip_unfinished_jobs(tmp_path):
+    skip_without_kafka_queues()
     with (
         cluster_of_kind("kafka", tmp_path) as kafka,
         pytest.raises(errors.UnsupportedOperationError, match="omit"),

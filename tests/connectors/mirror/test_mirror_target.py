@@ -13,6 +13,7 @@ from streamlog.client.cluster.internals import backend_of
 from streamlog.connectors.mirror import mirror_target
 from streamlog.errors import ConfigError, PolicyViolationError
 from streamlog.wire.handlers.requests import SERVED
+from tests.backend_kinds import skip_without_kafka_queues
 from tests.integration.moved_shop import predicted_mirror, send
 
 
@@ -84,6 +85,7 @@ def test_default_that_may_not_be_read_still_applies(cluster, production, monkeyp
 
 
 def test_locks_and_event_stores_are_reported_in_every_run(cluster, kafka):
+    skip_without_kafka_queues()
     add_queue(cluster, record_lock_duration_ms=45_000)
     cluster.event_store("accounts")
     for _ in range(2):
@@ -94,6 +96,7 @@ def test_locks_and_event_stores_are_reported_in_every_run(cluster, kafka):
 
 
 def test_queue_moves_once_the_brokers_are_new_enough(cluster, kafka, monkeypatch):
+    skip_without_kafka_queues()
     add_queue(cluster)
     with monkeypatch.context() as older:
         older.delitem(SERVED, 90)  # DescribeShareGroupOffsets

@@ -23,6 +23,7 @@ from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams import col, tumbling
 from streamlog.streams.tasks.progress import TimeProgress, decode_progress
 from streamlog.testing.moving_clock import MovingClock
+from tests.backend_kinds import skip_without_kafka_queues
 from tests.integration.moved_shop import (
     check_move_there_and_back,
     finish_all_but,
@@ -245,8 +246,7 @@ def test_queue_keeps_attempts_and_the_jobs_of_the_target(cluster: Cluster, other
 
 
 def test_queue_moves_through_the_listener(cluster: Cluster, other: Cluster) -> None:
-    if not hasattr(pytest.importorskip("confluent_kafka"), "ShareConsumer"):
-        pytest.skip("needs confluent-kafka 2.16")
+    skip_without_kafka_queues()
     finish_all_but(cluster, "jobs", b"4")
     report = streamlog.mirror(cluster, f"kafka://{other.listen(port=0).bootstrap_servers}")
     assert "2 finished jobs will run again" in report.left_behind[0]
