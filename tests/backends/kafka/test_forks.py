@@ -10,12 +10,12 @@ import pytest
 pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
 
 import streamlog
+from tests.backend_kinds import skip_without_kafka_queues
 
 pytestmark = pytest.mark.posix("fork")
 
 LEAVING = """
 import os, sys, threading, streamlog
-from tests.backend_kinds import skip_without_kafka_queues
 from streamlog.client.producing.producer import backend_of
 is_held, is_over = threading.Event(), threading.Event()
 def hold():
