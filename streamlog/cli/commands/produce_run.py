@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
 from streamlog import pitfalls
 from streamlog.cli.failures import CommandError
 from streamlog.cli.interrupts import Interrupts
@@ -99,9 +101,28 @@ class Production:
             for source in sources:
                 if self._arguments.key_file:
                     self._maker.key = source.title.encode("utf-8", "surrogateescape")
+                is_first = True
                 for entries in self._read(source, advance):
+                    if is_first and entries.contents:
+                        self._warn_if_key_is_field(source, entries.contents[0])
+                        is_first = False
                     for group in self._groups(entries):
                         self._write(producer, source, group)
+
+    def _warn_if_key_is_field(self, source: LineSource, row: bytes) -> None:
+        """Warn if `--key` seems to be meant as in `connect`, where it names the fields that form the key."""
+        key = self._arguments.key
+        if key is None or not (self._maker.has_rows or self._maker.is_json):
+            return
+        try:
+            fields = msgspec.json.decode(row, type=dict[str, msgspec.Raw])
+        except (msgspec.DecodeError, ValueError, RecursionError):
+            return
+        if set(key.lower().split(",")) <= set(map(str.lower, fields)):
+            self._terminal.warn(
+                f"--key gives every record the same key, {key!r}; to take the keys from that field of "
+                f"{source.title}, use `streamlog connect` with the same --format and --key"
+            )
 
     # -- reading ---------------------------------------------------------------------------------------------
 

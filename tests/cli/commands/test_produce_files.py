@@ -43,6 +43,17 @@ def test_produce_and_connect_read_csv_alike(
     assert records(cli, "a")[1] == ('{"id":"2","price":"3","day":null,"city":"Köln"}', types)
 
 
+@pytest.mark.parametrize(("format", "text"), [("csv", "id,n\n1,5\n2,6\n"), ("json", '{"id":1}\n{"id":2}\n')])
+def test_key_that_names_a_field_gets_advice_that_works(cli, tmp_path, format, text):
+    path = tmp_path / "rows.txt"
+    path.write_text(text)
+    flags = "--format", format, "--key"
+    assert "same key" not in cli("produce", "a", str(path), "--create", *flags, "shop").err
+    assert cli("produce", "a", str(path), *flags, "id").err.count("same key, 'id'") == 1
+    assert cli("connect", str(path), "b", *flags, "id").code == 0
+    assert [line[0] for line in cli("consume", "b", "--format", "key-value").out.splitlines()] == ["1", "2"]
+
+
 def test_connect_reports_that_new_options_do_not_change_copied_rows(cli: Any, tmp_path: Path) -> None:
     path = tmp_path / "days.csv"
     path.write_text("id,day\n1,01/02/2024\n")
