@@ -67,14 +67,31 @@ READ_ELSEWHERE = {"cleanup_policy"}
 
 
 @cache
+def names_in(path: Path) -> tuple[set[str], set[str]]:
+    """Return a module's attribute names, and all names that it uses outside `except` clauses and `case` patterns."""
+    attributes, used, caught = set[str](), set[str](), set[ast.AST]()
+    for node in ast.walk(ast.parse(path.read_text())):  # a clause comes before its parts
+        if type(node) is ast.Attribute:
+            attributes.add(node.attr)
+            if node not in caught:
+                used.add(node.attr)
+        elif type(node) is ast.Name and node not in caught:
+            used.add(node.id)
+        elif type(node) is ast.ExceptHandler and node.type is not None:
+            caught.update(ast.walk(node.type))
+        elif type(node) is ast.MatchClass:
+            caught.update(ast.walk(node.cls))
+    return attributes, used
+
+
+@cache
 def attributes_read() -> set[str]:
     """Return every attribute name that the library reads outside the option tables."""
     return {
-        node.attr
+        name
         for path in PACKAGE.rglob("*.py")
         if path.parent.name != "config" and path.name != "options.py"
-        for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.Attribute)
+        for name in names_in(path)[0]
     } - NOT_ENFORCED | READ_ELSEWHERE
 
 
@@ -152,24 +169,7 @@ ERROR_FILES = {PACKAGE / "errors" / name for name in ("__init__.py", "protocol.p
 @cache
 def names_used() -> set[str]:
     """Return the names that the library uses outside `except` clauses and `case` patterns."""
-    used: set[str] = set()
-    for path in PACKAGE.rglob("*.py"):
-        if path in ERROR_FILES:
-            continue
-        tree = ast.parse(path.read_text())
-        caught: set[int] = set()
-        for node in ast.walk(tree):
-            kind = node.type if isinstance(node, ast.ExceptHandler) else getattr(node, "cls", None)
-            if isinstance(node, (ast.ExceptHandler, ast.MatchClass)) and kind is not None:
-                caught |= {id(inner) for inner in ast.walk(kind)}
-        for node in ast.walk(tree):
-            if id(node) in caught:
-                continue
-            if isinstance(node, ast.Name):
-                used.add(node.id)
-            elif isinstance(node, ast.Attribute):
-                used.add(node.attr)
-    return used
+    return {name for path in PACKAGE.rglob("*.py") if path not in ERROR_FILES for name in names_in(path)[1]}
 
 
 def classes() -> list[type[errors.StreamlogError]]:

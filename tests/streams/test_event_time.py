@@ -290,7 +290,7 @@ class Scenario:
             self.check(output(cluster))
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("kind", KINDS)
 def test_results_equal_the_batch_answer(kind, seed):
     Scenario(kind, seed).run()
@@ -299,7 +299,7 @@ def test_results_equal_the_batch_answer(kind, seed):
 @pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 def test_results_equal_the_batch_answer_for_many_seeds(kind):
-    for seed in range(6, 300):
+    for seed in range(3, 300):
         Scenario(kind, seed).run()
 
 
