@@ -33,6 +33,7 @@ class Terminals:
             "PATH": f"{tools}{os.pathsep}{os.environ['PATH']}",
             "COLUMNS": "200",
             "PYTHONUNBUFFERED": "1",
+            "PYTHONWARNINGS": "error",
             "no_proxy": "127.0.0.1",
         }
         self._ports: dict[str, str] = {}
