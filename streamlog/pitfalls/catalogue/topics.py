@@ -52,7 +52,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "new-field-without-default",
         "The class of a declared topic requires a field that the records of an earlier class lack.",
-        "Give the field a default. If no such records remain to be read, declare the topic once with `replace=True`.",
+        "Give a new field a default, or keep the old name of a renamed one. "
+        "If no such records remain to be read, declare the topic once with `replace=True`.",
     ),
     Pitfall(
         "declared-topic-expires",
