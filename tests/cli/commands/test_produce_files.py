@@ -51,7 +51,10 @@ def test_key_that_names_a_field_gets_advice_that_works(cli, tmp_path, format, te
     assert "same key" not in cli("produce", "a", str(path), "--create", *flags, "shop").err
     assert cli("produce", "a", str(path), *flags, "id").err.count("same key, 'id'") == 1
     assert cli("connect", str(path), "b", *flags, "id").code == 0
-    assert [line[0] for line in cli("consume", "b", "--format", "key-value").out.splitlines()] == ["1", "2"]
+    assert [line[:1] for line in cli("consume", "b", "--format", "key-value").out.splitlines()] == [
+        b"1",
+        b"2",
+    ]
 
 
 def test_connect_reports_that_new_options_do_not_change_copied_rows(cli: Any, tmp_path: Path) -> None:
