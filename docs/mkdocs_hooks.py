@@ -61,6 +61,11 @@ def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
     return STATE_DIAGRAM.sub(lambda match: draw_states(match[1]), CODE_OR_LINK.sub(convert, markdown))
 
 
+def on_page_content(html: str, **_: Any) -> str:
+    """Remove the backslash that GitHub needs before a pipe in a table. Python-Markdown keeps it in code."""
+    return re.sub(r"<td\b.*?</td>", lambda cell: cell[0].replace("\\|", "|"), html)
+
+
 def draw_states(source: str) -> str:
     """Return an SVG with a column for each state, and a row with an arrow for each transition."""
     transitions = TRANSITION.findall(source)
