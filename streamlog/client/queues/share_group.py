@@ -207,7 +207,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
 
         Args:
             topic: The topic to write the job to.
-            value: The job's value, for the `value_serializer` that was passed to `Cluster.share_group`.
+            value: The job's value, for the declared topic's format or the group's `value_serializer`.
             key: Its key.
             id: Its ID, of up to 255 bytes. It replaces a scheduled job of the group that has this ID.
                 Periodic jobs require one. Defaults to a new, unique ID.

@@ -19,7 +19,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "resent-duplicates",
         "`streamlog consume` prints a resent dead letter in addition to its original, as a poll loop receives both.",
-        "To export each record once, use `streamlog sql 'SELECT value FROM topic'`, which omits the copies.",
+        "To export each record once, run `streamlog sql 'SELECT value FROM NAME'` with the topic's name.",
     ),
     Pitfall(
         "untyped-join-key",
