@@ -44,7 +44,8 @@ PITFALLS: tuple[Pitfall, ...] = (
         "reset-loses-results",
         "A full reset deletes state whose input has been deleted, so the new results lack it.",
         "Keep the input that a reset may need with `alter_config(retention_ms=-1)`. `app.accept(topic)` "
-        "accepts the loss in advance.",
+        "accepts the loss in advance. If the application refuses to run because of that topic, the first call "
+        "only lets it continue, and a second one accepts the loss.",
     ),
     Pitfall(
         "windows-not-rebuilt",

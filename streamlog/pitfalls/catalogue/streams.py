@@ -128,7 +128,7 @@ PITFALLS: tuple[Pitfall, ...] = (
         "store-starts-empty",
         "An application has run before without stores, or its internal topics were deleted, so a store lacks "
         "the input that was already processed.",
-        "To include that input, rebuild the store with `app.reset(store)`.",
+        "To include that input, rebuild the store with `app.reset(store, publish=True)`.",
     ),
     Pitfall(
         "application-offsets-restored",

@@ -392,9 +392,7 @@ def _resumed_store(
             problem += f". If the state is kept, {', '.join(change.added)} starts empty"
         is_stale = before.is_retired and before.retired_at != facts.offsets_of(store.inputs)
         offers_accept = change.offers_accept and not (is_stale and parts.tables[name])
-        has_outputs = not parts.is_sql and any(output.store == name for output in parts.outputs.values())
-        rebuilds = (PUBLISH, REBUILD) if has_outputs else (REBUILD,)
-        yield Finding(Kind.CHANGED, name, problem, (*rebuilds, ACCEPT) if offers_accept else rebuilds)
+        yield Finding(Kind.CHANGED, name, problem, (REBUILD, ACCEPT) if offers_accept else (REBUILD,))
     elif count := facts.undeleted.get(name):
         problem = (
             f"table {name!r} has {plural(count, 'row')} whose deletion compaction removed before it was read, "

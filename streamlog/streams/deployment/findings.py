@@ -93,8 +93,13 @@ class Finding(msgspec.Struct, frozen=True):
     def advice(self) -> list[str]:
         """A sentence for each remedy, with its call and its command."""
         name, word = self.name, quote(self.name)
+        caveat = "leave its outputs as they are and " if PUBLISH in self.remedies else ""
         advice = {
-            REBUILD: ("rebuild it from its inputs", f"reset({name!r})", f"reset PROGRAM --store {word}"),
+            REBUILD: (
+                f"{caveat}rebuild it from its inputs",
+                f"reset({name!r})",
+                f"reset PROGRAM --store {word}",
+            ),
             PUBLISH: (
                 "rebuild it and correct its outputs",
                 f"reset({name!r}, publish=True)",

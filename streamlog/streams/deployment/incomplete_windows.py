@@ -1,12 +1,13 @@
 """Keep the windows that a rebuild cannot compute, because their input is partly or wholly deleted.
 
-The times of deleted records are not known. They are taken to end at the first remaining record of their partition,
-plus the disorder that is seen after it, up to the grace period.
+The times of deleted records are not known. They are estimated from the first remaining records of their partition,
+on the assumption that the input was no more out of order there than it is afterwards.
 """
 
 from __future__ import annotations
 
 import re
+from itertools import groupby
 from operator import sub
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -14,7 +15,7 @@ from streamlog import pitfalls
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.cluster.record_sizes import any_size, size_limit
 from streamlog.columns import Columns
-from streamlog.streams.deployment.upgrade import Entries, newest_changes, read_changelog, rearranged
+from streamlog.streams.deployment.upgrade import TIME_KEY, Entries, newest_changes, read_changelog, rearranged
 from streamlog.streams.rows.batch import running_max
 from streamlog.streams.rows.event_time import format_time
 from streamlog.streams.rows.topology import SourceNode, changelog_topic, reached
@@ -25,7 +26,7 @@ from streamlog.streams.tasks.progress import decode_progress
 from streamlog.streams.tasks.store import ChangelogRecords
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from streamlog.streams.deployment.changes import StoreChange
     from streamlog.streams.deployment.manifest import Manifest
@@ -68,6 +69,9 @@ def find_cutoff(program: Program, manifest: Manifest, store: str) -> Cutoff | No
         )
     message = f"the windows that start up to {format_time(cutoff.start_ms)} are not rebuilt, because input was deleted"
     pitfalls.warn("windows-not-rebuilt", f"{program.subject}, store {store!r}", message, count=0)
+    if isinstance(windows, TimeWindows) and windows.advance_ms == windows.size_ms:
+        # An earlier version may have had shorter windows within the last one. Nothing replaces their results.
+        return cutoff._replace(start_ms=cutoff.end_ms - 1)
     return cutoff
 
 
@@ -95,17 +99,36 @@ def _last_deleted_times(program: Program, manifest: Manifest, store: str, grace_
                 columns = Columns(topic, number, range(len(records)), times, keys, values, headers)
                 times = source.time_rule.extract(columns, runtime_of(cluster).clock.wall_ms()).times
             if times := [time for time in times if time >= 0]:
-                yield times[0] + min(grace_ms, max(map(sub, running_max(times, -1), times)))
+                yield _highest_time_before(times, grace_ms)
             elif (time_ms := decode_progress(commit.metadata, False).time_ms) >= 0:
                 yield time_ms
             elif has_changelog:  # a task that commits no time has the store's partition with the same number
                 yield newest_changes(cluster, program.name, store).get(number, -1)
 
 
+def _highest_time_before(times: list[int], grace_ms: int) -> int:
+    """Estimate the highest event time that preceded some records.
+
+    The longest delay limits how far the first record is behind that time. The longest run of delayed records
+    limits how many of them can be behind it, so a single very late record has little effect.
+    """
+    delays = list(map(sub, running_max(times, -1), times))
+    longest_run = max((len(list(run)) for is_delayed, run in groupby(delays, bool) if is_delayed), default=0)
+    return min(times[0] + min(grace_ms, max(delays)), max(times[: longest_run + 1]))
+
+
 def keep_old_windows(
-    program: Program, store: str, change: StoreChange | None, cutoff: Cutoff, target: str
+    program: Program,
+    store: str,
+    change: StoreChange | None,
+    cutoff: Cutoff,
+    target: str,
+    stream_times: Mapping[int, int],
 ) -> None:
-    """Replace the incomplete windows in the rebuilt changelog `target` by the old ones, if those can be read."""
+    """Replace the incomplete windows in the rebuilt changelog `target` by the old ones, if those can be read.
+
+    The changelog also gets `stream_times`, so that an evicted window does not open again without its state.
+    """
     cluster, source = program.cluster, changelog_topic(program.name, store)
     if source not in cluster.topics or (change is not None and not change.can_accept):
         return
@@ -119,6 +142,8 @@ def keep_old_windows(
                 kept = rearranged(program, store, kept, change.rearrangement)
             entries: Entries = {key: (None, time) for key, (_, time) in rebuilt.items()}
             entries = {key: entry for key, entry in (entries | kept).items() if cutoff.covers(key, entry[1])}
+            if partition in stream_times:
+                entries.setdefault(TIME_KEY, (None, stream_times[partition]))
             if entries:
                 values, times = map(list, zip(*entries.values(), strict=True))
                 records = splitter.split(ChangelogRecords([*entries], values, times), lambda: limit)

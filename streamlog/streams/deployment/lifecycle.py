@@ -78,11 +78,16 @@ class Deployment:
         return find_obstacle(self._program, self._cluster, self.parts, self.facts, nodes)
 
     def _with_possible_remedies(self, finding: Finding) -> Finding:
-        """Replace the offer of a rebuild that would be refused by the reason."""
+        """Offer publishing with a rebuild that affects outputs. Replace one that would be refused by the reason."""
         others = tuple(remedy for remedy in finding.remedies if remedy not in (REBUILD, PUBLISH))
         if others == finding.remedies or self.facts.recorded.swap is not None or self.parts.is_sql:
             return finding
         if (obstacle := self.obstacle([finding.name])) is None:
+            rebuilt = rebuilt_together(self.parts, finding.name)
+            if PUBLISH not in finding.remedies and any(
+                each.store in rebuilt for each in self.parts.outputs.values()
+            ):
+                return replace(finding, remedies=(PUBLISH, *finding.remedies))
             return finding
         problem = f"{finding.problem}. It cannot be rebuilt, because {obstacle.reason}. {obstacle.advice}"
         return replace(finding, problem=problem, remedies=others or (FULL_RESET,))

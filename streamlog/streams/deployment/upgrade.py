@@ -56,6 +56,8 @@ if TYPE_CHECKING:
 TIMEOUT_MS: Final = 900_000
 """The longest transaction that brokers allow by default."""
 RETRY_MS: Final = 200
+TIME_KEY: Final = windowed_key(b"", 0)
+"""The key of a tombstone that only carries a stream time."""
 
 Entries = dict[bytes, tuple[bytes | None, int]]
 """The latest value and timestamp of each key in a changelog partition."""
@@ -148,20 +150,42 @@ def stream_times(
     offsets: dict[TopicPartition, OffsetAndMetadata],
 ) -> dict[int, int]:
     """Return the stream time at which each partition of a store must resume, and put it into `offsets`."""
-    spec, node = program.topology.stores[name]
-    shift_ms = 0
-    if spec.windows is not None and change.grace_ms and not isinstance(spec.windows, FinalWindows):
-        is_final = any(other.kind == "final" and node in other.parents for other in program.topology.nodes)
-        # Without final results, windows may open again as long as the store still has them.
-        reopened_ms = max(0, spec.windows.closes_ms(spec.windows.size_ms) - change.kept_ms)
-        shift_ms = change.grace_ms if is_final else reopened_ms
+    shift_ms = time_shift_ms(program, name, change)
     if not shift_ms and change.was == name:
         return {}
-    committed = backend_of(cluster).coordinator.committed(program.name, None)
     times = committed_times(cluster, program.name, change.was)
     if shift_ms:
         times = newest_changes(cluster, program.name, change.was) | times
     times = {partition: max(-1, time + shift_ms) for partition, time in times.items() if time >= 0}
+    put_times(program, cluster, parts, name, times, offsets)
+    return times if shift_ms else {}
+
+
+def has_final_results(program: Program, name: str) -> bool:
+    node = program.topology.stores[name][1]
+    return any(other.kind == "final" and node in other.parents for other in program.topology.nodes)
+
+
+def time_shift_ms(program: Program, name: str, change: StoreChange) -> int:
+    """Return how far a store's stream time must move because its grace period has changed."""
+    windows = program.topology.stores[name][0].windows
+    if windows is None or not change.grace_ms or isinstance(windows, FinalWindows):
+        return 0
+    # Without final results, windows may open again as long as the store still has them.
+    reopened_ms = max(0, windows.closes_ms(windows.size_ms) - change.kept_ms)
+    return change.grace_ms if has_final_results(program, name) else reopened_ms
+
+
+def put_times(
+    program: Program,
+    cluster: Cluster,
+    parts: Parts,
+    name: str,
+    times: Mapping[int, int],
+    offsets: dict[TopicPartition, OffsetAndMetadata],
+) -> None:
+    """Put the stream time of each partition of a store into `offsets`."""
+    committed = backend_of(cluster).coordinator.committed(program.name, None)
     for topic in parts.sources[name].intersection(cluster.topics):
         for partition, time in times.items():
             tp = TopicPartition(topic, partition)
@@ -170,7 +194,6 @@ def stream_times(
                 progress = decode_progress(before.metadata, False)
                 clocks = {**progress.clocks, clock_key(name): SavedTime(time)}
                 offsets[tp] = OffsetAndMetadata(before.offset, replace(progress, clocks=clocks).encode())
-    return times if shift_ms else {}
 
 
 def committed_times(cluster: Cluster, application: str, store: str) -> dict[int, int]:
@@ -216,12 +239,12 @@ def _changelog_records(
     target = changelog_topic(program.name, name)
     if target not in cluster.topics:
         DerivedTopics(cluster, [source.name]).create(target, len(source), source.config_overrides)
-    if change.grace_ms > 0 and isinstance(spec.windows, TimeWindows):
+    if change.grace_ms > 0:
         for (
             partition,
             time,
         ) in times.items():  # a task that commits no stream time takes it from the changelog
-            yield partition, ChangelogRecords([windowed_key(b"", 0)], [None], [time])
+            yield partition, ChangelogRecords([TIME_KEY], [None], [time])
     if isinstance(spec.windows, KeyWindows):  # their entries are right, and the store hides partial windows
         evicted = {}
     is_rewritten = change.rearrangement is not None or change.was != name

@@ -73,7 +73,7 @@ class Faults:
         """The number of records that arrived after all their windows had closed."""
         self.has_matched: dict[object, bool] = {}
         """For each join with a table that has got records, whether any of them has found a row."""
-        self._dropped_late: dict[str, tuple[int, int]] = {}
+        self._dropped_late: dict[str, tuple[int, int, int]] = {}
         """The number of late records that the current batch has dropped, and the stream time, by step."""
 
     def start_batch(self) -> None:
@@ -84,13 +84,13 @@ class Faults:
         """Note that the current batch has been committed."""
         self.culprits.clear()
         self.log.flush_if_due()
-        for windows, (count, stream_ms) in self._dropped_late.items():
+        for windows, (count, stream_ms, grace_ms) in self._dropped_late.items():
             message = (
                 f"dropped {plural(count, 'record')} that arrived too late for {windows}: stream time is "
                 f"already {stream_ms} ms"
             )
             remedy = self.late_remedy
-            if self.is_in_future(stream_ms):
+            if self.is_in_future(stream_ms - grace_ms):  # a grace period that grows moves stream time
                 message += f" ({format_time(stream_ms)}), because a record had a time in the future"
                 remedy = self.future_remedy
             pitfalls.warn("late-records", self.subject, message, count=count, remedy=remedy)
@@ -206,11 +206,12 @@ class Faults:
     def drop(self, count: int) -> None:
         self.dropped += count
 
-    def drop_late(self, count: int, windows: str, stream_ms: int, are_kept: bool) -> None:
+    def drop_late(self, count: int, windows: str, stream_ms: int, are_kept: bool, grace_ms: int = 0) -> None:
         """Count late records. Unless `are_kept` (they go to a `late=` topic), warn once the batch is committed."""
         self.late += count
         if not are_kept:
-            self._dropped_late[windows] = self._dropped_late.get(windows, (0, 0))[0] + count, stream_ms
+            count += self._dropped_late.get(windows, (0,))[0]
+            self._dropped_late[windows] = count, stream_ms, grace_ms
 
     def _record(self, partition: TopicPartition, offset: int) -> Record:
         """Read the original record, including its headers."""

@@ -19,7 +19,7 @@ MANY_MISSES: Final = 10
 """This many failed lookups are no coincidence, if they are a tenth of all or the table has their rows."""
 
 
-def explain_empty_results(subject: str, tasks: Collection[Task]) -> None:
+def explain_empty_results(subject: str, tasks: Collection[Task], is_rebuild: bool) -> None:
     """Warn of lookups that precede their rows, and of results that wait for a long grace period."""
     samples: dict[Node, list[LookupSample]] = {}
     waiting: dict[Node, list[Task]] = {}
@@ -27,7 +27,7 @@ def explain_empty_results(subject: str, tasks: Collection[Task]) -> None:
         for node, sample in task.lookups.items():
             samples.setdefault(node, []).append(sample)
         for node in task.plan.nodes:
-            if node.holds_results and task.first_ms is not None:
+            if node.holds_results and task.first_ms is not None and not is_rebuild:
                 waiting.setdefault(node, []).append(task)
     for node, own_samples in samples.items():
         _check_lookups(subject, node, own_samples)

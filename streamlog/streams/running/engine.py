@@ -444,7 +444,7 @@ class Engine:
                 self.commit_positions()
             if not (self._is_explained or has_advanced or self._reader.buffered):
                 self._is_explained = True
-                explain_empty_results(self.program.subject, self.tasks.values())
+                explain_empty_results(self.program.subject, self.tasks.values(), self._until is not None)
                 self.check_held_results(self._idle.holding_ms)
             return int(has_advanced)
         self._is_explained = False

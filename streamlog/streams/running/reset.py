@@ -32,7 +32,6 @@ from streamlog.streams.deployment.acceptance import accept
 from streamlog.streams.deployment.changelog_swap import finish_swap, swap_changelogs
 from streamlog.streams.deployment.comparison import known_manifest, retire, store_changes
 from streamlog.streams.deployment.findings import Kind, refusal
-from streamlog.streams.deployment.future_times import corrected_times, last_valid_ms
 from streamlog.streams.deployment.incomplete_windows import Cutoff, find_cutoff, keep_old_windows
 from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.deployment.manifest import (
@@ -47,9 +46,10 @@ from streamlog.streams.deployment.manifest import (
     write_recorded,
 )
 from streamlog.streams.deployment.publishing import Publication
+from streamlog.streams.deployment.rebuilt_times import corrected_times, keep_closed, last_valid_ms
 from streamlog.streams.deployment.replay_limits import find_obstacle, rebuilt_together
 from streamlog.streams.deployment.survey import count_records, other_owners, repartition_topics
-from streamlog.streams.deployment.upgrade import committed_times, stream_times
+from streamlog.streams.deployment.upgrade import committed_times, evicted_starts, time_shift_ms
 from streamlog.streams.rows.topology import (
     Node,
     Operate,
@@ -78,6 +78,7 @@ from streamlog.streams.tasks.store_signatures import UNFINISHED, meanings_of, re
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.deployment.changes import StoreChange
     from streamlog.streams.program import Program
     from streamlog.streams.tasks.task import Task
 
@@ -159,12 +160,7 @@ def rebuild(
         is_alone: Whether the stores after the named ones are known to stay right.
     """
     cluster, subject = program.cluster, f"store {stores[0]!r}" if stores else program.subject
-    keep_state(program, cluster)
-    deployment = deployment_of(program, cluster)
-    blocking = (Kind.OWNER, Kind.PARTITIONS, Kind.POSITION, Kind.RECREATED)
-    if findings := tuple(finding for finding in deployment.plan().findings if finding.kind in blocking):
-        raise refusal(program, findings)
-    deployment.restore_offsets()
+    deployment = _prepare_rebuild(program, cluster)
     parts, facts = deployment.parts, deployment.facts
     committed, manifest = facts.committed, known_manifest(parts, facts)
     names, joined = _rebuilt_with_new_inputs(program, deployment, manifest, stores)
@@ -187,9 +183,11 @@ def rebuild(
     again.topology, again.outputs = part, {}
     if program.options.dead_letters is not None:
         again.options = msgspec.structs.replace(program.options, on_error="skip", dead_letters=None)
-    # Published results are those of the new version. Otherwise it must continue where the old one has emitted.
+    # The new version continues where the old one has emitted, unless what a shorter grace closes is published now.
     graces = {
-        name: change for name, change in changes.items() if name in names and change.grace_ms and not sinks
+        name: change
+        for name, change in changes.items()
+        if name in names and (change.grace_ms > 0 or not sinks)
     }
     _delete(again, cluster, part.stores)  # left over from an interrupted reset
     # The effects of `peek` must not repeat.
@@ -199,6 +197,9 @@ def rebuild(
         _keeping_longer(program, {name: -change.grace_ms for name, change in graces.items()}),
     ):
         again.run.engine = engine = ReplayEngine(again, cluster, {**committed, **ends}, copartitioning)
+        engine.added_grace_ms = {
+            name: max(0, time_shift_ms(program, name, change)) for name, change in graces.items()
+        }
         run(again, stop_at_end=True)
     if engine.stopping:
         raise KeyboardInterrupt(f"the rebuild of {subject} was stopped, and has changed nothing")
@@ -209,29 +210,52 @@ def rebuild(
     publication.write(manifest, cutoffs)
     manifest.outputs.update((name, parts.outputs[name]) for name in parts.outputs.keys() & map(repr, sinks))
     offsets = corrected_times(program, again)
-    for name, change in graces.items():
-        stream_times(program, cluster, parts, name, change, offsets)
+    times = {
+        name: keep_closed(program, parts, name, graces.get(name), cutoffs.get(name), offsets)
+        for name in names
+    }
     if sources := {name: changelog_topic(again.name, name) for name in names}:
         for name, cutoff in cutoffs.items():
-            keep_old_windows(program, name, changes.get(name), cutoff, sources[name])
+            keep_old_windows(program, name, changes.get(name), cutoff, sources[name], times[name])
         progress = [(*tp, commit.offset, commit.metadata) for tp, commit in offsets.items()]
         swap = Swap(sources, _with_rebuilt(manifest, deployment, names), skipped, progress)
+        evictions = _evictions(program, names, engine, cutoffs, changes)
         swap_changelogs(cluster, program.name, swap)
-        _record_evictions(program, names, engine, cutoffs)
+        write_recorded(cluster, program.name, evictions)
         delete_unused_files(program, cluster)
     _delete(again, cluster, part.stores)
     return not cutoffs
 
 
-def _record_evictions(
-    program: Program, names: list[str], engine: Engine, cutoffs: Mapping[str, Cutoff]
-) -> None:
-    """Record what rebuilt stores have evicted. Earlier evictions apply only to the windows that were left alone."""
+def _prepare_rebuild(program: Program, cluster: Cluster) -> Deployment:
+    """Return the deployment with its offsets restored. Raise for the findings that a rebuild cannot resolve."""
+    keep_state(program, cluster)
+    deployment = deployment_of(program, cluster)
+    blocking = (Kind.OWNER, Kind.PARTITIONS, Kind.POSITION, Kind.RECREATED)
+    if findings := tuple(finding for finding in deployment.plan().findings if finding.kind in blocking):
+        raise refusal(program, findings)
+    deployment.restore_offsets()
+    return deployment
+
+
+def _evictions(
+    program: Program,
+    names: list[str],
+    engine: Engine,
+    cutoffs: Mapping[str, Cutoff],
+    changes: Mapping[str, StoreChange],
+) -> dict[str, object]:
+    """Return what rebuilt stores have evicted. Earlier evictions apply only to the windows that were left alone."""
     entries: dict[str, object] = {EVICTED + name: {} if name in engine.evicting else None for name in names}
-    for name, starts in read_evictions(program.cluster, program.name).items():
-        if cutoff := cutoffs.get(name):
+    cluster = program.cluster
+    for name, cutoff in cutoffs.items():
+        is_changed = name in changes and changelog_topic(program.name, name) in cluster.topics
+        if name in read_evictions(cluster, program.name):
+            starts = evicted_starts(
+                program, cluster, name, name, changes[name].evicted_ms if is_changed else 0
+            )
             entries[EVICTED + name] = {number: min(ms, cutoff.start_ms) for number, ms in starts.items()}
-    write_recorded(program.cluster, program.name, entries)
+    return entries
 
 
 def has_replayable_input(program: Program) -> bool:
@@ -389,6 +413,9 @@ class PartialTopology(Topology):
 class ReplayEngine(Engine):
     """An engine that reads up to the application's committed offsets and writes only to internal topics."""
 
+    added_grace_ms: Mapping[str, int]
+    """How far the stream time of each store moves ahead with this rebuild."""
+
     def is_caught_up(self, ends: dict[TopicPartition, int]) -> bool:
         """At the end of the input, also close the windows that the application has closed.
 
@@ -412,13 +439,13 @@ class ReplayEngine(Engine):
     @cached_property
     def _final_times(self) -> dict[str, dict[int, int]]:
         """The application's valid stream time in each partition of each store that has final results."""
-        application, last_ms = self.program.name.removesuffix(_REBUILD), last_valid_ms(self.program)
+        application = self.program.name.removesuffix(_REBUILD)
         stores = [node.parents[0].store for node in self.program.topology.nodes if node.kind == "final"]
         return {
             store.name: {
-                partition: time_ms
+                partition: time_ms + self.added_grace_ms.get(store.name, 0)
                 for partition, time_ms in committed_times(self.cluster, application, store.name).items()
-                if time_ms <= last_ms
+                if 0 <= time_ms <= last_valid_ms(self.program, store.name)
             }
             for store in filter(None, stores)
         }

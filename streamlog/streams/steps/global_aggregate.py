@@ -210,6 +210,8 @@ def in_time(
         now_ms = time.observe(single.timestamp)
         if open_ms:
             oldest_ms = now_ms - open_ms
+            if time.evicted_ms >= 0:  # a longer retention does not bring their state back
+                oldest_ms = max(oldest_ms, time.evicted_ms)
         else:  # `FinalWindows` close at their start, which is also the timestamp of their rows.
             oldest_ms = time.now_ms if uneven is None else uneven.last_closed(now_ms)
         if not starts or starts[0] <= oldest_ms:
@@ -232,7 +234,8 @@ def read_at(rows: RowBatch, index: int) -> Read:
 def report_late(task: Task, spec: AggregationSpec, records: Sequence[Read]) -> None:
     """Count late records, and write them to the topic for late records if there is one."""
     stream_ms = max(task.stream_ms, getattr(task.stores.get(spec.store.name), "next_now_ms", -1))
-    task.faults.drop_late(len(records), repr(spec.windows), stream_ms, spec.late is not None)
+    grace_ms = 0 if spec.windows is None else spec.windows.grace_ms
+    task.faults.drop_late(len(records), repr(spec.windows), stream_ms, spec.late is not None, grace_ms)
     if spec.late is not None:
         keys, values, timestamps = (list(column) for column in zip(*records, strict=True))
         task.sends.append(OutputRecords(spec.late, keys, values, timestamps))

@@ -198,7 +198,7 @@ def aggregate_added(shop):
 
     shop.run(build())
     app = shop.run(build(n=sum_(col.n)))
-    shop.age(), rebuild(shop, app, shop.warning("aggregate-starts-empty")), shop.sell()
+    shop.age(), rebuild(shop, app, shop.warning("aggregate-starts-empty"))
     shop.check(
         app, {key: {"rows": len(shop.remaining) // 4, "n": n} for key, n in totals(shop.remaining).items()}
     )
@@ -229,6 +229,15 @@ def loss_accepted_in_advance(shop):
     shop.sell(), shop.delete_before(START + HOUR), app.reset(), app.run(stop_at_end=True)
     shop.delete_before(START + 2 * HOUR)
     shop.call(shop.warning("reset-loses-results"), CALL, app=app, topic="sales"), app.reset()
+    shop.check(app, totals(shop.remaining))
+    assert not warned()
+
+
+@follows()
+def loss_of_unread_input_accepted_in_advance(shop):
+    app = shop.run(summing)
+    shop.sell(), shop.sell(), shop.delete_before(START + 3 * HOUR)
+    app.accept("sales"), app.accept("sales"), app.reset()
     shop.check(app, totals(shop.remaining))
     assert not warned()
 

@@ -95,19 +95,19 @@ def map_removed(shop):
     return summing, None
 
 
-@provokes(Kind.ADDED, "rebuild", "[store-starts-empty]")
+@provokes(Kind.ADDED, "publish rebuild", "[store-starts-empty]")
 def store_added(shop):
     ran(shop, counting)
     return summing, None
 
 
-@provokes(Kind.RENAMED, "rebuild accept")
+@provokes(Kind.RENAMED, "publish rebuild accept")
 def generated_name_changed(shop):
     ran(shop, lambda app, sales: sales.group_by_key().aggregate(sum_(-col.n)).to("out"))
     return lambda app, sales: sales.group_by_key().aggregate(sum_(col.n)).to("out"), []
 
 
-@provokes(Kind.OVER_TABLE, "rebuild")
+@provokes(Kind.OVER_TABLE, "publish rebuild")
 def store_added_over_a_table(shop):
     def table(app, sales):
         keyed = sales.map(lambda key, sale: {"id": key, **sale}, with_key=True)
@@ -117,7 +117,7 @@ def store_added_over_a_table(shop):
     return lambda *given: table(*given).group_by(col.id).aggregate("totals", sum_(col.n)).to("out"), None
 
 
-@provokes(Kind.STALE, "rebuild accept")
+@provokes(Kind.STALE, "publish rebuild accept")
 def store_returned(shop):
     ran(shop, summing, counting)
     kept = [*shop.sales]
@@ -125,14 +125,14 @@ def store_returned(shop):
     return summing, kept
 
 
-@provokes(Kind.DELETED, "rebuild accept")
+@provokes(Kind.DELETED, "publish rebuild accept")
 def changelog_deleted(shop):
     ran(shop, summing)
     shop.cluster.delete_topic("shop-totals-changelog")
     return summing, []
 
 
-@provokes(Kind.UNFINISHED, "rebuild reset")
+@provokes(Kind.UNFINISHED, "publish rebuild reset")
 def reset_interrupted(shop):
     ran(shop, summing)
     write_recorded(shop.cluster, "shop", {"totals": ""})

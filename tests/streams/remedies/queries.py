@@ -85,7 +85,7 @@ def column_added(shop):
     shop.check_table(totals(shop.remaining))
 
 
-@follows("DROP {} {}{}", "is a {}: DROP {} it", expires=True)
+@follows("DROP {} {} DELETE TOPIC", "is a {}: DROP {} it", expires=True)
 def stream_replaced_by_a_table(shop):
     start(shop, f"CREATE STREAM totals AS {COPY}")
     shop.error(shop.sql, "DROP TABLE totals")
@@ -129,6 +129,17 @@ def declarations(shop):
 
 
 # -- DROP and TERMINATE --------------------------------------------------------------------------------------
+
+
+@follows("DROP {} {} DELETE TOPIC", expires=True)
+def terminated_stream_replaced(shop):
+    create = f"CREATE OR REPLACE STREAM copy AS {COPY}"
+    start(shop, create, "copy")
+    assert "DROP" not in shop.error(shop.sql, f"CREATE OR REPLACE STREAM sales AS {COPY}")
+    message = shop.error(shop.sql, f"TERMINATE copy; {create}")
+    assert "deletes all records" in message
+    shop.sql(f"{quoted(message, DROP)}; {create}")
+    check_stream(shop, shop.remaining)
 
 
 @follows("already exists; DROP it first", "so add DELETE TOPIC", "[stream-topic-has-rows]", expires=True)
@@ -302,12 +313,15 @@ def function_of_a_query_edited(shop):
     shop.check_table(totals(shop.sales))
 
 
-@follows("use CREATE OR REPLACE STREAM ... WITH", "Then run REBUILD", expires=True)
+@follows("repeat the input's definition", "Then run REBUILD", expires=True)
 def query_with_a_wrong_clock(shop):
     send(shop.cluster, "sales", [("a", {"n": 1}, future_ms())]), shop.sell()
     start(shop, f"CREATE TABLE totals {HOURS}")
     message = shop.warning("late-records")
-    shop.sql(f"CREATE OR REPLACE {SALES} {quoted(message, 'WITH .*?[)]')}")
+    option = quoted(message, "add (max_ahead='.*?') to the options")
+    (warning,) = map(str, shop.sql("SELECT * FROM totals").warnings)
+    assert option in warning and "GRACE" not in warning
+    shop.sql(f"CREATE OR REPLACE {SALES} WITH ({option})")
     rebuild(shop, message), shop.sell()
     check_hours(shop)
 

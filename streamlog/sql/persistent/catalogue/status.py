@@ -25,12 +25,16 @@ DROPPED: Final = ""
 """The key in `QueryStatus.skipped` for records that were not written to a dead-letter topic."""
 LATE: Final = "(late)"
 """The key in `QueryStatus.skipped` for rows that arrived after their window had closed. No topic has this name."""
+AFTER_FUTURE: Final = "(late after a future time)"
+"""The key for late rows whose window was closed by a record from a wrong clock."""
 MISSED: Final = "(missed)"
 """The key for input records that were deleted before the query read them."""
 _REASONS: Final = {
     MISSED: " that retention deleted before the query read them",
     DROPPED: "",
-    LATE: " that arrived too late; increase GRACE PERIOD or the watermark's delay",
+    LATE: " that arrived too late; increase GRACE PERIOD",
+    AFTER_FUTURE: " that arrived too late, because a record had a time in the future; add max_ahead='5 MINUTES' "
+    "to the options of the input stream",
 }
 
 

@@ -10,7 +10,14 @@ from msgspec.structs import replace
 
 from streamlog.errors import TopologyChangedError
 from streamlog.sql.conversions import collecting, combined
-from streamlog.sql.persistent.catalogue.status import DROPPED, HEALTHY, LATE, MISSED, QueryStatus
+from streamlog.sql.persistent.catalogue.status import (
+    AFTER_FUTURE,
+    DROPPED,
+    HEALTHY,
+    LATE,
+    MISSED,
+    QueryStatus,
+)
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.worker import QueryHooks
 from streamlog.streams.deployment.findings import ACCEPT, Finding, Kind
@@ -98,7 +105,9 @@ class StoredState:
         """Replace the counts of problems by those of the rebuild, which writes no dead letters."""
         skipped = {kind: problem for kind, problem in status.skipped.items() if kind == MISSED}
         for kind, problem in self._problems.skipped.items():
-            skipped = combined(skipped, {kind if kind in (LATE, *status.skipped) else DROPPED: problem})
+            skipped = combined(
+                skipped, {kind if kind in (LATE, AFTER_FUTURE, *status.skipped) else DROPPED: problem}
+            )
         return replace(status, skipped=skipped, nulls=self._problems.nulls)
 
     def drain(self) -> None:

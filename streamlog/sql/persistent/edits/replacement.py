@@ -137,9 +137,14 @@ class Replacement:
     def _reject(self, message: str) -> NoReturn:
         """Raise the error for a change that no option makes possible."""
         statement, before = self._statement, self._before
-        drop = f"DROP {before.declared.kind} {statement.name}{' DELETE TOPIC' if before.query else ''}"
+        inputs = self._context.planner.inputs(self._after)
+        if before.declared.is_source or before.declared.topic in inputs:
+            self._fail(f"{message}. Give the new query another name")
+        drop = f"DROP {before.declared.kind} {statement.name} DELETE TOPIC"
+        if not before.query:  # its records may be original data, not the results of a terminated query
+            drop += f", which deletes all records of the topic {before.declared.topic},"
         message += f". Run {drop} and create it again, or give the new query another name"
-        for topic, count in deleted_input(self._context, self._context.planner.inputs(self._after)).items():
+        for topic, count in deleted_input(self._context, inputs).items():
             message += f". It will lack the up to {count:,} records that have been deleted from {topic}"
         self._fail(message)
 

@@ -40,7 +40,7 @@ from streamlog.sql.conversions import (
 )
 from streamlog.sql.functions.signatures import Implementation
 from streamlog.sql.lexer import error_at
-from streamlog.sql.persistent.catalogue.status import DROPPED, LATE, MISSED, QueryStatus
+from streamlog.sql.persistent.catalogue.status import AFTER_FUTURE, DROPPED, LATE, MISSED, QueryStatus
 from streamlog.streams.rows.copies import copied
 from streamlog.streams.rows.error_policy import Faults
 from streamlog.streams.running.topics import OUTPUT
@@ -174,7 +174,8 @@ class QueryFaults(Faults):
         self.subject = f"query {name}" if name else "a push query"
         self.log = LimitedLog("streamlog.sql", self.subject, runtime_of(cluster).clock)
         self.future_remedy = (
-            "To reject such records, use CREATE OR REPLACE STREAM ... WITH (max_ahead='5 MINUTES')"
+            "To reject such records, repeat the input's definition with CREATE OR REPLACE, and add "
+            "max_ahead='5 MINUTES' to the options in its WITH clause"
         )
         is_table = entry is not None and entry.into is None and entry.declared.kind == "TABLE"
         recovery = f". Then run REBUILD {name} to recover the dropped ones" if is_table else ""
@@ -230,10 +231,12 @@ class QueryFaults(Faults):
                     f"the result has {plural(size, 'byte')}, which exceeds max.message.bytes of {send.topic}"
                 )
 
-    def drop_late(self, count: int, windows: str, stream_ms: int, are_kept: bool) -> None:
-        super().drop_late(count, windows, stream_ms, are_kept)
+    def drop_late(self, count: int, windows: str, stream_ms: int, are_kept: bool, grace_ms: int = 0) -> None:
+        super().drop_late(count, windows, stream_ms, are_kept, grace_ms)
         problem = Problem(count, f"stream time was {stream_ms} ms", None)
-        self._skipped = combined(self._skipped, {LATE: problem})
+        self._skipped = combined(
+            self._skipped, {AFTER_FUTURE if self.is_in_future(stream_ms - grace_ms) else LATE: problem}
+        )
 
     def leave_ungrouped(self, count: int) -> None:
         report_nulls(f"{IGNORED}with NULL in GROUP BY", count, None)
