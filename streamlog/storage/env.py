@@ -513,13 +513,13 @@ class Environment:
         try:
             self._close_token.pop()  # only one of several concurrent callers gets the token
             self._engine.close()
+            if self._claim is not None:
+                self._claim.release()
         except IndexError:
             return
         except BaseException:
             self._close_token.append(None)  # interrupted, so let the next call finish the work
             raise
-        if self._claim is not None:
-            self._claim.release()
         self.closed, self._claim = True, None
         if platform.IS_WINDOWS and not (self.read_only or self._is_temporary):
             map_size.trim(self.location)

@@ -38,6 +38,7 @@ from streamlog.storage.env import Environment
 from streamlog.storage.env_files import verify_file
 from streamlog.storage.map_size import MAP_BYTES
 from streamlog.storage.statistics import PIDS_MAX
+from tests.broker.interrupting import count_places, interrupted_at
 from tests.storage.builders import environment_in
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -718,6 +719,14 @@ def test_close_is_deferred_until_the_last_reader_finishes(tmp_path: Path) -> Non
     first.close()
     assert environment.closed and environment.close()
     environment_in(tmp_path).close()
+
+
+def test_close_finishes_after_an_interrupt_at_any_point(tmp_path: Path) -> None:
+    path = tmp_path / "broker-0"  # only a cluster's stores claim their lock file
+    for strike_at in range(1, count_places(Environment.open(path).close) + 1):
+        environment = Environment.open(path)
+        place = interrupted_at(strike_at, environment.close)
+        assert environment.close(), place
 
 
 def test_interrupted_snapshot_does_not_keep_the_file_open(
