@@ -45,7 +45,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "table-topic-has-rows",
         "A new table's query writes to a topic that already has rows, which the query did not compute.",
-        "To start with an empty topic, DROP the table with DELETE TOPIC and create it again.",
+        "To start with an empty topic, DROP the table with DELETE TOPIC and create it again. "
+        "Results whose input has been deleted are then lost.",
     ),
     Pitfall(
         "query-rounds-values",

@@ -204,7 +204,10 @@ def _start(
     warn_of_added_columns(context, before, entry)
     context.workers.start([entry])
     if isinstance(persistent, NestedQuery) and persistent.is_unbounded:
-        sentences.append("Its join keeps rows indefinitely; limit that with a time range or RETENTION")
+        sentences.append(
+            "Its join keeps rows indefinitely. A time range limits that for two streams, and FOR SYSTEM_TIME AS OF "
+            "for a table. With RETENTION, rows that have not changed for that long stop matching"
+        )
     return done(". ".join(sentences))
 
 

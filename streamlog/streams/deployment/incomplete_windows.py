@@ -53,7 +53,9 @@ def window_start(key: bytes) -> int | None:
     return int(match[1]) if (match := _WINDOW_START.search(key)) else None
 
 
-def find_cutoff(program: Program, manifest: Manifest, store: str) -> Cutoff | None:
+def find_cutoff(
+    program: Program, manifest: Manifest, store: str, change: StoreChange | None
+) -> Cutoff | None:
     """Return the cutoff of a windowed store that has results from deleted input, and warn of it."""
     windows = program.topology.stores[store][0].windows
     if windows is None or store not in manifest.stores:
@@ -68,6 +70,11 @@ def find_cutoff(program: Program, manifest: Manifest, store: str) -> Cutoff | No
             last_ms + windows.size_ms * isinstance(windows, session), last_ms + windows.size_ms + 1
         )
     message = f"the windows that start up to {format_time(cutoff.start_ms)} are not rebuilt, because input was deleted"
+    if change is not None and not change.can_accept:
+        message += (
+            ". Their old state does not fit the new definition, so a further record replaces such a window's "
+            "result with a partial one. If the windows have changed, old and new results can overlap in an output"
+        )
     pitfalls.warn("windows-not-rebuilt", f"{program.subject}, store {store!r}", message, count=0)
     if isinstance(windows, TimeWindows) and windows.advance_ms == windows.size_ms:
         # An earlier version may have had shorter windows within the last one. Nothing replaces their results.

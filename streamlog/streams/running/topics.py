@@ -128,7 +128,8 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
             ", ".join(map(repr, topics.unreadable_inputs)),
         )
     for topic, (count, config) in missing.items():
-        if topic in outputs and cluster.consumer_group(program.name).offsets():
+        # Outputs without a description are for dead letters and late records, which a reset should not repeat.
+        if topic in program.output_descriptions and cluster.consumer_group(program.name).offsets():
             message = "this missing output is created, and lacks the results of earlier runs"
             pitfalls.warn("output-topic-missing", f"{program.subject}, topic {topic!r}", message, count=0)
         topics.create(

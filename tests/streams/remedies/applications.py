@@ -75,7 +75,7 @@ def late_records_kept(shop):
     send(shop.cluster, "sales", [("a", {"n": 2000}, START)]), shop.run(windowed(late=topic))
     assert written(shop.cluster, topic) == [("a", {"n": 2000})]
     assert latest(shop.cluster, "out") == hourly(shop.sales)
-    assert list(warned()) == ["output-topic-missing"]  # the topic lacks the first late record
+    assert not warned()
 
 
 @follows("With a longer grace")
