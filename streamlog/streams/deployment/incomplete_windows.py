@@ -54,7 +54,7 @@ def window_start(key: bytes) -> int | None:
 
 
 def find_cutoff(
-    program: Program, manifest: Manifest, store: str, change: StoreChange | None
+    program: Program, manifest: Manifest, store: str, changes: Mapping[str, StoreChange]
 ) -> Cutoff | None:
     """Return the cutoff of a windowed store that has results from deleted input, and warn of it."""
     windows = program.topology.stores[store][0].windows
@@ -70,7 +70,7 @@ def find_cutoff(
             last_ms + windows.size_ms * isinstance(windows, session), last_ms + windows.size_ms + 1
         )
     message = f"the windows that start up to {format_time(cutoff.start_ms)} are not rebuilt, because input was deleted"
-    if change is not None and not change.can_accept:
+    if store in changes and not changes[store].can_accept:
         message += (
             ". Their old state does not fit the new definition, so a further record replaces such a window's "
             "result with a partial one. If the windows have changed, old and new results can overlap in an output"

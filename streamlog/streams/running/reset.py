@@ -205,9 +205,7 @@ def rebuild(
         raise KeyboardInterrupt(f"the rebuild of {subject} was stopped, and has changed nothing")
     _check_unchanged(program, committed)
     _check_lookups(program, engine, manifest, names)
-    cutoffs = {
-        name: cutoff for name in names if (cutoff := find_cutoff(program, manifest, name, changes.get(name)))
-    }
+    cutoffs = {name: cutoff for name in names if (cutoff := find_cutoff(program, manifest, name, changes))}
     make_computed_outputs(program, cluster, engine.plans, set(publication.writers))
     publication.write(manifest, cutoffs)
     manifest.outputs.update((name, parts.outputs[name]) for name in parts.outputs.keys() & map(repr, sinks))
