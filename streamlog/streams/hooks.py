@@ -25,11 +25,13 @@ class Hooks:
             columns in use, and only its `functions` are compared between runs.
         functions: The user-defined functions that the query calls, by their uppercase names.
         orders_tables: Whether an input that is declared as a table is repartitioned if it has gained partitions.
+        reset_advice: A sentence that replaces the advice to call `app.reset()`.
     """
 
     kind = "application"
     checks_keys = publishes_errors = True
     accepts_gaps = is_sql = orders_tables = False
+    reset_advice: str | None = None
 
     def __init__(self, faults: Faults | None = None) -> None:
         self.faults = faults

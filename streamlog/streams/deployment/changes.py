@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.streams.rows.topology import THEN
+from streamlog.streams.rows.windows import TimeWindows, tumbling
 from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
 from streamlog.streams.tasks.store_signatures import DECODER
 
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 _AGGREGATION: Final = re.compile(r"aggregate\('[^']*', (.*?)\)(?: in (\w+\([^()]*\)))?, as .*", re.DOTALL)
 _AGGREGATES: Final = re.compile(rf"(?<={THEN})(aggregate\('[^']*').*?(?={THEN}| \+ stream\(|$)", re.DOTALL)
 _WINDOW: Final = re.compile(r"\b((?:tumbling|hopping|session|sliding)\([^()]*?)(?:, grace=(\w+))?\)")
+_TUMBLING: Final = re.compile(r"tumbling\((\w+)(?:, timezone=(.+))?")
 _KEEP: Final = re.compile(r"\bkeep_ms=(\d+|\[[^]]*])")
 _LATE: Final = re.compile(r", late='[^']*'")
 _ROWS: Final = "value=json(Row)"
@@ -251,6 +253,19 @@ def shortened_retention(before: StorePart, store: StorePart, size_ms: int) -> st
 def has_windows(signature: str) -> bool:
     """Return whether a store, or one before it, aggregates in windows."""
     return _WINDOW.search(signature) is not None
+
+
+def has_other_windows(before: StorePart, store: StorePart) -> bool:
+    """Return whether the windows of a store have other bounds than those of an earlier one."""
+    old, new = ([bounds for bounds, _ in _WINDOW.findall(part.signature)] for part in (before, store))
+    return old != new
+
+
+def tumbling_windows(store: StorePart) -> TimeWindows | None:
+    """Return windows with the same bounds as those of a recorded store, if they are tumbling."""
+    windows = _WINDOW.findall(store.signature)
+    match = _TUMBLING.fullmatch(windows[-1][0]) if windows else None
+    return tumbling(match[1], timezone=match[2]) if match else None
 
 
 def has_other_columns_only(before: StorePart, store: StorePart) -> bool:

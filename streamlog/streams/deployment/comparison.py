@@ -160,6 +160,20 @@ def store_changes(parts: Parts, facts: Facts) -> dict[str, StoreChange]:
     return changes
 
 
+def rebuild_changes(parts: Parts, facts: Facts) -> dict[str, StoreChange]:
+    """Return `store_changes`, and also compare each new store with the removed one that has filled its output."""
+    known, changes = known_manifest(parts, facts), store_changes(parts, facts)
+    for sink in sorted(parts.outputs.keys() & known.outputs.keys()):
+        name, was = parts.outputs[sink].store, known.outputs[sink].store
+        is_removed = was in known.stores and was not in parts.stores and facts.has_changelog(was)
+        if name in changes or name in known.stores or not is_removed:
+            continue
+        change = compare_store(parts, name, was, known.stores[was], {})
+        partitions = len(facts.topics[changelog_topic(facts.application, was)].first_offsets)
+        changes[name] = change._replace(can_accept=change.can_accept and partitions == parts.partitions[name])
+    return changes
+
+
 def edited_steps(before: Mapping[str, str], code: Mapping[str, str]) -> list[str]:
     """Return the kinds of the steps whose digests differ."""
     return sorted({label.partition(" ")[0] for label in before.keys() & code if before[label] != code[label]})

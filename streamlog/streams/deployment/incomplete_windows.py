@@ -15,6 +15,8 @@ from streamlog import pitfalls
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.cluster.record_sizes import any_size, size_limit
 from streamlog.columns import Columns
+from streamlog.streams.deployment.changes import StoreChange, has_other_windows, tumbling_windows
+from streamlog.streams.deployment.comparison import Facts, known_manifest, rebuild_changes
 from streamlog.streams.deployment.upgrade import TIME_KEY, Entries, newest_changes, read_changelog, rearranged
 from streamlog.streams.rows.batch import running_max
 from streamlog.streams.rows.event_time import format_time
@@ -26,10 +28,10 @@ from streamlog.streams.tasks.progress import decode_progress
 from streamlog.streams.tasks.store import ChangelogRecords
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
-    from streamlog.streams.deployment.changes import StoreChange
-    from streamlog.streams.deployment.manifest import Manifest
+    from streamlog.streams.deployment.manifest import Manifest, StorePart
+    from streamlog.streams.deployment.parts import Parts
     from streamlog.streams.program import Program
 
 SAMPLED_RECORDS: Final = 10_000
@@ -53,14 +55,26 @@ def window_start(key: bytes) -> int | None:
     return int(match[1]) if (match := _WINDOW_START.search(key)) else None
 
 
-def find_cutoff(
-    program: Program, manifest: Manifest, store: str, changes: Mapping[str, StoreChange]
+def find_cutoffs(
+    program: Program,
+    parts: Parts,
+    manifest: Manifest,
+    stores: Iterable[str],
+    changes: Mapping[str, StoreChange],
+) -> dict[str, Cutoff]:
+    """Return the cutoff of each windowed store that has results from deleted input, and warn of it."""
+    cutoffs = {name: _find_cutoff(program, parts, manifest, name, changes.get(name)) for name in stores}
+    return {name: cutoff for name, cutoff in cutoffs.items() if cutoff is not None}
+
+
+def _find_cutoff(
+    program: Program, parts: Parts, manifest: Manifest, store: str, change: StoreChange | None
 ) -> Cutoff | None:
-    """Return the cutoff of a windowed store that has results from deleted input, and warn of it."""
     windows = program.topology.stores[store][0].windows
-    if windows is None or store not in manifest.stores:
+    was = store if change is None else change.was
+    if windows is None or was not in manifest.stores:
         return None
-    last_ms = max(_last_deleted_times(program, manifest, store, windows.grace_ms), default=-1)
+    last_ms = max(_last_deleted_times(program, manifest, store, was, windows.grace_ms), default=-1)
     if last_ms < 0:
         return None
     if isinstance(windows, TimeWindows):
@@ -69,24 +83,73 @@ def find_cutoff(
         cutoff = Cutoff(
             last_ms + windows.size_ms * isinstance(windows, session), last_ms + windows.size_ms + 1
         )
-    message = f"the windows that start up to {format_time(cutoff.start_ms)} are not rebuilt, because input was deleted"
-    if store in changes and not changes[store].can_accept:
-        message += (
-            ". Their old state does not fit the new definition, so a further record replaces such a window's "
-            "result with a partial one. If the windows have changed, old and new results can overlap in an output"
-        )
-    pitfalls.warn("windows-not-rebuilt", f"{program.subject}, store {store!r}", message, count=0)
+    reported_ms = cutoff.start_ms
     if isinstance(windows, TimeWindows) and windows.advance_ms == windows.size_ms:
-        # An earlier version may have had shorter windows within the last one. Nothing replaces their results.
-        return cutoff._replace(start_ms=cutoff.end_ms - 1)
+        cutoff = _at_common_boundary(cutoff, windows, tumbling_windows(manifest.stores[was]))
+        reported_ms = max(reported_ms, windows.starts(cutoff.start_ms)[0])
+    message = (
+        f"the windows that start up to {format_time(reported_ms)} are not rebuilt, because input was deleted"
+    )
+    if change is not None and not change.can_accept:
+        message += f". {_describe_misfit(manifest.stores[was], parts.stores[store])}"
+    pitfalls.warn("windows-not-rebuilt", f"{program.subject}, store {store!r}", message, count=0)
     return cutoff
 
 
-def _last_deleted_times(program: Program, manifest: Manifest, store: str, grace_ms: int) -> Iterator[int]:
-    """Estimate the highest deleted event time in each partition whose loss the user has accepted."""
+def _at_common_boundary(cutoff: Cutoff, windows: TimeWindows, earlier: TimeWindows | None) -> Cutoff:
+    """Extend the cutoff of tumbling windows, so that no record counts both in an earlier window and in a new one.
+
+    Shorter earlier windows are kept up to the end of the last incomplete new one. A longer one is kept whole, and
+    the new windows follow it if one of them starts at its end. Otherwise they overlap it, rather than leave a gap.
+    """
+    end_ms = cutoff.end_ms
+    if earlier is not None:
+        earlier_end_ms = earlier.end_ms(earlier.starts(cutoff.start_ms)[0])
+        if windows.starts(earlier_end_ms)[0] == earlier_end_ms:
+            end_ms = earlier_end_ms
+    return Cutoff(end_ms - 1, end_ms)
+
+
+def _describe_misfit(before: StorePart, store: StorePart) -> str:
+    """Describe the effect of keeping old windows whose state a store cannot take over."""
+    effect = "A further record for such a window replaces its result with a partial one"
+    if has_other_windows(before, store):
+        effect += ". An output also mixes old and new windows, which can overlap and count records twice"
+    return effect
+
+
+def announce_misfit(program: Program, parts: Parts, facts: Facts, stores: Iterable[str]) -> str | None:
+    """Describe in advance how a rebuild of some stores would keep old windows that do not fit them, if it would."""
+    manifest, changes = known_manifest(parts, facts), rebuild_changes(parts, facts)
+    shortened = {
+        topic
+        for topic, known in manifest.inputs.items()
+        if topic in parts.inputs
+        and (first_offsets := facts.topics[topic].as_input().first_offsets)
+        and (known.may_be_compacted or first_offsets != known.first_offsets)
+    }
+    for name in sorted(changes.keys() & set(stores)):
+        before, store = manifest.stores[changes[name].was], parts.stores[name]
+        has_windows = program.topology.stores[name][0].windows is not None
+        if has_windows and not changes[name].can_accept and shortened.intersection(store.inputs):
+            renamed = "the new query another name" if parts.is_sql else "the store and its outputs new names"
+            return (
+                "A rebuild keeps the old results of the windows whose input was deleted. "
+                f"{_describe_misfit(before, store)}. To keep old and new results apart, give {renamed}"
+            )
+    return None
+
+
+def _last_deleted_times(
+    program: Program, manifest: Manifest, store: str, was: str, grace_ms: int
+) -> Iterator[int]:
+    """Estimate the highest deleted event time in each partition whose loss the user has accepted.
+
+    `was` is the name under which the store has processed the deleted records.
+    """
     cluster = program.cluster
     committed = backend_of(cluster).coordinator.committed(program.name, None)
-    has_changelog = changelog_topic(program.name, store) in cluster.topics
+    has_changelog = changelog_topic(program.name, was) in cluster.topics
     for source in reached([program.topology.stores[store][1]], lambda node: node.time_parents):
         known = manifest.inputs.get(topic := source.topic or "")
         if not isinstance(source, SourceNode) or known is None or not known.may_be_compacted:
@@ -110,7 +173,7 @@ def _last_deleted_times(program: Program, manifest: Manifest, store: str, grace_
             elif (time_ms := decode_progress(commit.metadata, False).time_ms) >= 0:
                 yield time_ms
             elif has_changelog:  # a task that commits no time has the store's partition with the same number
-                yield newest_changes(cluster, program.name, store).get(number, -1)
+                yield newest_changes(cluster, program.name, was).get(number, -1)
 
 
 def _highest_time_before(times: list[int], grace_ms: int) -> int:
@@ -136,7 +199,7 @@ def keep_old_windows(
 
     The changelog also gets `stream_times`, so that an evicted window does not open again without its state.
     """
-    cluster, source = program.cluster, changelog_topic(program.name, store)
+    cluster, source = program.cluster, changelog_topic(program.name, store if change is None else change.was)
     if source not in cluster.topics or (change is not None and not change.can_accept):
         return
     old, new = read_changelog(cluster, source), read_changelog(cluster, target)

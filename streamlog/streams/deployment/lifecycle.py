@@ -18,6 +18,7 @@ from streamlog.streams.deployment.comparison import (
     store_changes,
 )
 from streamlog.streams.deployment.findings import FULL_RESET, PUBLISH, REBUILD, Finding, Kind, Plan, refusal
+from streamlog.streams.deployment.incomplete_windows import announce_misfit
 from streamlog.streams.deployment.manifest import (
     GROWN,
     MANIFEST,
@@ -77,19 +78,28 @@ class Deployment:
         nodes = upstream_of(self._program.topology.stores[name][1] for name in names)
         return find_obstacle(self._program, self._cluster, self.parts, self.facts, nodes)
 
+    def misfit(self, stores: Iterable[str]) -> str | None:
+        """Describe the old windows that a rebuild of some stores would keep although they do not fit, if any."""
+        names = {name for store in stores for name in rebuilt_together(self.parts, store)}
+        return announce_misfit(self._program, self.parts, self.facts, names)
+
     def _with_possible_remedies(self, finding: Finding) -> Finding:
         """Offer publishing with a rebuild that affects outputs. Replace one that would be refused by the reason."""
         others = tuple(remedy for remedy in finding.remedies if remedy not in (REBUILD, PUBLISH))
         if others == finding.remedies or self.facts.recorded.swap is not None or self.parts.is_sql:
             return finding
+        misfit = self.misfit([finding.name])
+        caveat = f". {misfit}" if misfit else ""
         if (obstacle := self.obstacle([finding.name])) is None:
             rebuilt = rebuilt_together(self.parts, finding.name)
             if PUBLISH not in finding.remedies and any(
                 each.store in rebuilt for each in self.parts.outputs.values()
             ):
-                return replace(finding, remedies=(PUBLISH, *finding.remedies))
-            return finding
-        problem = f"{finding.problem}. It cannot be rebuilt, because {obstacle.reason}. {obstacle.advice}"
+                finding = replace(finding, remedies=(PUBLISH, *finding.remedies))
+            return replace(finding, problem=finding.problem + caveat)
+        problem = (
+            f"{finding.problem}. It cannot be rebuilt, because {obstacle.reason}. {obstacle.advice}{caveat}"
+        )
         return replace(finding, problem=problem, remedies=others or (FULL_RESET,))
 
     def _with_loss(self, finding: Finding) -> Finding:
@@ -129,7 +139,10 @@ class Deployment:
                 pitfalls.warn(_WARNINGS[finding.kind], subject, message, count=0, remedy=f"{remedy}.")
             if finding.kind is Kind.RESTORED:
                 self.restore_offsets()
-                pitfalls.warn("application-offsets-restored", self._program.subject, finding.problem, count=0)
+                subject, advice = self._program.subject, self._program.hooks.reset_advice
+                pitfalls.warn(
+                    "application-offsets-restored", subject, finding.problem, count=0, remedy=advice
+                )
         warn_of_compacted_streams(self._program, self._cluster, self.facts)
         if not self.parts.has_state:
             self._history.check(sorted(self.parts.inputs))

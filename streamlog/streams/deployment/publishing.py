@@ -158,10 +158,12 @@ class Publication:
         program, sinks = self._program, self.writers[topic]
         if program.hooks.is_sql or self._has_step(sinks, "to_stream"):
             return lambda key: program.hooks.is_sql
-        old_keys = result_keys(program.cluster, program.name, stores)
+        # The topic may have been filled by a store with another name.
+        earlier = {manifest.outputs[name].store for name in manifest.outputs.keys() & map(repr, sinks)}
+        old_keys = result_keys(program.cluster, program.name, {*stores, *earlier})
         # A sink writes these to a topic that is declared with text keys.
         old_keys |= set(map(text_of, old_keys))
-        tables = manifest.stores.keys() & {name for sink in sinks for name in tables_written_by(sink)}
+        tables = manifest.stores.keys() & earlier.union(*map(tables_written_by, sinks))
         is_named = any(sink.detail == repr(topic) for sink in sinks)
         if (
             is_shared

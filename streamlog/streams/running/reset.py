@@ -30,9 +30,9 @@ from streamlog.errors import (
 from streamlog.record import TopicPartition
 from streamlog.streams.deployment.acceptance import accept
 from streamlog.streams.deployment.changelog_swap import finish_swap, swap_changelogs
-from streamlog.streams.deployment.comparison import known_manifest, retire, store_changes
+from streamlog.streams.deployment.comparison import known_manifest, rebuild_changes, retire, store_changes
 from streamlog.streams.deployment.findings import Kind, refusal
-from streamlog.streams.deployment.incomplete_windows import Cutoff, find_cutoff, keep_old_windows
+from streamlog.streams.deployment.incomplete_windows import Cutoff, find_cutoffs, keep_old_windows
 from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.deployment.manifest import (
     EVICTED,
@@ -168,10 +168,8 @@ def rebuild(
     ends = _end_offsets(cluster, joined)
     lasts = [program.topology.stores[name][1] for name in names]
     publication = Publication(program, names, publish)
-    sinks, changes = publication.sinks, store_changes(parts, facts)
-    if obstacle := find_obstacle(program, cluster, parts, facts, upstream_of([*lasts, *sinks])):
-        message = f"cannot rebuild {subject}, because {obstacle.reason}. {obstacle.advice}"
-        raise TopologyChangedError(message, store=stores[0] if stores else None)
+    sinks, changes = publication.sinks, rebuild_changes(parts, facts)
+    _check_input(program, deployment, subject, stores, [*lasts, *sinks])
     again = copy(program)
     again.name, again.run = program.name + _REBUILD, RunState()
     copartitioning = Copartitioning(program, cluster)
@@ -186,7 +184,7 @@ def rebuild(
     # The new version continues where the old one has emitted, unless what a shorter grace closes is published now.
     graces = {
         name: change
-        for name, change in changes.items()
+        for name, change in store_changes(parts, facts).items()
         if name in names and (change.grace_ms > 0 or not sinks)
     }
     _delete(again, cluster, part.stores)  # left over from an interrupted reset
@@ -205,7 +203,7 @@ def rebuild(
         raise KeyboardInterrupt(f"the rebuild of {subject} was stopped, and has changed nothing")
     _check_unchanged(program, committed)
     _check_lookups(program, engine, manifest, names)
-    cutoffs = {name: cutoff for name in names if (cutoff := find_cutoff(program, manifest, name, changes))}
+    cutoffs = find_cutoffs(program, parts, manifest, names, changes)
     make_computed_outputs(program, cluster, engine.plans, set(publication.writers))
     publication.write(manifest, cutoffs)
     manifest.outputs.update((name, parts.outputs[name]) for name in parts.outputs.keys() & map(repr, sinks))
@@ -236,6 +234,20 @@ def _prepare_rebuild(program: Program, cluster: Cluster) -> Deployment:
         raise refusal(program, findings)
     deployment.restore_offsets()
     return deployment
+
+
+def _check_input(
+    program: Program, deployment: Deployment, subject: str, stores: Sequence[str], lasts: list[Node]
+) -> None:
+    """Raise TopologyChangedError if the steps that lead to some nodes would not give the same results again."""
+    parts, facts = deployment.parts, deployment.facts
+    if obstacle := find_obstacle(program, program.cluster, parts, facts, upstream_of(lasts)):
+        sentences = [
+            f"cannot rebuild {subject}, because {obstacle.reason}",
+            obstacle.advice,
+            deployment.misfit(stores),
+        ]
+        raise TopologyChangedError(". ".join(filter(None, sentences)), store=stores[0] if stores else None)
 
 
 def _evictions(

@@ -223,6 +223,22 @@ def input_expired(shop):
     assert start_over(shop, windowed()) == hourly(shop.remaining)
 
 
+@follows("To keep old and new results apart")
+def window_changed(shop):
+    def daily(store, topic):
+        return lambda app, sales: (
+            sales.group_by_key().window(tumbling("1d")).aggregate(store, sum_(col.n)).to(topic)
+        )
+
+    shop.run(windowed()), shop.delete_before(START + HOUR)
+    assert "count records twice" in shop.error(shop.run, daily("totals", "out"))
+    app = shop.app(daily("days", "days"))
+    assert "apart" not in str(app.plan())
+    shop.call(str(app.plan()), CALL, app=app), app.reset("days", publish=True)
+    assert latest(shop.cluster, "days") == {f"{key}@{START}": n for key, n in totals(shop.remaining).items()}
+    assert latest(shop.cluster, "out") == hourly(shop.sales)
+
+
 @follows("[reset-loses-results]")
 def loss_accepted_in_advance(shop):
     app = shop.run(summing)

@@ -298,6 +298,9 @@ class Replacement:
         if obstacle is not None:
             sentences.append(describe_loss(obstacle))
         if can_rebuild:
+            deployment = self._new.deployment()
+            if misfit := deployment.misfit(deployment.parts.stores):
+                sentences.append(misfit)
             options = f"{ON_CHANGE}='rebuild'" + (f", {ALLOW_LOSS}=true" if obstacle else "")
             sentences.append(f"To compute it again from its input, add WITH ({options})")
         (self._fail if can_accept or can_rebuild else self._reject)(". ".join(sentences))
