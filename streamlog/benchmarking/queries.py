@@ -72,7 +72,7 @@ class Queries(Pipeline):
     def _add_warnings(self) -> None:
         for worker in self._workers:
             worker.wait_until_applied()
-            self.notes += (str(warning) for warning in worker.status().warnings(worker.name))
+            self.notes += (str(warning) for warning in worker.status().warnings(worker.entry))
 
     def awaited(self) -> str | None:
         is_ready = all(worker.has_all_stores for worker in self._workers)

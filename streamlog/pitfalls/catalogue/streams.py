@@ -195,6 +195,7 @@ PITFALLS: tuple[Pitfall, ...] = (
         "stream-input-compacted",
         "Compaction has removed records of a stream while its application was stopped.",
         'Keep records for the longest pause, as in `alter_config(min_compaction_lag_ms="7d")`. If only the '
-        "latest record of each key matters, read the topic as a table, or call `app.accept(topic)`.",
+        "latest record of each key matters, read the topic as a table. An application can also call "
+        "`app.accept(topic)`.",
     ),
 )

@@ -243,6 +243,14 @@ class Planner:
         """Return whether a stored query reads a source as a table without its having been declared as one."""
         return self._has_current_rows(node, _Use(before=entry, is_new=False))
 
+    def is_table(self, entry: CatalogueEntry, node: syntax.TableReference) -> bool:
+        """Return whether a stored query reads a source as a table, because of a declaration or a description."""
+        if (source := self._catalogue.find(node.name)) is not None and source.create is not None:
+            return source.declared.kind == "TABLE"
+        use = _Use(before=entry, is_new=False)
+        reading = self._reading(self._topic_of(node.name), use, may_be_table=not node.is_topic)
+        return reading is not None and reading.is_table
+
     def _is_windowed_stream(self, source: syntax.TableReference) -> bool:
         entry = self._catalogue.find(source.name) if source.name and source.query is None else None
         known = None if entry is None or entry.create is None else entry.declared

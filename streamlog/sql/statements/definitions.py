@@ -205,8 +205,8 @@ def _start(
     context.workers.start([entry])
     if isinstance(persistent, NestedQuery) and persistent.is_unbounded:
         sentences.append(
-            "Its join keeps rows indefinitely. A time range limits that for two streams, and FOR SYSTEM_TIME AS OF "
-            "for a table. With RETENTION, rows that have not changed for that long stop matching"
+            "Its join keeps rows indefinitely. To limit that, add a time range to a join of two streams, or FOR "
+            "SYSTEM_TIME AS OF to a table. With RETENTION, rows that have not changed for that long stop matching"
         )
     return done(". ".join(sentences))
 

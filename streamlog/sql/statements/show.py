@@ -87,7 +87,7 @@ def _queries(context: Context, is_extended: bool) -> Rows:
 def _query_details(context: Context, entry: CatalogueEntry) -> tuple[Any, ...]:
     """Return the values for `_OF_QUERIES`."""
     group, status = context.group(entry), context.status_of(entry)
-    warn(status.warnings(entry.name))
+    warn(status.warnings(entry))
     return (
         group.output,
         [member.client_id for member in group.runners()],

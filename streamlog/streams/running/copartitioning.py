@@ -332,14 +332,17 @@ class Copartitioning:
             for move in group.moves
         ]
         count = group.partitions
+        remedy = self._program.hooks.reset_advice or (
+            f"Write them with the same partitioner, or add .repartition({count}) after each input (for a "
+            f"table: app.stream(topic).repartition({count}).to_table()). Alternatively, stop the application "
+            "and call app.reset(); the next run then repartitions the inputs that need it and recomputes all "
+            "results from the input that remains"
+        )
         pitfalls.warn(
             "topics-not-copartitioned",
             f"{self._program.subject}, inputs {', '.join(map(repr, group.placements))}",
             "it misses join matches or splits the state of a key, because topics that must be co-partitioned "
             f"place their keys differently: {'; '.join(topics)}",
             count=0,
-            remedy=f"Write them with the same partitioner, or add .repartition({count}) after each input (for a "
-            f"table: app.stream(topic).repartition({count}).to_table()). Alternatively, stop the application "
-            "and call app.reset(); the next run then repartitions the inputs that need it and recomputes all "
-            "results from the input that remains",
+            remedy=remedy,
         )

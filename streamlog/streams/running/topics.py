@@ -107,10 +107,12 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
     internal, existing = _internal_topics(program, plans), set(cluster.topics)
     for topic, (count, _) in internal.items():
         if topic in existing and len(cluster.topic(topic)) != count:
+            advice = "; call app.reset() to recompute all state, or give the application another name"
+            if program.hooks.reset_advice is not None:
+                advice = f". {program.hooks.reset_advice}"
             raise TopologyChangedError(
-                f"application {program.name!r} now needs {plural(count, 'partition')}, but {topic!r} has "
-                f"{len(cluster.topic(topic))}, so keys would be separated from their state; call "
-                "app.reset() to recompute all state, or give the application another name"
+                f"{program.subject} now needs {plural(count, 'partition')}, but {topic!r} has "
+                f"{len(cluster.topic(topic))}, so keys would be separated from their state{advice}"
             )
     if internal or stores_topic(program.name) in existing:
         internal[stores_topic(program.name)] = (1, COMPACTED)
@@ -131,7 +133,8 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
         # Outputs without a description are for dead letters and late records, which a reset should not repeat.
         if topic in program.output_descriptions and cluster.consumer_group(program.name).offsets():
             message = "this missing output is created, and lacks the results of earlier runs"
-            pitfalls.warn("output-topic-missing", f"{program.subject}, topic {topic!r}", message, count=0)
+            subject, remedy = f"{program.subject}, topic {topic!r}", program.hooks.reset_advice
+            pitfalls.warn("output-topic-missing", subject, message, count=0, remedy=remedy)
         topics.create(
             topic, count, topics.for_letters(config) if topic == program.options.dead_letters else config
         )

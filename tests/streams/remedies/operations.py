@@ -51,7 +51,7 @@ def export_after_a_resend(shop, tmp_path, capfd):
         send_orders(cluster), fail_and_resend(cluster)
     assert main(["consume", "orders", "--dir", str(tmp_path)]) == 0
     assert len(capfd.readouterr().out.splitlines()) > len(IDS)
-    command = quoted(shop.warning("resent-duplicates"), "use `streamlog (.*?)`").replace("topic", "orders")
+    command = quoted(shop.warning("resent-duplicates"), "run `streamlog (.*?)`").replace("NAME", "orders")
     assert main([*shlex.split(command), "--dir", str(tmp_path)]) == 0
     assert sorted(map(int, re.findall(r"id\W+(\d+)", capfd.readouterr().out))) == IDS
 

@@ -85,6 +85,16 @@ def column_added(shop):
     shop.check_table(totals(shop.remaining))
 
 
+@follows("To keep old and new results apart")
+def window_of_a_query_changed(shop):
+    start(shop, f"CREATE TABLE totals {HOURS}"), shop.delete_before(START + HOUR)
+    days = HOURS.replace("1 HOUR", "1 DAY")
+    assert "count records twice" in shop.error(shop.sql, f"CREATE OR REPLACE TABLE totals {days}")
+    shop.sql(f"CREATE TABLE days {days}")
+    assert dict(map(tuple, shop.sql("SELECT id, n FROM days"))) == totals(shop.remaining)
+    check_hours(shop)
+
+
 @follows("DROP {} {} DELETE TOPIC", "is a {}: DROP {} it", expires=True)
 def stream_replaced_by_a_table(shop):
     start(shop, f"CREATE STREAM totals AS {COPY}")
@@ -223,6 +233,29 @@ def changelog_grown(shop):
     shop.check_table(totals(shop.remaining))
 
 
+@follows("DROP its stream or table with DELETE TOPIC", "[output-topic-missing]", expires=True)
+def output_of_a_query_deleted(shop):
+    start(shop), shop.sql("PAUSE totals"), shop.cluster.delete_topic("totals")
+    shop.sql("RESUME totals; SELECT * FROM totals")
+    assert "app." not in shop.warning("output-topic-missing")
+    shop.sql(f"DROP TABLE totals DELETE TOPIC; CREATE TABLE totals {SUMS}")
+    shop.check_table(totals(shop.remaining))
+
+
+@follows("DROP its stream or table with DELETE TOPIC", "[topics-not-copartitioned]", expires=True)
+def query_with_another_partitioner(shop):
+    create = "CREATE STREAM copy AS SELECT s.id AS id, n FROM sales s JOIN shops t ON s.id = t.id"
+    send(shop.cluster, "shops", [(key, {"size": 1}, START) for key in KEYS])
+    start(shop, f"CREATE TABLE shops (id STRING PRIMARY KEY, size INT); {create}", "copy")
+    more = [(f"shop-{number}", {"n": 1}, START + DAY) for number in range(20)]
+    shop.sql("PAUSE copy")
+    send(shop.cluster, "shops", more, partitioner="murmur2"), send(shop.cluster, "sales", more)
+    shop.sql("RESUME copy; SELECT * FROM copy")
+    assert "app." not in shop.warning("topics-not-copartitioned")
+    shop.sql(f"DROP STREAM copy DELETE TOPIC; {create}")
+    check_stream(shop, shop.remaining + more)
+
+
 @follows("RESUME {} WITH (on_error='skip')", "to skip such records, run", ways="on_error dead_letters")
 def function_fails(shop, way):
     shop.sql.function(lambda n: 1 // (n - 2), name="fails_at_two", returns="INT")
@@ -326,6 +359,19 @@ def query_with_a_wrong_clock(shop):
     check_hours(shop)
 
 
+@follows("Then run REBUILD", expires=True)
+def late_records_reported_by_a_select(shop):
+    shop.sell(), shop.sell()
+    shop.sales += (late := [("a", {"n": 1000}, START + 2 * HOUR)])
+    send(shop.cluster, "sales", late)
+    create = f"CREATE OR REPLACE TABLE totals {HOURS}"
+    start(shop, create)
+    (warning,) = map(str, shop.sql("SELECT * FROM totals").warnings)
+    shop.sql(create.replace("0 SECONDS", "30 MINUTES")), rebuild(shop, warning)
+    check_hours(shop)
+    assert not shop.sql("SELECT * FROM totals").warnings
+
+
 @follows("Then run REBUILD")
 def query_with_late_records(shop):
     shop.sales += (late := [("a", {"n": 1000}, START)])
@@ -363,6 +409,34 @@ def lookups_in_a_computed_table(shop):
     table = quoted(shop.messages[-1], r"\(SELECT.*\)")
     shop.sql(f"CREATE TABLE copy AS SELECT s.id AS id, t.n AS n FROM sales s JOIN {table} t ON s.id = t.id")
     check_stream(shop, [(key, {"n": totals(shop.sales)[key]}, time) for key, _, time in shop.sales])
+
+
+@follows("Its join keeps rows indefinitely", ways="range temporal retention")
+def join_without_a_limit(shop, way):
+    send(shop.cluster, "shops", [(key, {"size": 1}, START) for key in KEYS])
+    kind, key = ("TABLE", "PRIMARY KEY") if way == "temporal" else ("STREAM", "KEY")
+    shop.sql(f"CREATE {SALES}; CREATE {kind} shops (id STRING {key}, size INT)")
+    join = "AS SELECT s.id AS id, n FROM sales s JOIN shops t ON s.id = t.id AND n >= size"
+    unlimited = join.replace("shops", "(SELECT * FROM shops)")
+    shop.messages.append(shop.sql(f"CREATE {kind} unlimited {unlimited}").message)
+    limited = {
+        "range": f"{join} AND s.rowtime BETWEEN t.rowtime AND t.rowtime + {DAY}",
+        "temporal": join.replace("shops", "shops FOR SYSTEM_TIME AS OF s.rowtime AS"),
+        "retention": f"{join} RETENTION 1 DAY",
+    }
+    assert "indefinitely" not in shop.sql(f"CREATE STREAM copy {limited[way]}").message
+    check_stream(shop, shop.sales)
+
+
+@follows()
+def join_of_a_described_table_is_no_lookup(shop):
+    shops = shop.cluster.declare_topic("shops", key=str, value="json", table=True, partitions=2)
+    shops.write({"size": 1}, key="a")
+    start(shop)
+    rows = shop.sql(
+        "CREATE TABLE j AS SELECT s.key AS id, t.n FROM shops s JOIN totals t ON s.key = t.id; SELECT * FROM j"
+    )
+    assert dict(map(tuple, rows)) == {"a": totals(shop.sales)["a"]} and not rows.warnings
 
 
 @follows("if its spellings differ, DROP the query")

@@ -100,15 +100,6 @@ def test_query_recovers_the_windows_whose_input_remains(cluster):
     sell(cluster, range(10)), cluster.sql(f"CREATE STREAM sales (id STRING KEY, n INT); {create % 0}")
     expire(cluster, "sales", START + 4 * DAY), sell(cluster, [6], 7), cluster.sql("SELECT * FROM totals")
     cluster.sql(f"{create % 8}; REBUILD totals WITH (allow_loss=true)")
+    assert not cluster.sql("SELECT * FROM totals").warnings
     sell(cluster, [3, 6], 1), cluster.sql("SELECT * FROM totals")
     assert sorted(row["n"] for row in latest(cluster, "totals").values()) == [50] * 18 + [58] * 2
-
-
-def test_days_of_a_week_that_is_not_rebuilt_are_kept(cluster, caplog):
-    monday_ms = tumbling("1w").starts(START)[0]
-    sell(cluster, range(14), first_ms=monday_ms), shop(cluster, tumbling("1d")).run(stop_at_end=True)
-    expire(cluster, "sales", monday_ms + 2 * DAY)
-    app = shop(cluster, tumbling("1w"))
-    app.accept("sales"), app.reset("totals", publish=True)
-    assert sorted(latest(cluster, "out").values()) == [50] * 14 + [350] * 2
-    assert "old and new results can overlap" in caplog.text

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from streamlog.errors.wording import plural
 from streamlog.sql.conversions import Problem, combined, null_warnings
-from streamlog.sql.persistent.catalogue.entries import STATUS_PREFIX
+from streamlog.sql.persistent.catalogue.entries import STATUS_PREFIX, CatalogueEntry
 
 if TYPE_CHECKING:
     from streamlog.client.rows import ResultWarning
@@ -27,6 +27,7 @@ LATE: Final = "(late)"
 """The key in `QueryStatus.skipped` for rows that arrived after their window had closed. No topic has this name."""
 AFTER_FUTURE: Final = "(late after a future time)"
 """The key for late rows whose window was closed by a record from a wrong clock."""
+LATE_KINDS: Final = (LATE, AFTER_FUTURE)
 MISSED: Final = "(missed)"
 """The key for input records that were deleted before the query read them."""
 _REASONS: Final = {
@@ -36,6 +37,13 @@ _REASONS: Final = {
     AFTER_FUTURE: " that arrived too late, because a record had a time in the future; add max_ahead='5 MINUTES' "
     "to the options of the input stream",
 }
+
+
+def recovery_advice(entry: CatalogueEntry | None) -> str:
+    """Return the last step of the advice about late records. Only the rows of a table can be corrected."""
+    if entry is None or entry.into is not None or entry.declared.kind != "TABLE":
+        return ""
+    return f". Then run REBUILD {entry.name} to recover the dropped ones"
 
 
 class QueryStatus(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -60,13 +68,14 @@ class QueryStatus(msgspec.Struct, frozen=True, omit_defaults=True):
             self, skipped=combined(self.skipped, later.skipped), nulls=combined(self.nulls, later.nulls)
         )
 
-    def warnings(self, name: str | None = None) -> list[ResultWarning]:
-        """Return the warnings for a result that depends on the query `name`, or for a push query."""
-        prefix = "" if name is None else f"query {name}: "
+    def warnings(self, entry: CatalogueEntry | None = None) -> list[ResultWarning]:
+        """Return the warnings for a result that depends on a persistent query, or for a push query."""
+        prefix = "" if entry is None else f"query {entry.name}: "
         skipped = [
             problem.warning(
                 f"{prefix}skipped {plural(problem.count, 'record')}"
                 + _REASONS.get(topic, f", see topic {topic}")
+                + (recovery_advice(entry) if topic in LATE_KINDS else "")
             )
             for topic, problem in self.skipped.items()
         ]

@@ -11,10 +11,9 @@ from msgspec.structs import replace
 from streamlog.errors import TopologyChangedError
 from streamlog.sql.conversions import collecting, combined
 from streamlog.sql.persistent.catalogue.status import (
-    AFTER_FUTURE,
     DROPPED,
     HEALTHY,
-    LATE,
+    LATE_KINDS,
     MISSED,
     QueryStatus,
 )
@@ -97,8 +96,9 @@ class StoredState:
         self._problems = HEALTHY
         with collecting(self._faults.nulls):
             is_whole = rebuild(self.program, stores, publish=self.owns_table)
-        if self.owns_table and is_whole:  # No row of the earlier runs is left.
-            self._context.statuses.update(self._entry.name, self._with_new_problems)
+        if self.owns_table:
+            update = self._with_new_problems if is_whole else self._with_new_late_records
+            self._context.statuses.update(self._entry.name, update)
         return has_replayable_input(self.program)
 
     def _with_new_problems(self, status: QueryStatus) -> QueryStatus:
@@ -106,9 +106,19 @@ class StoredState:
         skipped = {kind: problem for kind, problem in status.skipped.items() if kind == MISSED}
         for kind, problem in self._problems.skipped.items():
             skipped = combined(
-                skipped, {kind if kind in (LATE, AFTER_FUTURE, *status.skipped) else DROPPED: problem}
+                skipped, {kind if kind in (*LATE_KINDS, *status.skipped) else DROPPED: problem}
             )
         return replace(status, skipped=skipped, nulls=self._problems.nulls)
+
+    def _with_new_late_records(self, status: QueryStatus) -> QueryStatus:
+        """Replace only the counts of late records, after a rebuild that has kept old windows.
+
+        The other counts still apply to those windows. A further rebuild cannot recover their late records, so that
+        advice must end. The warning `windows-not-rebuilt` has named them.
+        """
+        kept = {kind: problem for kind, problem in status.skipped.items() if kind not in LATE_KINDS}
+        late = {kind: problem for kind, problem in self._problems.skipped.items() if kind in LATE_KINDS}
+        return replace(status, skipped=kept | late)
 
     def drain(self) -> None:
         """Process the records that wait in repartition topics, without reading more input."""

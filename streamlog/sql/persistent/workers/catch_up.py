@@ -26,7 +26,14 @@ from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.common.lookups import combines_rows, looked_up
 from streamlog.sql.persistent.common.rules import STANDARD
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
-from streamlog.sql.persistent.planner import Planner, can_hold_results, is_flat, parsed_query, query_of
+from streamlog.sql.persistent.planner import (
+    Planner,
+    can_hold_results,
+    is_flat,
+    parsed_query,
+    query_of,
+    sources_of,
+)
 from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, polling
 from streamlog.sql.persistent.workers.supervisor import is_runnable
 from streamlog.sql.semantics import SEMANTICS
@@ -119,7 +126,7 @@ class CatchUp:
             worker = self.workers.get(entry.name)
             # In this order, counts that are just being published are found in one place or the other.
             if (worker is not None and worker.has_unpublished) or self.statuses.existed(entry.name):
-                warn(self.workers.status_of(entry.name).warnings(entry.name))
+                warn(self.workers.status_of(entry.name).warnings(entry))
 
     def _check_clock(self, entry: CatalogueEntry) -> None:
         """Warn if a table keeps rows that a condition on the current time would no longer select."""
@@ -130,14 +137,13 @@ class CatchUp:
 
     def _computed_tables(self, entry: CatalogueEntry) -> dict[str, list[CatalogueEntry]]:
         """Return the tables that a query looks up and that are computed from several rows, with those queries."""
-
-        def is_table(name: str) -> bool:
-            table = self.catalogue.find(name)
-            return table is not None and table.create is not None and table.declared.kind == "TABLE"
-
+        if not _has_join(entry.query or ""):
+            return {}
+        query = query_of(entry)
+        names = {source.name for source in sources_of(query) if self._planner.is_table(entry, source)}
         tables = {
             name: [writer for writer in self._planner.feeding([name]) if combines_rows(query_of(writer))]
-            for name in (looked_up(query_of(entry), is_table) if _has_join(entry.query or "") else ())
+            for name in looked_up(query, names.__contains__)
         }
         return {name: writers for name, writers in tables.items() if writers}
 

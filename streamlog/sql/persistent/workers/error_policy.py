@@ -40,7 +40,14 @@ from streamlog.sql.conversions import (
 )
 from streamlog.sql.functions.signatures import Implementation
 from streamlog.sql.lexer import error_at
-from streamlog.sql.persistent.catalogue.status import AFTER_FUTURE, DROPPED, LATE, MISSED, QueryStatus
+from streamlog.sql.persistent.catalogue.status import (
+    AFTER_FUTURE,
+    DROPPED,
+    LATE,
+    MISSED,
+    QueryStatus,
+    recovery_advice,
+)
 from streamlog.streams.rows.copies import copied
 from streamlog.streams.rows.error_policy import Faults
 from streamlog.streams.running.topics import OUTPUT
@@ -177,8 +184,7 @@ class QueryFaults(Faults):
             "To reject such records, repeat the input's definition with CREATE OR REPLACE, and add "
             "max_ahead='5 MINUTES' to the options in its WITH clause"
         )
-        is_table = entry is not None and entry.into is None and entry.declared.kind == "TABLE"
-        recovery = f". Then run REBUILD {name} to recover the dropped ones" if is_table else ""
+        recovery = recovery_advice(entry)
         self.future_remedy += recovery
         self.late_remedy += recovery
         statement = f"run RESUME {name}" if name else "create a persistent query"

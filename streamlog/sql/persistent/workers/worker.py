@@ -65,6 +65,10 @@ class QueryHooks(Hooks):
     accepts_gaps = True  # No statement accepts a gap, so a query reports it with its results.
     publishes_errors = False  # A query has a status of its own.
     is_sql = orders_tables = True
+    reset_advice: str = (
+        "To compute its result again from the input that remains, DROP its stream or table with DELETE TOPIC, "
+        "or TERMINATE an INSERT query, and then repeat the statement that created it"
+    )
 
     def __init__(self, context: Context, name: str) -> None:
         super().__init__()
@@ -83,10 +87,7 @@ class QueryHooks(Hooks):
         if all(REBUILD in some for some in remedies):
             sentences.append(f"To compute its state again, run REBUILD {self.name}")
         elif any(remedies):
-            sentences.append(
-                "To compute its result again from the input that remains, DROP its stream or table with DELETE TOPIC, "
-                "or TERMINATE an INSERT query, and then repeat the statement that created it"
-            )
+            sentences.append(self.reset_advice)
         return ". ".join(sentences)
 
 
@@ -94,7 +95,8 @@ class QueryWorker(QueryHooks):
     """One run of a query in this process, and the hooks of its application.
 
     Attributes:
-        revision: The revision of the catalogue entry that the application was built from.
+        entry: The catalogue entry that the application was built from.
+        revision: The revision of that entry.
         failure: The exception that ended the run.
         has_exited: Whether the run has ended, for any reason.
         is_inline: Whether it runs in the thread of a statement, and only up to the end of its input.
@@ -105,7 +107,7 @@ class QueryWorker(QueryHooks):
 
     def __init__(self, context: Context, entry: CatalogueEntry, revision: int) -> None:
         super().__init__(context, entry.name)
-        self.revision = revision
+        self.entry, self.revision = entry, revision
         self._dropped_fields = DroppedFields(entry)
         self._missing_columns = MissingColumns(context.cluster, entry)
         self._cluster, self._catalogue, self._statuses = context.cluster, context.catalogue, context.statuses
