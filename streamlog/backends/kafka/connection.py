@@ -230,7 +230,9 @@ class Connection:
         listeners = [listener for listener in (on_error, merged.get("error_cb")) if listener is not None]
 
         def record_error(error: KafkaError) -> None:
-            self.last_error = error
+            # librdkafka follows the error of the last broker with this summary, which names no cause.
+            if self.last_error is None or error.code() != KafkaError._ALL_BROKERS_DOWN:
+                self.last_error = error
             for listener in listeners:
                 listener(error)
 

@@ -11,6 +11,7 @@ pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
 from confluent_kafka import KafkaError, KafkaException
 
 from streamlog import errors
+from streamlog.backends.kafka.connection import Connection
 from streamlog.backends.kafka.failures import translated
 
 LOCAL = {
@@ -61,3 +62,16 @@ def test_purged_in_flight_record_may_have_been_written() -> None:
 def test_authentication_error_suggests_a_fix() -> None:
     error = translated(KafkaError(KafkaError._AUTHENTICATION, "no"), "no connection")
     assert "sasl.username" in str(error) and isinstance(error, PermissionError)
+
+
+def test_summary_that_all_brokers_are_down_does_not_hide_the_cause() -> None:
+    connection = Connection("127.0.0.1:1", {}, 1000)
+    report = connection.create_client(dict, {})["error_cb"]  # no client is created, so nothing connects
+    summary, timeout = (
+        KafkaError(KafkaError._ALL_BROKERS_DOWN, "1/1 are down"),
+        KafkaError(KafkaError._TIMED_OUT),
+    )
+    report(summary)
+    assert "1/1 are down" in str(connection.translated(timeout, "no response"))
+    report(KafkaError(KafkaError._TRANSPORT, "SSL handshake failed")), report(summary)
+    assert "SSL handshake failed" in str(connection.translated(timeout, "no response"))
