@@ -723,8 +723,15 @@ def test_close_is_deferred_until_the_last_reader_finishes(tmp_path: Path) -> Non
 
 def test_close_finishes_after_an_interrupt_at_any_point(tmp_path: Path) -> None:
     path = tmp_path / "broker-0"  # only a cluster's stores claim their lock file
-    for strike_at in range(1, count_places(Environment.open(path).close) + 1):
+    claims = []  # kept alive, because CPython discards an exception in their finalizers
+
+    def opened() -> Environment:
         environment = Environment.open(path)
+        claims.append(environment._claim)
+        return environment
+
+    for strike_at in range(1, count_places(opened().close) + 1):
+        environment = opened()
         place = interrupted_at(strike_at, environment.close)
         assert environment.close(), place
 
