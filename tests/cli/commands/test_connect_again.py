@@ -36,7 +36,7 @@ def store():
 def copy(cli):
     def run(*words):
         result = cli("connect", *(word.format(Path.cwd().as_posix()) for word in words), "--json")
-        assert (result.code, result.err) == (0, "")
+        assert (result.code, result.err) == (0, ""), result.err
         return sum(status["records"] for status in result.json)
 
     return run
