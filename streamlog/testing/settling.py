@@ -199,11 +199,8 @@ def settle(cluster: Cluster, timeout: Seconds = 10.0, groups: str | Iterable[str
                 names = queues.names()
                 written = _written(cluster) + queues.written(names)
                 stuck = [Stuck(name, why) for name, why in queues.stuck(names)]
-                stuck += [
-                    Stuck(name, "may have timers or windows that are due")
-                    for name in with_unchecked_timers(cluster, begun_us)
-                    if timeout_ms and (groups is None or name in groups)
-                ]
+                timers = _unchecked_timers(cluster, groups, begun_us)
+                stuck += timers if timeout_ms else []
                 stuck += [*_stuck_consumers(cluster, groups, names), *_pending_sends(cluster)]
                 # Check markers last: if a transaction's offsets were seen as committed above, it is already
                 # decided, so any markers that it still has to write are found here.
@@ -306,6 +303,14 @@ def _unsupported_requests(cluster: Cluster) -> Iterator[Stuck]:
     for listener in listeners_of(cluster):
         for rejection in listener.rejections.unsupported:
             yield Stuck(None, f"the listener rejected an unsupported request from {rejection}")
+
+
+def _unchecked_timers(cluster: Cluster, groups: list[str] | None, begun_us: int) -> list[Stuck]:
+    return [
+        Stuck(name, "may have timers or windows that are due")
+        for name in with_unchecked_timers(cluster, begun_us)
+        if groups is None or name in groups
+    ]
 
 
 def _pending_sends(cluster: Cluster) -> Iterator[Stuck]:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.record import Record, TopicPartition
 
 
@@ -21,12 +22,16 @@ def _last_record(cluster: Cluster, tp: TopicPartition) -> Record | None:
         isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True
     ) as consumer:
         consumer.assign(tp)
-        first, start = consumer.beginning_offsets(tp)[tp], consumer.end_offsets(tp)[tp]
-        last, step = None, 16
-        while last is None and start > first:  # the partition may end with many tombstones
-            start, step = max(first, start - step), step * 4
-            consumer.seek(tp, start)
-            for record in consumer:
-                if record.value is not None:
-                    last = record
-        return last
+        return _search_backwards(consumer, tp)
+
+
+def _search_backwards(consumer: Consumer, tp: TopicPartition) -> Record | None:
+    first, start = consumer.beginning_offsets(tp)[tp], consumer.end_offsets(tp)[tp]
+    last, step = None, 16
+    while last is None and start > first:  # the partition may end with many tombstones
+        start, step = max(first, start - step), step * 4
+        consumer.seek(tp, start)
+        for record in consumer:
+            if record.value is not None:
+                last = record
+    return last

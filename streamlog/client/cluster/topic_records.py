@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.record import HeadersLike
 
 POLL_SECONDS: Final = 1.0
@@ -140,8 +141,11 @@ class TopicRecords:
             partitions = [partition.topic_partition for partition in cluster.topic(self._name)]
             consumer.assign(partitions)
             consumer.seek_to_beginning(partitions)
-            while not consumer.at_end:
-                yield self._without_copies(consumer.poll(POLL_SECONDS))
+            yield from self._polled(consumer)
+
+    def _polled(self, consumer: Consumer[Any, Any]) -> Generator[list[Record], None, None]:
+        while not consumer.at_end:
+            yield self._without_copies(consumer.poll(POLL_SECONDS))
 
     def _without_copies(self, records: list[Record]) -> list[Record]:
         copies: set[tuple[int, int]] = set()

@@ -168,11 +168,7 @@ class Transfer:
                 self._jobs_max = max(1, len(chosen) // 2)  # so that jobs which keep changing delay no others
                 raise OvertakenError
             written = self._enqueue(producer, jobs)
-            for due in chosen:
-                if due.job:
-                    offset = offsets[due.job.topic, due.job.partition] = written[due.entry.key]
-                    if due.job.skip_if_unfinished:
-                        self._store_occurrence(producer, due, due.job, offset)
+            offsets |= self._note_enqueued(producer, chosen, written)
             enqueued = tuple((*target, offset) for target, offset in offsets.items())
             count = checkpoint.count - sum(
                 due.entry.is_waiting and due.claims[0][1] is None for due in chosen
@@ -191,6 +187,18 @@ class Transfer:
                 message = "share group %r skips an occurrence of %r, because the last one is unfinished"
                 Logger(LOGGER).log(INFO, message, self._group_id, id_of(due.entry.key))
         return sent.result().offset + 1
+
+    def _note_enqueued(
+        self, producer: Producer, chosen: list[DueJob], written: dict[bytes, int]
+    ) -> dict[tuple[str, int], int]:
+        """Store the occurrences that later ones must wait for. Return the last job's offset in each partition."""
+        offsets = {}
+        for due in chosen:
+            if due.job:
+                offset = offsets[due.job.topic, due.job.partition] = written[due.entry.key]
+                if due.job.skip_if_unfinished:
+                    self._store_occurrence(producer, due, due.job, offset)
+        return offsets
 
     def _store_occurrence(self, producer: Producer, due: DueJob, job: Job, offset: int) -> None:
         """Write a job's progress again, with the offset that was unknown when the job was claimed."""
