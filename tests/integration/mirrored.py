@@ -43,6 +43,7 @@ def fill(cluster: Cluster, name: str, count: int = 300, partitions: int = 3) -> 
                 with transaction:
                     transactional.send_many(name, few)
                     if chance.random() < 0.3:
+                        transactional.flush()  # An abort discards the records that are still unsent.
                         transaction.abort()
                         continue
             sent += len(few)

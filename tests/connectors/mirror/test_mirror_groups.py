@@ -30,13 +30,11 @@ def read_from(cluster: Cluster, offset: int) -> list[tuple[int, bytes | None]]:
         return [(record.timestamp, record.value) for record in consumer]
 
 
-def redelivery_counts(run: Mirror, source: Cluster, target: Cluster) -> list[int]:
-    """Return the number of records redelivered for each possible committed offset. Fail if any is skipped."""
+def redelivery_counts(run: Mirror, source: Cluster, target: Cluster, start: int = 0) -> list[int]:
+    """Return the number of records redelivered for each offset from `start`. Fail if any is skipped."""
     [place] = run.topics["orders"].places
     counts = []
-    for offset in range(
-        source.topic("orders")[0].log_start_offset, source.topic("orders")[0].log_end_offset + 1
-    ):
+    for offset in range(start, source.topic("orders")[0].log_end_offset + 1):
         expected = read_from(source, offset)
         delivered = read_from(target, run._offsets.translate(place, offset))
         mirrored = [record for record in delivered if record[1] != b"not mirrored"]
@@ -79,16 +77,20 @@ def test_other_producers_in_the_target_cause_no_redelivery(
 def test_points_without_runs_cause_bounded_redelivery(
     run: Mirror, cluster: Cluster, other: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # Aborted records are not copied, so the same record has different offsets on the two sides.
+    [place] = run.topics["orders"].places
+    source_start = 25
+    target_start = run._offsets.translate(place, source_start)
     monkeypatch.setattr(mirror_copies, "_decode_runs", lambda data: [])
-    cluster.topic("orders")[0].delete_records(25)
-    assert max(redelivery_counts(run, cluster, other)) <= 40
-    other.topic("orders")[0].delete_records(25)
-    assert max(redelivery_counts(run, cluster, other)) <= 40
+    other.topic("orders")[0].delete_records(target_start)
+    assert max(redelivery_counts(run, cluster, other, source_start)) <= 40
+    cluster.topic("orders")[0].delete_records(source_start)
+    assert max(redelivery_counts(run, cluster, other, source_start)) <= 40
     # Enable compaction, with a lag that keeps it from running during the test.
     other.topic("orders").alter_config(
         {"cleanup.policy": "compact,delete", "min.compaction.lag.ms": 10**12, "retention.ms": -1}
     )
-    assert 0 < max(redelivery_counts(run, cluster, other)) <= 40
+    assert 0 < max(redelivery_counts(run, cluster, other, source_start)) <= 40
 
 
 def test_offsets_move_only_forward_and_only_for_empty_groups(cluster: Cluster, other: Cluster) -> None:
