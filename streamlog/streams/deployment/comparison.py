@@ -128,7 +128,12 @@ def next_manifest(parts: Parts, facts: Facts) -> Manifest:
             for number, end in enumerate(earlier[-1].ends)
         )
     }
-    return Manifest(inputs, retired | parts.stores, parts.moves, renames, changelogs, parts.outputs, partials)
+    stores, outputs = retired | parts.stores, dict(parts.outputs)
+    for sink in outputs.keys() & known.outputs.keys():
+        others = stores.keys() - {outputs[sink].store}
+        earlier_stores = tuple(name for name in known.outputs[sink].writers if name in others)
+        outputs[sink] = replace(outputs[sink], earlier_stores=earlier_stores)
+    return Manifest(inputs, stores, parts.moves, renames, changelogs, outputs, partials)
 
 
 def store_changes(parts: Parts, facts: Facts) -> dict[str, StoreChange]:

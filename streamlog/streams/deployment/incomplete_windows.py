@@ -74,7 +74,9 @@ def _find_cutoff(
     was = store if change is None else change.was
     if windows is None or was not in manifest.stores:
         return None
-    last_ms = max(_last_deleted_times(program, manifest, store, was, windows.grace_ms), default=-1)
+    misfit = _find_misfit(manifest, store, change)
+    names = {was, misfit or was}
+    last_ms = max(_last_deleted_times(program, manifest, store, names, windows.grace_ms), default=-1)
     if last_ms < 0:
         return None
     if isinstance(windows, TimeWindows):
@@ -85,13 +87,13 @@ def _find_cutoff(
         )
     reported_ms = cutoff.start_ms
     if isinstance(windows, TimeWindows) and windows.advance_ms == windows.size_ms:
-        cutoff = _at_common_boundary(cutoff, windows, tumbling_windows(manifest.stores[was]))
+        cutoff = _at_common_boundary(cutoff, windows, tumbling_windows(manifest.stores[misfit or was]))
         reported_ms = max(reported_ms, windows.starts(cutoff.start_ms)[0])
     message = (
         f"the windows that start up to {format_time(reported_ms)} are not rebuilt, because input was deleted"
     )
-    if change is not None and not change.can_accept:
-        message += f". {_describe_misfit(manifest.stores[was], parts.stores[store])}"
+    if misfit is not None:
+        message += f". {_describe_misfit(manifest.stores[misfit], parts.stores[store])}"
     pitfalls.warn("windows-not-rebuilt", f"{program.subject}, store {store!r}", message, count=0)
     return cutoff
 
@@ -108,6 +110,16 @@ def _at_common_boundary(cutoff: Cutoff, windows: TimeWindows, earlier: TimeWindo
         if windows.starts(earlier_end_ms)[0] == earlier_end_ms:
             end_ms = earlier_end_ms
     return Cutoff(end_ms - 1, end_ms)
+
+
+def _find_misfit(manifest: Manifest, store: str, change: StoreChange | None) -> str | None:
+    """Return the recorded store whose results a rebuild would keep without taking over its state, if any."""
+    if change is not None and not change.can_accept:
+        return change.was
+    # The store may have run already, starting empty, in the place of another that had filled its output.
+    outputs = [output for output in manifest.outputs.values() if output.store == store]
+    earlier = (name for output in outputs for name in output.earlier_stores if name in manifest.stores)
+    return next(earlier, None)
 
 
 def _describe_misfit(before: StorePart, store: StorePart) -> str:
@@ -128,28 +140,29 @@ def announce_misfit(program: Program, parts: Parts, facts: Facts, stores: Iterab
         and (first_offsets := facts.topics[topic].as_input().first_offsets)
         and (known.may_be_compacted or first_offsets != known.first_offsets)
     }
-    for name in sorted(changes.keys() & set(stores)):
-        before, store = manifest.stores[changes[name].was], parts.stores[name]
+    for name in sorted(stores):
+        misfit, store = _find_misfit(manifest, name, changes.get(name)), parts.stores[name]
         has_windows = program.topology.stores[name][0].windows is not None
-        if has_windows and not changes[name].can_accept and shortened.intersection(store.inputs):
+        if has_windows and misfit is not None and shortened.intersection(store.inputs):
             renamed = "the new query another name" if parts.is_sql else "the store and its outputs new names"
             return (
                 "A rebuild keeps the old results of the windows whose input was deleted. "
-                f"{_describe_misfit(before, store)}. To keep old and new results apart, give {renamed}"
+                f"{_describe_misfit(manifest.stores[misfit], store)}. "
+                f"To keep old and new results apart, give {renamed}"
             )
     return None
 
 
 def _last_deleted_times(
-    program: Program, manifest: Manifest, store: str, was: str, grace_ms: int
+    program: Program, manifest: Manifest, store: str, names: Iterable[str], grace_ms: int
 ) -> Iterator[int]:
     """Estimate the highest deleted event time in each partition whose loss the user has accepted.
 
-    `was` is the name under which the store has processed the deleted records.
+    `names` are those under which the store has processed the deleted records.
     """
     cluster = program.cluster
     committed = backend_of(cluster).coordinator.committed(program.name, None)
-    has_changelog = changelog_topic(program.name, was) in cluster.topics
+    stored = [name for name in names if changelog_topic(program.name, name) in cluster.topics]
     for source in reached([program.topology.stores[store][1]], lambda node: node.time_parents):
         known = manifest.inputs.get(topic := source.topic or "")
         if not isinstance(source, SourceNode) or known is None or not known.may_be_compacted:
@@ -172,8 +185,8 @@ def _last_deleted_times(
                 yield _highest_time_before(times, grace_ms)
             elif (time_ms := decode_progress(commit.metadata, False).time_ms) >= 0:
                 yield time_ms
-            elif has_changelog:  # a task that commits no time has the store's partition with the same number
-                yield newest_changes(cluster, program.name, was).get(number, -1)
+            else:  # a task that commits no time has the store's partition with the same number
+                yield from (newest_changes(cluster, program.name, name).get(number, -1) for name in stored)
 
 
 def _highest_time_before(times: list[int], grace_ms: int) -> int:

@@ -133,7 +133,8 @@ class Deployment:
                         f"it has run before without stores, or its internal topics were deleted: {message}"
                     )
                 subject = f"{self._program.subject}, store {finding.name!r}"
-                remedy = ". ".join(finding.advice)
+                # The store is about to run, after which it cannot take over the state of another.
+                remedy = ". ".join(replace(finding, was=None).advice)
                 if self.parts.is_sql:
                     remedy = f"To compute it again from its input, run REBUILD {self._name}"
                 pitfalls.warn(_WARNINGS[finding.kind], subject, message, count=0, remedy=f"{remedy}.")

@@ -86,6 +86,12 @@ class OutputPart(msgspec.Struct, frozen=True):
     store: str
     code: dict[str, str]
     """Digests of the steps and functions between the store and the output."""
+    earlier_stores: tuple[str, ...] = ()
+    """The other stores that have written to it since it was last published, the oldest first."""
+
+    @property
+    def writers(self) -> tuple[str, ...]:
+        return (*self.earlier_stores, self.store)
 
 
 class Manifest(msgspec.Struct, frozen=True):

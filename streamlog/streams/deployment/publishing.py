@@ -159,7 +159,8 @@ class Publication:
         if program.hooks.is_sql or self._has_step(sinks, "to_stream"):
             return lambda key: program.hooks.is_sql
         # The topic may have been filled by a store with another name.
-        earlier = {manifest.outputs[name].store for name in manifest.outputs.keys() & map(repr, sinks)}
+        recorded = manifest.outputs.keys() & map(repr, sinks)
+        earlier = {store for sink in recorded for store in manifest.outputs[sink].writers}
         old_keys = result_keys(program.cluster, program.name, {*stores, *earlier})
         # A sink writes these to a topic that is declared with text keys.
         old_keys |= set(map(text_of, old_keys))

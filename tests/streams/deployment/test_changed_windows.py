@@ -89,13 +89,53 @@ def test_renamed_store_keeps_its_incomplete_windows(cluster, lowest):
     assert counts(cluster) == [before[0], before[1] + 1]
 
 
-def test_keys_of_a_renamed_store_are_deleted(cluster):
-    def totals(name, lowest):
-        app = Streams(cluster, "shop")
-        sales = app.stream("sales", key="str", value="json")
-        sales.filter(col.n >= lowest).group_by_key().aggregate(name, sum_(col.n)).to("out")
-        return app
+def totals(cluster, name, lowest):
+    app = Streams(cluster, "shop")
+    sales = app.stream("sales", key="str", value="json")
+    sales.filter(col.n >= lowest).group_by_key().aggregate(name, sum_(col.n)).to("out")
+    return app
 
-    send(cluster, "sales", [("a", {"n": 5})]), totals("old", 0).run(stop_at_end=True)
-    publish(totals("new", 2))
-    assert latest(cluster, "out") == {"a": 5}
+
+def test_keys_of_a_renamed_store_are_deleted(cluster):
+    send(cluster, "sales", [("a", {"n": 5})]), totals(cluster, "old", 0).run(stop_at_end=True)
+    publish(totals(cluster, "new", 2))
+    assert latest(cluster, "out") == {"a": 5} and not warned()
+
+
+@pytest.mark.parametrize("names", [["new"], ["new", "new"], ["between", "new"]], ids=" ".join)
+def test_keys_are_deleted_after_the_renamed_store_has_run(cluster, names):
+    totals(cluster, "old", 0).run(stop_at_end=True)
+    send(cluster, "out", [("from another program", 1)])
+    for name in names:
+        app = totals(cluster, name, 3 if name == "new" else 2)
+        send(cluster, "sales", [("a", {"n": 5}), ("b", {"n": 2})]), app.run(stop_at_end=True)
+    assert "app.reset('new', publish=True)" in warned()["store-starts-empty"]
+    publish(app)
+    assert latest(cluster, "out") == {"a": 5 * len(names), "from another program": 1}
+    # The old store's keys are no longer the application's to delete.
+    send(cluster, "out", [("d", 1)]), app.run(stop_at_end=True), publish(app)
+    assert latest(cluster, "out")["d"] == 1
+
+
+@pytest.mark.parametrize(
+    ("expired_days", "expected"), [(0, [4] * DAYS), (2, [28] + [4] * 14), (DAYS, [28] * 3)]
+)
+def test_windows_change_over_after_the_renamed_store_has_run(cluster, expired_days, expected):
+    shop(cluster, tumbling("1w"), "old").run(stop_at_end=True)
+    app = shop(cluster, tumbling("1d"), "new")
+    app.run(stop_at_end=True)
+    if expired_days:
+        expire(cluster, "sales", MONDAY + expired_days * DAY + HOUR)
+        with pytest.raises(TopologyChangedError, match="count records twice"):
+            publish(app)
+        app.accept("sales")
+    publish(app)
+    assert counts(cluster) == expected
+
+
+def test_taking_over_state_is_advised_only_while_it_is_possible(cluster):
+    totals(cluster, "old", 0).run(stop_at_end=True)
+    app = totals(cluster, "new", 2)
+    assert "was='old'" in str(app.plan())
+    app.run(stop_at_end=True)
+    assert "was=" not in warned()["store-starts-empty"]
