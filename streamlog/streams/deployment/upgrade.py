@@ -239,19 +239,17 @@ def _changelog_records(
     target = changelog_topic(program.name, name)
     if target not in cluster.topics:
         DerivedTopics(cluster, [source.name]).create(target, len(source), source.config_overrides)
-    if change.grace_ms > 0:
-        for (
-            partition,
-            time,
-        ) in times.items():  # a task that commits no stream time takes it from the changelog
-            yield partition, ChangelogRecords([TIME_KEY], [None], [time])
     if isinstance(spec.windows, KeyWindows):  # their entries are right, and the store hides partial windows
         evicted = {}
     is_rewritten = change.rearrangement is not None or change.was != name
-    if not is_rewritten and not evicted:
-        return
+    # Read before the first record is sent. Reading waits for open transactions, including the upgrade's own.
+    stored = read_changelog(cluster, source.name) if is_rewritten or evicted else {}
+    if change.grace_ms > 0:
+        # A task that commits no stream time takes it from the changelog.
+        for partition, time in times.items():
+            yield partition, ChangelogRecords([TIME_KEY], [None], [time])
     limit = size_limit(cluster, target) or 2 * FRAGMENT_BYTES_MAX
-    for partition, (entries, large_values) in read_changelog(cluster, source.name).items():
+    for partition, (entries, large_values) in stored.items():
         if change.rearrangement is not None:
             entries = rearranged(program, name, entries, change.rearrangement)
         tombstones: Entries = {

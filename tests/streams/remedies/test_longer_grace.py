@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from streamlog import Streams, col, hopping, session, sliding, sum_, tumbling
+from streamlog import Producer, Streams, col, hopping, session, sliding, sum_, tumbling
 from tests.streams.scenes import DAY, HOUR, START, expire, latest, send, warned, written
 
 WINDOWS = {
@@ -84,6 +84,27 @@ def test_only_the_corrected_final_results_are_repeated(cluster, windows, is_move
     sell(cluster, [1, 9], first_ms=first_ms), app.run(stop_at_end=True)
     assert "future" not in warned()["late-records"]
     assert {n for _, n in Counter(written(cluster, "out")) - before} == {57}
+
+
+def test_upgrade_does_not_wait_for_its_own_transaction(cluster, monkeypatch):
+    def run(grace):
+        app = Streams(cluster, "shop")
+        groups = app.stream("sales", key="str", value="json").group_by_key()
+        for name in ("first", "second"):
+            groups.window(tumbling("1d", grace=grace)).aggregate(name, sum_(col.n)).emit("final").to(name)
+        app.run(stop_at_end=True)
+
+    def send_immediately(producer, *arguments, **options):
+        futures = send_columns(producer, *arguments, **options)
+        producer.flush()
+        return futures
+
+    send_columns = Producer.send_columns
+    sell(cluster, range(9)), run("1h")
+    monkeypatch.setattr(Producer, "send_columns", send_immediately)
+    sell(cluster, [30]), run("10d")
+    for name in ("first", "second"):
+        assert [n for _, n in written(cluster, name)] == [50] * 18
 
 
 @each_kind
