@@ -93,6 +93,24 @@ def _disconnect_sockets() -> None:
     _sockets.clear()
 
 
+def _forget_lock_waiters() -> None:
+    """Empty CPython's table of the threads that wait for locks, as `os.fork` does from Python 3.13.
+
+    Its entries are on the stacks of the parent's threads. The child's threads reuse those stacks, after which
+    releasing any lock can crash or hang.
+    """
+    try:
+        if len(os.listdir(platform.proc_file("self/task"))) > 1:
+            return  # a thread of the child may be waiting already, and would never wake
+        import ctypes
+
+        # The public PyOS_AfterFork_Child aborts unless the parent has called PyOS_BeforeFork.
+        clear = ctypes.PYFUNCTYPE(None)(("_PyParkingLot_AfterFork", ctypes.pythonapi))
+    except (OSError, ImportError, AttributeError):
+        return
+    clear()
+
+
 def notice() -> None:
     """Run the hooks if this process was forked in C and has not run them yet."""
     if not is_current[0]:
@@ -126,6 +144,8 @@ def _mark_current() -> None:
 
 
 _mark_current()
+if sys.version_info >= (3, 13):
+    if_unannounced(_forget_lock_waiters)
 in_child(_forking_threads.clear)
 in_child(_disconnect_sockets)
 platform.register_at_fork(
