@@ -75,7 +75,9 @@ def check_arguments(predicate: object, cluster: object) -> None:
 def timeout_error(timeout_ms: int, last_result: str, cluster: Cluster | None) -> AssertionError:
     """Build the error of `wait_until`."""
     lines = [f"the condition was not met within {timeout_ms / 1000:g} s; last result: {last_result:.200}"]
-    all_open = [handle for opened in list(registry.clusters.values()) for handle in list(opened.handles)[:1]]
+    # A cluster stays registered until closing it has finished.
+    usable = [opened for opened in list(registry.clusters.values()) if not opened.backend.closed]
+    all_open = [handle for opened in usable for handle in list(opened.handles)[:1]]
     for shown in all_open if cluster is None else [cluster]:
         lines += [f"{shown!r}:", describe_state(shown)]
     return AssertionError("\n".join(lines))

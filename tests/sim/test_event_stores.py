@@ -165,6 +165,8 @@ def test_resent_appends_do_not_conflict_with_themselves(tmp_path, seed, brokers)
         for process in running:
             backend_of(process.cluster).close()
         world.simulation.end_actors()
+        for process in running:
+            process.cluster.close()
     assert world.rejected
     assert set(world.transfers.values()) == {True, False}
     assert world.cut_frames["Results"], "no reply to an append was lost"

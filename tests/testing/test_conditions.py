@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 import streamlog.aio
+from streamlog.client.cluster.internals import backend_of
 from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.testing import aio, assert_records, records, wait_until
 from tests.testing.orders import abandon_record, send
@@ -28,6 +29,14 @@ def test_timeout_shows_the_lag_of_a_crashed_service(cluster, wait, is_given):
     abandon_record(cluster)
     with pytest.raises(AssertionError, match=r"(?s)last result: \[\].*billing .* lag \{'orders-1': 1\}"):
         wait(list, 0, cluster=cluster if is_given else None)
+
+
+def test_timeout_skips_a_cluster_that_is_being_closed(tmp_path):
+    with streamlog.open(tmp_path, shared=True) as closing:
+        backend_of(closing).close()
+        with pytest.raises(AssertionError, match="was not met") as raised:
+            wait_until(list, 0)
+    assert tmp_path.name not in str(raised.value)
 
 
 def test_mistakes_are_raised(wait):
