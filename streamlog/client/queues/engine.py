@@ -149,9 +149,14 @@ class ShareEngine:
         self._is_woken = False
         return True
 
+    @property
+    def is_foreign(self) -> bool:
+        """Whether this is a forked child's copy, whose jobs are the parent's to finish."""
+        return os.getpid() != self._process
+
     def check_open(self) -> None:
         backend_of(self._cluster).check_usable()
-        if os.getpid() != self._process:
+        if self.is_foreign:
             raise StoreForkedError(
                 f"this consumer of share group {self.group_id!r} belongs to a parent process; "
                 "create a new one after the fork"
@@ -285,7 +290,7 @@ class ShareEngine:
 
     def close(self) -> None:
         """Store the outcomes, release the other jobs and leave the group. Idempotent."""
-        if os.getpid() != self._process or backend_of(self._cluster).closed:
+        if self.is_foreign or backend_of(self._cluster).closed:
             self.closed = True
             return
         with self._lock:

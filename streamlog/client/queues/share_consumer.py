@@ -140,7 +140,7 @@ class ShareConsumer(Generic[K_co, V_co]):
 
     def _leave_loop(self) -> None:
         engine, job, self._current = self._engine, self._current, None
-        if job is None or engine.closed:
+        if job is None or engine.closed or engine.is_foreign:
             return
         if (held := self._delivered.pop(place_of(job), None)) is not None:
             engine.finish(held[1], RELEASE)
@@ -277,7 +277,7 @@ class ShareConsumer(Generic[K_co, V_co]):
     def _release_delivered(self) -> None:
         """Release the jobs here rather than by leaving, so that this consumer writes their dead letters."""
         engine, jobs = self._engine, [job for job, _ in (self._renewed | self._delivered).values()]
-        if jobs and not engine.closed:
+        if jobs and not (engine.closed or engine.is_foreign):
             engine.log.warn("released jobs", "closing releases %s", plural(len(jobs), "unacknowledged job"))
             try:
                 self.acknowledge(jobs, "release")
