@@ -57,7 +57,16 @@ from streamlog.errors import (
 )
 from streamlog.metrics import MetricsRegistry
 from streamlog.record import OffsetAndMetadata, TopicPartition
-from streamlog.runtime import DEBUG, ERROR, WARNING, Logger, Runtime, ThreadedRuntime, may_be_interrupt
+from streamlog.runtime import (
+    DEBUG,
+    ERROR,
+    WARNING,
+    Logger,
+    Runtime,
+    ThreadedRuntime,
+    may_be_interrupt,
+    resolver,
+)
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -215,6 +224,11 @@ class Connection:
             on_error: Called for errors that belong to no request, such as an unreachable broker or a fatal
                 error.
         """
+        if resolver.is_locked_by_fork():  # the client could neither connect nor be destroyed
+            raise StoreForkedError(
+                f"this process cannot connect to {self.servers}, because it was forked while another thread "
+                "held a lock of getaddrinfo; restart it, and to prevent this, connect only after the fork"
+            )
         configured = {**options, **self._options, **(overrides or {})}
         recovery = RECOVERY if "transactional.id" in configured else {}
         merged: dict[str, Any] = {
