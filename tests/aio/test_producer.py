@@ -277,7 +277,7 @@ async def test_exit_keeps_the_original_exception_and_chains_the_delivery_error()
 
 
 @in_loop
-async def test_a_cancelled_await_does_not_withdraw_the_record() -> None:
+async def test_a_cancelled_await_does_not_withdraw_the_record(monkeypatch: pytest.MonkeyPatch) -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         topic = await cluster.create_topic("orders")
 
@@ -285,9 +285,13 @@ async def test_a_cancelled_await_does_not_withdraw_the_record() -> None:
             await producer.send("orders", b"x")
 
         async with cluster.producer() as producer:
+            gate = threading.Event()  # a record that is already written leaves no wait to cancel
+            commit = WriteTransaction.commit
+            monkeypatch.setattr(WriteTransaction, "commit", lambda *given: (gate.wait(), commit(*given))[1])
             task = asyncio.ensure_future(send(producer))
             await asyncio.sleep(0)
             task.cancel()
+            gate.set()
             with pytest.raises(asyncio.CancelledError):
                 await task
         assert topic[0].high_watermark == 1
