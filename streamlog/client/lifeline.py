@@ -13,6 +13,7 @@ alive. They belong to the handle's `Lifeline` object, which the engine reaches o
 
 from __future__ import annotations
 
+import sys
 import weakref
 from collections.abc import Callable
 from functools import partial
@@ -84,7 +85,9 @@ class Lifeline:
                 setattr(replacement, attribute, getattr(function, attribute))
         return replacement
 
-    def __del__(self) -> None:
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        if is_finalizing():  # the exit hook has closed the clients, and module globals may be None
+            return
         # Do not call `on_dropped` yet: another finalizer in the same garbage collection pass may still
         # commit, close or resurrect the handle. The `_CallOnRelease` object is not part of that pass, so it
         # is finalized only when the handle is really deallocated.
