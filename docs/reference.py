@@ -352,7 +352,7 @@ ADVICE = {
     "SqlError": "The message shows where the error is and what is valid there.",
     "StaleBrokerEpochError": "Internal: the broker registers again.",
     "StorageError": "Check the error's cause. Close the cluster, fix the disk and reopen it.",
-    "StoreForkedError": 'Open the cluster after the fork, or use the `"spawn"` start method.',
+    "StoreForkedError": 'Open the cluster and its clients after the fork, or use the `"spawn"` start method.',
     "StoreFullError": (
         "Shorten retention, call `delete_records`, increase `disk_bytes_max`, or stop the reader named in the message."
     ),

@@ -278,7 +278,7 @@ class StaleDirectoryError(NotAStreamlogDirectoryError):
 
 
 class StoreForkedError(StreamlogError, RuntimeError, fatal=True):
-    """The store was opened before this process was forked."""
+    """This process was forked, and cannot use a store, client or lock that it inherited."""
 
 
 __all__ = [
