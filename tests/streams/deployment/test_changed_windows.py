@@ -69,6 +69,19 @@ def test_overlap_is_announced(cluster, names, windows):
     assert "count records twice" in str(app.plan())
 
 
+def test_overlap_with_windows_kept_by_an_earlier_change_is_reported(cluster):
+    shop(cluster, tumbling("1w"), "totals").run(stop_at_end=True)
+    expire(cluster, "sales", MONDAY + 2 * DAY + HOUR)
+    app = shop(cluster, tumbling("1d"), "totals")
+    app.accept("sales"), publish(app)
+    assert sum(counts(cluster)) == 4 * DAYS
+    app = shop(cluster, tumbling("12h"), "totals")
+    assert "count records twice" in str(app.plan())
+    publish(app)
+    # Days and half days share a boundary, but it lies within the week that was kept.
+    assert counts(cluster) == [28] + [2] * 36
+
+
 def test_new_time_zone_leaves_no_gap(cluster):
     shop(cluster, tumbling("1d"), "totals").run(stop_at_end=True)
     expire(cluster, "sales", MONDAY + 2 * DAY + HOUR)
