@@ -26,7 +26,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
-pytest_plugins = ["tests.selection.plugin"]
+pytest_plugins = ["tests.laws.cells", "tests.selection.plugin"]
 
 # Property tests have no deadline, because the machine may be busy. They generate the same examples in every run unless
 # `--hypothesis-profile=random` is given, as `make long` does.

@@ -1,0 +1,55 @@
+"""The cluster of a cell, and the rule that a correct program logs no warning."""
+
+from __future__ import annotations
+
+import logging
+
+import pytest
+
+from tests.backend_kinds import cluster_of_kind
+
+
+class Warnings(logging.Handler):
+    """The warnings and errors that streamlog logs during a test, with or without a name."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self._messages: list[str] = []
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self._messages.append(record.getMessage())
+
+    def take(self) -> list[str]:
+        """Return the messages since the last call. A message that is never taken fails the test."""
+        messages, self._messages = self._messages, []
+        return messages
+
+
+@pytest.fixture(autouse=True)
+def warned():
+    handler, logger = Warnings(), logging.getLogger("streamlog")
+    logger.addHandler(handler)
+    yield handler
+    logger.removeHandler(handler)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item):
+    result = yield
+    if messages := item.funcargs["warned"].take():
+        pytest.fail("unexpected warning: " + "\n".join(messages), pytrace=False)
+    return result
+
+
+@pytest.fixture
+def backend():
+    """Return the backend of a test that is not a matrix. `cells` overrides this fixture."""
+    return "owner"
+
+
+@pytest.fixture
+def cluster(backend, tmp_path, monkeypatch):
+    """Yield an empty cluster that does not sync. The test's own files go in the working directory."""
+    monkeypatch.chdir(tmp_path)
+    with cluster_of_kind(backend, tmp_path / "data") as cluster:
+        yield cluster
