@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import sqlite3
 import zipfile
-from collections.abc import Callable
-from contextlib import AbstractContextManager, closing
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -19,6 +19,8 @@ from tests.promises.directories import pack
 START_MS = 1_767_607_200_000
 """2026-01-05 10:00 UTC. Clusters are opened on this day, so retention deletes nothing however old an archive is."""
 HOUR_MS = 3_600_000
+WITHOUT_DESCRIPTIONS = ("4654d721",)
+"""The releases whose event stores and imports did not describe their topics."""
 
 
 def open_after(hours: int, **options: Any) -> AbstractContextManager[Cluster]:
@@ -34,16 +36,23 @@ def execute(path: str, statement: str) -> list[tuple[Any, ...]]:
         return database.execute(statement).fetchall()
 
 
-def write_archive(archive: Path, start: Callable[[], object]) -> None:
-    """Call `start` in an empty directory and save what it writes. Relative paths keep the archive portable."""
+@contextmanager
+def scratch_directory() -> Iterator[Path]:
+    """Make an empty directory the current one. Relative paths keep an archive portable."""
     previous = os.getcwd()
     with TemporaryDirectory() as scratch:
         os.chdir(scratch)
         try:
-            start()
+            yield Path(scratch)
         finally:
             os.chdir(previous)
-        pack(Path(scratch), archive)
+
+
+def write_archive(archive: Path, start: Callable[[], object]) -> None:
+    """Call `start` in an empty directory and save what it writes."""
+    with scratch_directory() as scratch:
+        start()
+        pack(scratch, archive)
 
 
 def extract(archive: Path, directory: Path) -> None:

@@ -10,7 +10,7 @@ CREATE TABLE versions AS SELECT shelf, COUNT(*) AS n FROM products GROUP BY shel
 CREATE TABLE stock (id INT PRIMARY KEY, shelf STRING, price DECIMAL(8, 2)) WITH (KAFKA_TOPIC = 'products');
 CREATE TABLE worth AS SELECT shelf, SUM(price) AS total FROM stock GROUP BY shelf;
 """
-"""`versions` reads the undeclared topic, so it counts every version of a row. `worth` reads the current rows."""
+"""`versions` counts every version of a row, unless the import described its topic. `worth` reads the current rows."""
 
 
 def run_import(cluster: Cluster) -> None:

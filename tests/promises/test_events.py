@@ -1,11 +1,11 @@
-"""Event stores keep their histories and versions, and their queries and sinks keep one row for each key."""
+"""Event stores keep their histories and versions, and their queries and sinks keep their keys."""
 
 from __future__ import annotations
 
 import pytest
 
 from streamlog.errors import VersionConflictError
-from tests.promises.archives import archives, execute, extract, open_after
+from tests.promises.archives import WITHOUT_DESCRIPTIONS, archives, execute, extract, open_after
 from tests.promises.events import STORES, append_round, run_sinks
 
 KEYS_AS_TEXT = {
@@ -13,12 +13,27 @@ KEYS_AS_TEXT = {
     "tickets": [key.to_bytes(8, "big").decode() for key in STORES["tickets"][1]],
     "carts": [f'"{key}"' for key in STORES["carts"][1]],
 }
-"""The keys as the queries and sinks first read them. Another reading would give each key a second row."""
+"""The keys as they were read without a description. Another reading would give each key a second row."""
+DESCRIBED_KEYS = {
+    **KEYS_AS_TEXT,
+    "tickets": STORES["tickets"][1],
+    "carts": list(map(str, STORES["carts"][1])),
+}
 
 
 @pytest.fixture(params=archives("events"), ids=lambda path: path.parent.name)
-def cluster(request, tmp_path, monkeypatch):
-    extract(request.param, tmp_path)
+def archive(request):
+    return request.param
+
+
+@pytest.fixture
+def is_described(archive):
+    return archive.parent.name not in WITHOUT_DESCRIPTIONS
+
+
+@pytest.fixture
+def cluster(archive, tmp_path, monkeypatch):
+    extract(archive, tmp_path)
     monkeypatch.chdir(tmp_path)
     with open_after(2, sync="off") as cluster:
         yield cluster
@@ -38,17 +53,21 @@ def test_histories_and_versions_are_kept(cluster):
             assert [event.value for event in store.read(key, after=history.version)] == [{"cents": 5}]
 
 
-def test_queries_add_to_the_stored_totals(cluster):
+def test_queries_add_to_the_stored_totals(cluster, is_described):
     append_round(cluster, 2)
-    for name, keys in KEYS_AS_TEXT.items():
+    for name, keys in (DESCRIBED_KEYS if is_described else KEYS_AS_TEXT).items():
         totals = sorted(map(tuple, cluster.sql(f"SELECT * FROM {name}_totals")))
         assert totals == list(zip(keys, [33, 63, 93, 123], strict=True))
 
 
-def test_sinks_update_the_stored_rows(cluster):
+def test_sinks_continue_the_stored_tables(cluster, is_described):
     append_round(cluster, 2)
     run_sinks(cluster)
     for name, keys in KEYS_AS_TEXT.items():
         unquoted = [key.strip('"') for key in keys]  # Unlike a query, a sink decodes a JSON string.
         rows = execute(f"{name}.db", f"SELECT key, cents FROM {name} ORDER BY cents")
-        assert rows == list(zip(unquoted, [12, 22, 32, 42], strict=True))
+        if is_described:  # Each event is a row.
+            numbered = enumerate(DESCRIBED_KEYS[name], 1)
+            assert rows == [(key, 10 * number + event) for number, key in numbered for event in range(3)]
+        else:
+            assert rows == list(zip(unquoted, [12, 22, 32, 42], strict=True))

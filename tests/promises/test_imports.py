@@ -7,7 +7,7 @@ from decimal import Decimal
 
 import pytest
 
-from tests.promises.archives import archives, execute, extract, open_after
+from tests.promises.archives import WITHOUT_DESCRIPTIONS, archives, execute, extract, open_after
 from tests.promises.imports import run_import
 
 
@@ -29,7 +29,7 @@ def test_import_with_its_sink_and_queries_resumes(archive, tmp_path, monkeypatch
             versions = dict(map(tuple, cluster.sql("SELECT * FROM versions")))
             worth = dict(map(tuple, cluster.sql("SELECT * FROM worth")))
         assert keys == {b'{"id":%d}' % number: count for number, count in enumerate([1, 3, 2, 1, 2, 1], 1)}
-        assert versions == {"a": 4, "b": 4}
+        assert versions == dict.fromkeys("ab", 4 if archive.parent.name in WITHOUT_DESCRIPTIONS else 2)
         assert worth == {"a": Decimal("7.75"), "b": Decimal("6.50")}
         assert execute("report.db", "SELECT id, shelf, price, sold FROM products ORDER BY id") == [
             (1, "edited", 1.25, 1),

@@ -1,7 +1,7 @@
-"""Record a release's compatibility baseline: its interface and the directories that it writes.
+"""Record a release's compatibility baseline: its interface, its behavior and the directories that it writes.
 
     python -m tests.promises.write RELEASE        writes tests/promises/RELEASE/
-    python -m tests.promises.write RELEASE NAME   writes only NAME.zip, one of the archives in `unfinished_work`
+    python -m tests.promises.write RELEASE NAME   writes only NAME, which is in `unfinished_work` or `PROGRAMS`
 
 The script uses the first `streamlog` on the import path. To add an archive to an earlier release, copy this folder
 into a checkout of that release and run the script there.
@@ -18,6 +18,7 @@ from typing import Any
 
 from tests.promises.applications import write_applications
 from tests.promises.archives import write_archive
+from tests.promises.behavior.programs import PROGRAMS, record
 from tests.promises.connectors import start_connectors
 from tests.promises.directories import write_directories
 from tests.promises.events import start_events
@@ -46,6 +47,10 @@ def readable(value: Any, indent: str = "") -> str:
     return f"{opening}\n{deeper}" + f",\n{deeper}".join(parts) + f"\n{indent}{closing}"
 
 
+def write_json(path: Path, content: Any) -> None:
+    path.write_text(readable(content) + "\n", encoding="utf-8")
+
+
 def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
     """Map the name of each archive to the function that writes its contents."""
     return {
@@ -62,7 +67,12 @@ def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
 
 def main(release: str, only: str | None = None) -> None:
     folder = Path(__file__).resolve().parent / release
-    folder.mkdir(exist_ok=True)
+    (folder / "behavior").mkdir(parents=True, exist_ok=True)
+    for name, program in PROGRAMS.items():
+        if only in (None, name):
+            write_json(
+                folder / "behavior" / f"{name}.json", record(program, folder / "behavior" / f"{name}.zip")
+            )
     for name, start in unfinished_work(release).items():
         if only in (None, name):
             write_archive(folder / f"{name}.zip", start)
@@ -74,7 +84,7 @@ def main(release: str, only: str | None = None) -> None:
         **dict(write_directories(folder)),
     }
     for name, content in contents.items():
-        (folder / f"{name}.json").write_text(readable(content) + "\n", encoding="utf-8")
+        write_json(folder / f"{name}.json", content)
 
 
 if __name__ == "__main__":
