@@ -13,6 +13,7 @@ import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Generator, Iterator, Mapping
 from functools import partial
+from inspect import isawaitable
 from pathlib import Path
 from re import Pattern
 from typing import TYPE_CHECKING, Any
@@ -774,12 +775,27 @@ class Topic(TopicInfo[K, V]):
         write = partial(records_of(self._blocking).write, value, key, headers, partition, timestamp)
         return await self._workers.submit(write, waits=True)
 
-    async def read(self) -> AsyncIterator[Record[K, V]]:
-        """Iterate with `async for` over the committed records that the topic has now."""
-        batches = records_of(self._blocking).batches()
-        while (records := await self._workers.submit(partial(next, batches, None), waits=True)) is not None:
-            for record in records:
-                yield record
+    async def read(
+        self,
+        *,
+        key: K | None = None,
+        since: datetime | timedelta | str | int | None = None,
+        last: int | None = None,
+        on_error: str | Callable[[Record, Exception], Any] = "raise",
+    ) -> AsyncIterator[Record[K, V]]:
+        """Iterate with `async for` over the committed records that the topic has now. See `streamlog.Topic.read`.
+
+        An `on_error` function runs in the event loop, and may be a coroutine function.
+        """
+        prepare = partial(records_of(self._blocking).reading, key, since, last, on_error)
+        reading = await self._workers.submit(prepare, waits=True)  # the key's schema may have to be looked up
+        batches = reading.batches()
+        while (batch := await self._workers.submit(partial(next, batches, None), waits=True)) is not None:
+            if isinstance(batch, list):
+                for record in batch:
+                    yield record
+            elif isawaitable(result := reading.give_up(batch)):
+                await result
 
     async def add_partitions(self, total: int) -> None:
         """Increase the number of partitions.

@@ -128,6 +128,9 @@ class Backend(Protocol):
         May raise UnknownTopicOrPartitionError, LeaderNotAvailableError or NetworkError.
         """
 
+    def topic_views(self, name: str) -> tuple[str, Sequence[ReplicaState]]:
+        """Return a topic's ID and the offsets of each partition, which include all acknowledged records."""
+
     def leader_of(self, partition: Any) -> Leader:
         """Return the broker that serves a replica obtained from `partition()`."""
 

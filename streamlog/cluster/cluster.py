@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn
@@ -31,6 +31,7 @@ from streamlog.broker.controller.store_audit import check_metadata_exists, metad
 from streamlog.broker.partitions.direct_writes import batch_writer
 from streamlog.broker.partitions.maintenance import DropTopic, MoveHighWatermarks, RefreshTopic
 from streamlog.broker.partitions.partition import Partition
+from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.broker.requests import api
 from streamlog.broker.requests.api import GroupRequest
 from streamlog.broker.turns.pending import wait_until_processed
@@ -52,6 +53,7 @@ from streamlog.core.cluster.cluster_image import (
     ControllerElected,
     TopicImage,
 )
+from streamlog.core.replica.replica import ReplicaState
 from streamlog.errors import (
     ClosedError,
     ConfigError,
@@ -467,6 +469,12 @@ class BrokerCluster:
             except TopicAlreadyExistsError:
                 pass  # another thread created it first
         return self.topic(name) if image is None else image
+
+    def topic_views(self, name: str) -> tuple[str, Sequence[ReplicaState]]:
+        """Return a topic's ID and the offsets of each partition, which include all acknowledged records."""
+        image = self.topic(name)
+        numbers = range(len(image.partitions))
+        return image.topic_id, [settled_view_of(self.partition(name, number)) for number in numbers]
 
     def topic_config(self, name: str) -> TopicConfig:
         return TopicConfig.with_overrides(self.topic(name).config, self.config)

@@ -20,7 +20,7 @@ Not implemented: reassignments (librdkafka has no such request), ACLs, quotas.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import TimeoutError as LateError
 from contextlib import contextmanager
 from functools import wraps
@@ -614,6 +614,13 @@ class Connection:
         if isinstance(found, StreamlogError):
             raise found
         return found
+
+    def topic_views(self, name: str) -> tuple[str, Sequence[ReplicaState]]:
+        """Return a topic's ID and the offsets of each partition, which include all acknowledged records."""
+        with self.together():
+            image = self.topic(name)
+            numbers = range(len(image.partitions))
+            return image.topic_id, [self.view(TopicPartition(name, number)) for number in numbers]
 
     def delete_records(self, topic: str, number: int, before_offset: int) -> int:
         """Delete the records before an offset and return the new log start offset (KIP-107)."""

@@ -11,11 +11,14 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from streamlog.client.cancellation import check_cancelled
+from streamlog.client.cluster.latest import selected_records
 from streamlog.client.groups.resent_copies import GROUP, POLL_SECONDS, TOPIC, original_of
+from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
-    from streamlog.record import Headers, Record, TopicPartition
+    from streamlog.columns import Columns
+    from streamlog.record import Headers, Record
 
 _Content = tuple[int, bytes | None, bytes | None]
 """The timestamp, key and value, which a copy shares with its original."""
@@ -39,6 +42,17 @@ def duplicates_among(
             for offset in _without_original(reader, tp, for_all):
                 del groups[offset]
     return groups
+
+
+def without_duplicates(part: Columns, make_consumer: Callable[..., Consumer]) -> Columns:
+    """Omit the duplicates among records that were read with their headers."""
+    if part.headers is None or not any(part.headers):
+        return part
+    records = zip(part.offsets, part.headers, strict=True)
+    duplicates = duplicates_among(TopicPartition(part.topic, part.partition), records, make_consumer)
+    return (
+        selected_records(part, [offset not in duplicates for offset in part.offsets]) if duplicates else part
+    )
 
 
 def _without_original(reader: Consumer, tp: TopicPartition, offsets: set[int]) -> set[int]:

@@ -28,7 +28,7 @@ from streamlog.errors.wording import invalid_argument, plural
 from streamlog.record import HeadersLike, Record, RecordMetadata, TopicPartition
 
 if TYPE_CHECKING:
-    from datetime import datetime
+    from datetime import datetime, timedelta
 
     from streamlog.broker.partitions.reading import PartitionLog
     from streamlog.client.backend import Backend, LogBackend
@@ -471,17 +471,34 @@ class Topic(TopicInfo[K, V]):
         """
         return records_of(self).write(value, key, headers, partition, timestamp)
 
-    def read(self) -> Iterator[Record[K, V]]:
+    def read(
+        self,
+        *,
+        key: K | None = None,
+        since: datetime | timedelta | str | int | None = None,
+        last: int | None = None,
+        on_error: str | Callable[[Record, Exception], Any] = "raise",
+    ) -> Iterator[Record[K, V]]:
         """Iterate over the committed records that the topic has now. Those of each partition are in order.
 
-        Yields:
+        Args:
+            key: Read only the records with this key. This scans the keys of all partitions.
+            since: Read only the records with this timestamp or a later one. It is an aware `datetime`, milliseconds
+                since the epoch, or a duration before now, as a `timedelta` or a string such as `"15m"`.
+            last: Take this many matching records from the end of each partition, and yield as many of the newest
+                among them. They are ordered by timestamp, oldest first. Skipped records count too.
+            on_error: The policy for a record that cannot be decoded: `"raise"`, `"skip"`, or a function that is
+                called as `on_error(record, exception)` with the key and value as bytes, and may raise to stop.
+
+        Returns:
             The records, with keys and values of the declared types. For a table, these are its changes.
 
         Raises:
-            DeserializationError: A record does not have the declared type.
+            DeserializationError: A record does not have the declared type, and `on_error` is `"raise"`.
+            SerializationError: `key` does not have the declared type.
+            ConfigError: Another argument is invalid.
         """
-        for records in records_of(self).batches():
-            yield from records
+        return records_of(self).reading(key, since, last, on_error).records()
 
     def add_partitions(self, total: int) -> None:
         """Increase the number of partitions.

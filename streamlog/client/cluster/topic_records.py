@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client import serde
 from streamlog.client.cluster.appender import Appender
-from streamlog.client.cluster.duplicates import duplicates_among
 from streamlog.client.cluster.internals import backend_of, check_open, component_of, is_shared
+from streamlog.client.cluster.record_decoder import RecordDecoder
 from streamlog.client.cluster.record_sizes import any_size, explained
+from streamlog.client.cluster.topic_reading import TopicReading
 from streamlog.client.handles import Formats
 from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.producer import Producer, place_alone
@@ -23,16 +25,14 @@ from streamlog.client.transactions.queue import warn_if_in_transaction
 from streamlog.errors import RecordTooLargeError, SerializationError
 from streamlog.format.batch import seal_columnar
 from streamlog.format.compression import CODECS, Codec
-from streamlog.record import Record, RecordMetadata, TopicPartition
+from streamlog.record import Record, RecordMetadata
 
 if TYPE_CHECKING:
     from datetime import datetime
 
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
     from streamlog.record import HeadersLike
 
-POLL_SECONDS: Final = 1.0
 _UNDECLARED: Final = Formats(serde.BYTES, serde.BYTES, False)
 
 
@@ -129,32 +129,12 @@ class TopicRecords:
         check_readable("write", value, record, self._key_of, self._value_of)
         return record
 
-    def batches(self) -> Generator[list[Record], None, None]:
-        """Yield the committed records that exist at the first call, without the copies of resent dead letters."""
-        cluster = self._cluster
-        with cluster.consumer(
-            stop_at_end=True,
-            isolation_level="read_committed",
-            key_deserializer=self._formats.key,
-            value_deserializer=self._formats.value,
-        ) as consumer:
-            partitions = [partition.topic_partition for partition in cluster.topic(self._name)]
-            consumer.assign(partitions)
-            consumer.seek_to_beginning(partitions)
-            yield from self._polled(consumer)
+    @cached_property
+    def _decoder(self) -> RecordDecoder:
+        return RecordDecoder(self._cluster, self._name, self._formats)
 
-    def _polled(self, consumer: Consumer[Any, Any]) -> Generator[list[Record], None, None]:
-        while not consumer.at_end:
-            yield self._without_copies(consumer.poll(POLL_SECONDS))
-
-    def _without_copies(self, records: list[Record]) -> list[Record]:
-        copies: set[tuple[int, int]] = set()
-        for number in {record.partition for record in records if record.headers}:
-            own = ((record.offset, record.headers) for record in records if record.partition == number)
-            offsets = duplicates_among(TopicPartition(self._name, number), own, self._cluster.consumer)
-            copies.update((number, offset) for offset in offsets)
-        return (
-            [record for record in records if (record.partition, record.offset) not in copies]
-            if copies
-            else records
-        )
+    def reading(
+        self, key: Any, since: object, last: int | None, on_error: str | Callable[[Record, Exception], Any]
+    ) -> TopicReading:
+        """Check the arguments of `Topic.read`, and return its implementation."""
+        return TopicReading(self._cluster, self._decoder, key, since, last, on_error)

@@ -35,6 +35,7 @@ import msgspec
 from streamlog.broker.metrics.counters import RequestTimes
 from streamlog.broker.metrics.topic_meters import TopicMeters
 from streamlog.broker.partitions.partition import Partition, state_of
+from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.cluster.readonly.groups import StoredGroups
 from streamlog.cluster.readonly.high_watermark import replicated_end
 from streamlog.cluster.readonly.partitions import (
@@ -74,6 +75,7 @@ if TYPE_CHECKING:
 TOPIC_METRICS: Final = "kafka.server:type=BrokerTopicMetrics,name="
 ATTEMPTS_MAX: Final = 20
 RELEASE_MS: Final = 2000
+WATERMARK_GRACE_MS: Final = 2000
 OWNER_POLL_MS: Final = 50
 """How often a waiting reader checks whether an owner with an unsaved high watermark is still alive."""
 
@@ -127,6 +129,8 @@ class ClusterReader:
         self._marked: dict[int, tuple[ReplicaState, ReplicaState]] = {}
         self._has_unsaved_watermark = False
         """Whether the owner has acknowledged more than its stored high watermark, or soon will."""
+        self._topic_views: tuple[object, dict[str, tuple[str, Sequence[ReplicaState]]]] = None, {}
+        """The marks of the stores, and the results of `topic_views` that hold until they change."""
         self._has_died = False
         self._owner_check_ms = 0
 
@@ -449,6 +453,40 @@ class ClusterReader:
                     snapshot.close()
 
         return self.with_stores(read)
+
+    def topic_views(self, name: str) -> tuple[str, Sequence[ReplicaState]]:
+        """Return a topic's ID and the offsets of each partition, which include all acknowledged records."""
+        marks = self.with_stores(
+            Stores.marks
+        )  # first, so that the next call finds any commit made in between
+        known_marks, known = self._topic_views
+        if marks != known_marks:
+            known = {}
+            self._topic_views = marks, known
+        if name in known:
+            return known[name]
+        image = self.topic(name)
+        numbers = range(len(image.partitions))
+        views = list(filter(None, self.views([self.partition_in(image, number) for number in numbers])))
+        if len(views) < len(numbers):  # the topic has just been deleted
+            return self.topic_views(name)
+        if all(view.high_watermark == view.log_end_offset for view in views):
+            return known.setdefault(name, (image.topic_id, views))
+        # A high watermark can advance without a commit, so these views are not kept.
+        return image.topic_id, self._settled_views(name, [view.log_end_offset for view in views])
+
+    def _settled_views(self, name: str, ends: list[int]) -> list[ReplicaState]:
+        """Return a topic's views. If read-only, give the owner time to store high watermarks that reach `ends`."""
+        clock = self.runtime.clock
+        interval_ms = self.config.replica_high_watermark_checkpoint_interval_ms
+        deadline_ms = clock.monotonic_ms() + interval_ms + WATERMARK_GRACE_MS
+        while True:
+            can_advance = self.directory.read_only and self.owner_incarnation() is not None
+            views = [settled_view_of(self.partition(name, number)) for number in range(len(ends))]
+            is_behind = any(view.high_watermark < end for view, end in zip(views, ends, strict=True))
+            if not (is_behind and can_advance and clock.monotonic_ms() < deadline_ms):
+                return views
+            self.runtime.waiter().wait(POLL_MS_MAX)
 
     def _leader_id(self, stores: Stores, image: ClusterImage, partition: Partition) -> int:
         """Return the broker whose store to read. For a deleted topic, return the last one used."""

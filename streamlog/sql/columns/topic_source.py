@@ -28,7 +28,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.client.cancellation import check_cancelled
-from streamlog.client.cluster.duplicates import duplicates_among
+from streamlog.client.cluster.duplicates import without_duplicates
 from streamlog.client.cluster.latest import selected_records
 from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.cluster.staleness import AddedPartitions
@@ -506,13 +506,8 @@ class TopicSource:
     def without_copies(self, parts: Iterable[Columns], fields: set[str]) -> Iterator[Columns]:
         """Omit the duplicates among records that were read with `fields` and COPY_HEADERS."""
         for part in parts:
-            if part.headers is not None and not self.keeps_copies and any(part.headers):
-                tp, records = (
-                    TopicPartition(self.name, part.partition),
-                    zip(part.offsets, part.headers, strict=True),
-                )
-                if duplicates := duplicates_among(tp, records, self._make_consumer):
-                    part = selected_records(part, [offset not in duplicates for offset in part.offsets])
+            if not self.keeps_copies:
+                part = without_duplicates(part, self._make_consumer)
             if len(part):
                 yield part if part.headers is None or "headers" in fields else replace(part, headers=None)
 

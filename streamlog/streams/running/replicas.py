@@ -12,14 +12,12 @@ Invariants:
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.internals import backend_of, runtime_of
-from streamlog.client.consuming.consumer import engine_of
-from streamlog.columns import FIELDS
-from streamlog.errors import StreamlogTimeoutError, TopicAuthorizationError, UnknownTopicOrPartitionError
+from streamlog.client.cluster.log_follower import LogFollower
+from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.streams.deployment.changes import longest_retention_ms
 from streamlog.streams.deployment.manifest import read_evictions, read_recorded
@@ -46,10 +44,6 @@ if TYPE_CHECKING:
 MARKER_CHECK_MS: Final = 2
 MARKER_CHECKS: Final = 50
 """An update checks this many times whether a transaction that was open at its start has ended."""
-ASSUMED_TOMBSTONE_RETENTION_MS: Final = 600_000
-"""A cautious value for `delete.retention.ms` if the user may not read the topic's options."""
-EMPTY_POLLS_MAX: Final = 30
-"""An update fails after this many consecutive polls, of one second each, that return no records."""
 
 
 class Replica(LoggedStore):
@@ -75,9 +69,9 @@ class Replicas:
             program.topology.choose_table_logs()
         self.topic = program.log_topic(spec)
         self._topic_id: str | None = None
-        self._tombstone_retention_ms = 0
+        self._pause_ms_max = 0
         self._replicas: dict[int, Replica] = {}
-        self._consumer: Consumer | None = None
+        self._follower = LogFollower(cluster, self.topic)
         is_on_disk = program.options.on_disk and not is_global
         self._disks = (
             Disks(cluster, program.name + REPLICAS, program.options.state_dir) if is_on_disk else None
@@ -136,8 +130,7 @@ class Replicas:
         self._replicas = {}
         if not self.cluster.closed:
             self._release_disks()
-            if self._consumer is not None:
-                self._consumer.close()
+            self._follower.close()
 
     def _look_up_ends(self) -> dict[int, int]:
         """Return the offset up to which each partition of the log belongs to the store.
@@ -153,7 +146,7 @@ class Replicas:
                 check_meaning(
                     self._program, self.cluster, self._spec.name
                 )  # no engine has checked this changelog
-            self._replicas, self._topic_id, self._tombstone_retention_ms = {}, topic_id, 0
+            self._replicas, self._topic_id, self._pause_ms_max = {}, topic_id, 0
         if self._spec.source_topic is None or self._is_global:
             return ends
         committed = self.cluster.consumer_group(self._program.name).offsets()
@@ -161,18 +154,8 @@ class Replicas:
 
     def _catch_up(self, ends: Mapping[TopicPartition, int], now_ms: int) -> None:
         """Create the missing replicas, and read the committed records before the given offsets."""
-        if self._consumer is None:
-            self._consumer = self.cluster.consumer(
-                isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True
-            )
-            engine_of(self._consumer).is_internal = True
-        consumer = self._consumer
-        if not self._tombstone_retention_ms:
-            try:
-                config = self.cluster.topic(self.topic).config
-                self._tombstone_retention_ms = int(config["delete.retention.ms"])
-            except TopicAuthorizationError:
-                self._tombstone_retention_ms = ASSUMED_TOMBSTONE_RETENTION_MS
+        consumer = self._follower.consumer
+        self._pause_ms_max = self._pause_ms_max or self._follower.pause_ms_max()
         with backend_of(self.cluster).together():
             firsts, stable = consumer.beginning_offsets(ends), consumer.end_offsets(ends)
         evicted = cache(self._evicted_starts)
@@ -181,7 +164,7 @@ class Replicas:
             if (
                 replica is None
                 or not firsts[tp] <= replica.next_offset <= max(end, firsts[tp])
-                or now_ms - replica.updated_ms > self._tombstone_retention_ms // 2
+                or now_ms - replica.updated_ms > self._pause_ms_max
             ):
                 replica = self._replicas[tp.partition] = self._new_replica(tp)
                 replica.next_offset, replica.updated_ms = firsts[tp], now_ms
@@ -192,7 +175,7 @@ class Replicas:
             self._apply_stream_times()
         # A changelog is read to its last stable offset, which is never inside one of its transactions.
         is_table = self._spec.source_topic is not None and not self._is_global
-        self._read(consumer, {tp: min(stable[tp], ends[tp]) if is_table else stable[tp] for tp in ends})
+        self._read({tp: min(stable[tp], ends[tp]) if is_table else stable[tp] for tp in ends})
 
     def _apply_stream_times(self) -> None:
         """Give each replica its owner's committed stream time, so that both expire the same windows.
@@ -243,41 +226,23 @@ class Replicas:
             self._replicas[tp.partition].stalled_offset = stable[tp]
         return stable
 
-    def _read(self, consumer: Consumer, ends: Mapping[TopicPartition, int]) -> None:
+    def _read(self, ends: Mapping[TopicPartition, int]) -> None:
         """Apply the records before the given offsets to the replicas."""
-        unread = {tp: end for tp, end in ends.items() if self._replicas[tp.partition].next_offset < end}
-        if not unread:
-            return
+        ranges = {
+            tp.partition: range(self._replicas[tp.partition].next_offset, end) for tp, end in ends.items()
+        }
+        unread = {number: offsets for number, offsets in ranges.items() if offsets}
         try:
-            consumer.assign(unread)
-            for tp in unread:
-                consumer.seek(tp, self._replicas[tp.partition].next_offset)
-            empty_polls = 0
-            while unread:
-                found = consumer.poll_columns(1.0, fields=FIELDS)
-                for columns in found:
-                    self._apply(columns, ends[TopicPartition(columns.topic, columns.partition)])
-                for tp in [tp for tp, end in unread.items() if consumer.position(tp) >= end]:
-                    self._replicas[tp.partition].next_offset = unread.pop(tp)
-                    consumer.pause(tp)
-                empty_polls = 0 if found else empty_polls + 1
-                if unread and empty_polls >= EMPTY_POLLS_MAX:
-                    raise StreamlogTimeoutError(
-                        f"store {self._spec.name!r} could not be brought up to date: no records arrived from "
-                        f"{min(unread)} for {EMPTY_POLLS_MAX} seconds"
-                    )
+            self._follower.read(unread, self._apply)
         except BaseException:
-            for tp in unread:
-                del self._replicas[tp.partition]  # some of its records may have been applied
+            for number in unread:
+                del self._replicas[number]  # some of its records may have been applied
             raise
-        finally:
-            if not self.cluster.closed:
-                consumer.unsubscribe()
+        for number, offsets in unread.items():
+            self._replicas[number].next_offset = offsets.stop
 
-    def _apply(self, columns: Columns, end: int) -> None:
+    def _apply(self, columns: Columns) -> None:
         replica = self._replicas[columns.partition]
-        if columns.offsets[-1] >= end:
-            columns = columns.between(0, bisect_left(columns.offsets, end))
         if self._spec.source_topic is not None:
             take_rows(self._program.name, replica.store, columns)
         else:
