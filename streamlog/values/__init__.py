@@ -12,5 +12,8 @@
 | `keys` | the bytes of a computed key, by which keys of different formats are compared |
 | `spellings` | a key in another version of its schema, and numbers that are equal but spelled differently |
 | `identity` | the equality of values within an aggregate's state |
+| `accepted_types`, `class_types` | the data that a class can read |
+| `fitting`, `scalar_fitting` | converting a row for a declared topic without its class |
+| `defaults` | the defaults that a description stores |
 | `foreign_types` | pydantic models and NumPy values |
 """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import abc, deque
+from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
@@ -12,9 +13,11 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.values.class_types import accepted_by
 from streamlog.values.dataclass_unions import TAG, tags_of
+from streamlog.values.defaults import json_form
 from streamlog.values.descriptions import Encoding, common_shape
-from streamlog.values.foreign_types import encode_hook, is_pydantic, union_members
+from streamlog.values.foreign_types import is_pydantic, union_members
 from streamlog.values.instances import NO_DEFAULT, ClassField, fields_of_class, has_fields
 from streamlog.values.shapes import ANY, Field, TypeShape
 
@@ -35,10 +38,17 @@ _MAPS: Final = (dict, abc.Mapping, abc.MutableMapping)
 
 def encoding_of_type(format: str, annotation: Any) -> Encoding:
     """Return the description of keys or values of a type that are written in a format."""
-    try:
-        return _encoding(format, annotation)
-    except (NameError, TypeError):  # only pydantic may be able to resolve the annotations of a nested class
-        return Encoding(format)
+    encoding = Encoding(format)
+    with suppress(
+        NameError, TypeError
+    ):  # only pydantic may be able to resolve the annotations of a nested class
+        encoding = _encoding(format, annotation)
+    if annotation is not Any:
+        with suppress(
+            NameError, TypeError, RuntimeError
+        ):  # a model may refer to a class that is not defined yet
+            encoding = replace(encoding, accepted=accepted_by(annotation))
+    return encoding
 
 
 def _encoding(format: str, annotation: Any) -> Encoding:
@@ -63,7 +73,7 @@ def _tags(classes: tuple[Any, ...]) -> tuple[str, list[Any]]:
         return TAG, list(tags.values())
     constants = [
         {
-            field.name: _json_form(get_args(field.annotation)[0])
+            field.name: json_form(get_args(field.annotation)[0])
             for field in fields_of_class(cls)
             if get_origin(field.annotation) is Literal and len(get_args(field.annotation)) == 1
         }
@@ -120,7 +130,7 @@ def _record(cls: Any, outer: tuple[type, ...]) -> TypeShape:
         Field(
             field.name,
             _shape(field.annotation, (*outer, cls)),
-            _json_form(field.default),
+            json_form(field.default),
             is_required=_is_required(cls, field),
         )
         for field in fields_of_class(cls)
@@ -141,11 +151,3 @@ def _is_required(cls: Any, field: ClassField) -> bool:
         return bool(infos[field.attribute].is_required())
     info: Any = msgspec.inspect.type_info(cls)
     return any(own.required for own in info.fields if own.name == field.attribute)
-
-
-def _json_form(default: Any) -> Any:
-    """Return a default as JSON would decode it, or None if it has no such form."""
-    try:
-        return msgspec.json.decode(msgspec.json.encode(default, enc_hook=encode_hook, order="deterministic"))
-    except TypeError:
-        return None

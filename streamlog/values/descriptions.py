@@ -23,6 +23,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.values.accepted_types import Accepted
 from streamlog.values.calendars import Calendar
 from streamlog.values.shapes import ANY, Field, TypeShape
 
@@ -49,11 +50,17 @@ class Encoding(msgspec.Struct, frozen=True, omit_defaults=True):
     """If each key ends with `@START`, the size of that window. It is 0 if they end with `@START-END`."""
     calendar: Calendar | None = None
     """The periods of calendar windows, which differ in size."""
+    accepted: tuple[Accepted, ...] = ()
+    """The data that one writer's class reads; see `accepted_types`. Earlier releases did not record it."""
 
     def __str__(self) -> str:
-        is_implied = self.shape.kind in ("any", "record") or self.format == "int64" or self == TEXT
+        is_implied = self.shape.kind in ("any", "record") or self.format == "int64" or self.outline() == TEXT
         name = self.format if is_implied else f"{self.format} ({type_name(self.shape)})"
         return name if self.window_ms is None else f"{name} with a window"
+
+    def outline(self) -> Encoding:
+        """Return the part that all releases derive from a class in the same way."""
+        return replace(self, accepted=())
 
 
 TEXT: Final = Encoding("text", TypeShape("string"))
@@ -79,6 +86,10 @@ class Description(msgspec.Struct, frozen=True, omit_defaults=True):
     def columns(self) -> tuple[Field, ...]:
         """The fields of the values, if a class has declared them."""
         return () if self.value is None else self.value.shape.fields
+
+    def outline(self) -> Description:
+        """Return the part that all releases derive from a class in the same way."""
+        return replace(self, key=self.key and self.key.outline(), value=self.value and self.value.outline())
 
     def summary(self) -> dict[str, Any]:
         """Return the description in the words that commands and the console show."""
@@ -119,7 +130,7 @@ def _common_encoding(given: Iterable[Encoding | None]) -> Encoding | None:
         for name, shape in encoding.members.items():
             versions.setdefault(name, []).append(shape)
     return replace(
-        typed[0],
+        typed[0].outline(),
         dataclass=next((encoding.dataclass for encoding in reversed(typed) if encoding.dataclass), ""),
         shape=common_shape([encoding.shape for encoding in typed]),
         tag=max(encoding.tag for encoding in typed),

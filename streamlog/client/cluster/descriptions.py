@@ -1,8 +1,11 @@
 """Store and read the descriptions of topics. `values.descriptions` defines them, and the rules that merge them.
 
-The topic of `flow_registry` has one record for each topic ID and distinct description:
+The topic of `flow_registry` has these records for each topic ID and distinct description:
 
-    topic:NAME:ID:DIGEST    the description as JSON
+    topic:NAME:ID:DIGEST           its outline as JSON, which is all that earlier releases read and write
+    topic:NAME:ID:DIGEST:DIGEST    an array with the accepted types of its keys and values, which they skip
+
+Several classes can have one outline. Their accepted types count only while that outline is stored.
 
 Writers only add records, and readers merge them, so concurrent writers lose nothing. A topic that is created again
 has a new ID, and so no description.
@@ -30,6 +33,7 @@ from streamlog.errors import (
     TopicAlreadyExistsError,
     UnknownTopicOrPartitionError,
 )
+from streamlog.values.accepted_types import Accepted
 from streamlog.values.descriptions import Description, contradiction, merged, missing_fields
 
 if TYPE_CHECKING:
@@ -38,13 +42,32 @@ if TYPE_CHECKING:
 TIMEOUT_MS: Final = 30_000
 
 
+class _Details(msgspec.Struct, array_like=True):
+    """The accepted types of a description."""
+
+    key: tuple[Accepted, ...]
+    value: tuple[Accepted, ...]
+
+    def added_to(self, outline: Description) -> Description:
+        return msgspec.structs.replace(
+            outline,
+            key=outline.key and msgspec.structs.replace(outline.key, accepted=self.key),
+            value=outline.value and msgspec.structs.replace(outline.value, accepted=self.value),
+        )
+
+
+def _digest(data: bytes) -> bytes:
+    return sha256(data).hexdigest()[:16].encode()
+
+
 class _Stored:
     """The descriptions that one topic has now."""
 
     def __init__(self, cluster: Cluster, topic: str, *, warns: bool = True) -> None:
         self._cluster, self._topic, self._warns = cluster, topic, warns
         self.by_key: dict[bytes, Description] = {}
-        """The descriptions, oldest first."""
+        """The outlines of the descriptions, oldest first."""
+        self._details: dict[bytes, _Details] = {}
         self._outdated: list[bytes] = []
         """The keys that belong to deleted topics of the same name."""
         self._prefix = f"topic:{topic}:{backend_of(cluster).topic(topic).topic_id}:".encode()
@@ -52,7 +75,10 @@ class _Stored:
         for key, value in self._records().items():
             if key and value and key.startswith(self._prefix):
                 with suppress(msgspec.DecodeError):
-                    self.by_key[key] = msgspec.json.decode(value, type=Description)
+                    if value.startswith(b"["):
+                        self._details[key] = msgspec.json.decode(value, type=_Details)
+                    else:
+                        self.by_key[key] = msgspec.json.decode(value, type=Description)
             elif key and value and key.startswith(of_name):
                 self._outdated.append(key)
 
@@ -68,10 +94,29 @@ class _Stored:
             return {}
 
     def key_of(self, description: Description) -> bytes:
-        return self._prefix + sha256(msgspec.json.encode(description)).hexdigest()[:16].encode()
+        return self._prefix + _digest(msgspec.json.encode(description.outline()))
+
+    def records_of(self, description: Description) -> dict[bytes, bytes]:
+        """Return the records of a description. The outline is last, so that no reader finds it alone."""
+        key, sides = self.key_of(description), (description.key, description.value)
+        accepted = [side.accepted if side else () for side in sides]
+        details = msgspec.json.encode(_Details(*accepted))
+        records = {b"%s:%s" % (key, _digest(details)): details} if any(accepted) else {}
+        return records | {key: msgspec.json.encode(description.outline())}
+
+    def descriptions(self) -> list[Description]:
+        """Return the descriptions with their accepted types, oldest first."""
+        found = []
+        for key, outline in self.by_key.items():
+            own = [
+                details.added_to(outline) for name, details in self._details.items() if name.startswith(key)
+            ]
+            found += own or [outline]
+        return found
 
     def declarations_before(self, declaration: Description) -> list[Description]:
-        """Return the declarations that were stored before this one, or all of them if it is not stored."""
+        """Return the outlines that were declared before this one, or all of them if it is not stored."""
+        declaration = declaration.outline()
         declarations = [description for description in self.by_key.values() if description.is_declared]
         return (
             declarations[: declarations.index(declaration)] if declaration in declarations else declarations
@@ -79,9 +124,12 @@ class _Stored:
 
     def write(self, added: Iterable[Description], removed: Iterable[bytes] = ()) -> bool:
         """Remove keys, except those of `added`, and store what is new. Return whether anything was written."""
-        wanted = {self.key_of(description): msgspec.json.encode(description) for description in added}
-        changes: dict[bytes, bytes | None] = {key: None for key in removed if key not in wanted}
-        changes |= {key: value for key, value in wanted.items() if key not in self.by_key}
+        wanted = {key: value for description in added for key, value in self.records_of(description).items()}
+        present, prefixes = [*self.by_key, *self._details], tuple(removed)
+        changes: dict[bytes, bytes | None] = {
+            key: None for key in present if key.startswith(prefixes) and key not in wanted
+        }
+        changes |= {key: value for key, value in wanted.items() if key not in present}
         if not changes:
             return False
         try:
@@ -103,7 +151,15 @@ class _Stored:
 
 def descriptions_of(cluster: Cluster, topic: str) -> list[Description]:
     """Return the description of each writer of an existing topic, oldest first."""
-    return list(_Stored(cluster, topic).by_key.values())
+    return _Stored(cluster, topic).descriptions()
+
+
+def declarations_of(cluster: Cluster, topic: str) -> list[Description]:
+    """Return each declaration of a topic, oldest first. A topic that does not exist has none."""
+    try:
+        return [description for description in descriptions_of(cluster, topic) if description.is_declared]
+    except (UnknownTopicOrPartitionError, AuthorizationError):
+        return []
 
 
 def description_of(cluster: Cluster, topic: str, *, waits: bool = True) -> Description | None:

@@ -56,6 +56,12 @@ PITFALLS: tuple[Pitfall, ...] = (
         "If no such records remain to be read, declare the topic once with `replace=True`.",
     ),
     Pitfall(
+        "row-may-not-fit",
+        "A query or connector wrote a row that the class of a declared topic may be unable to read.",
+        "Convert the column to the field's type, or leave such rows out. "
+        "If an earlier release declared the topic, declare it again.",
+    ),
+    Pitfall(
         "declared-topic-expires",
         "`declare_topic` found an existing topic that deletes its records after the default of seven days.",
         'Keep them with `topic.alter_config(retention_ms=-1)`, or declare the topic with `retention_ms="7d"`.',

@@ -76,7 +76,7 @@ def test_declared_topic_is_written_read_and_described(kind, tmp_path):
         assert pairs(cluster.topic("orders").read()) == [(b"alice", b'{"id":1,"total":"9.50"}')]
         assert orders.config["retention.ms"] == "-1"
         assert columns(cluster) == {"id": "long", "total": "decimal"}
-        assert cluster.topic("_streamlog_flow")[0].high_watermark == 1
+        assert cluster.topic("_streamlog_flow")[0].high_watermark == 2  # the outline and the types
 
 
 @pytest.mark.parametrize(
