@@ -7,6 +7,7 @@ import logging
 import pytest
 
 from tests.backend_kinds import cluster_of_kind
+from tests.laws.scenes import Scene
 
 
 class Warnings(logging.Handler):
@@ -53,3 +54,8 @@ def cluster(backend, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with cluster_of_kind(backend, tmp_path / "data") as cluster:
         yield cluster
+
+
+@pytest.fixture
+def scene(cluster, backend):
+    return Scene(cluster, backend)

@@ -1,0 +1,268 @@
+"""Law 2: a value keeps its meaning on every route.
+
+A copy reads back equal. Apart from SQL's documented rules, a query gives Python's answer, whatever its form and
+the number of partitions.
+"""
+
+from decimal import Decimal
+from typing import get_args
+
+import msgspec
+import pytest
+
+from streamlog import col, count_distinct, max_, max_by, min_, sum_
+from streamlog.testing import assert_records
+from tests.laws.cells import cells
+from tests.laws.classes import CLASSES, PYDANTIC_FIELDS, UNIONS, dataclass, dataclass_of, pydantic_model
+from tests.laws.queries import FORMS, QUESTIONS, SELECTIONS, in_sql, literal
+from tests.laws.routes import KEYED_ROUTES, READERS, ROUTES, TABLE_READERS
+from tests.laws.samples import DECIMALS, FIELDS, KEYS, LINES, ORDERED, PARTITIONS, Line, only
+from tests.laws.scenes import exists, pairs_of, values_of
+
+# JSON has no type for these, so a route that loses the declaration gets strings.
+FRAGILE = only(FIELDS, "decimal", "aware")
+MODES = {"pull": False, "persistent": True}
+
+
+def typed(values):
+    """Add the type to each value, because 1 equals 1.0 and an enum's member can equal its value."""
+    return [(value, type(value)) for value in values]
+
+
+# -- Readers -----------------------------------------------------------------------------------------------
+
+
+def check_reader(scene, reader, model, key):
+    scene.fill(model, LINES, key, **({"table": True} if reader in TABLE_READERS.values() else {}))
+    assert list(map(typed, pairs_of(reader(scene)))) == list(map(typed, scene.written))
+
+
+@cells(reader=READERS, key=KEYS, where=exists)
+def test_reader_gets_the_declared_key(scene, reader, key):
+    check_reader(scene, reader, dataclass(Line), key)
+
+
+@cells(reader=READERS, kind=CLASSES, where=exists)
+def test_reader_gets_the_declared_class(scene, reader, kind):
+    check_reader(scene, reader, kind(Line), KEYS["str"])
+
+
+@cells(kind=CLASSES, by_name={"handle": False, "name": True})
+def test_assert_records_compares_instances(scene, kind, by_name):
+    model = kind(Decimal)
+    scene.fill(model, DECIMALS)
+    topic = "items" if by_name else scene.source
+    assert_records(scene.cluster, topic, scene.written)
+    with pytest.raises(AssertionError):
+        assert_records(scene.cluster, topic, [("p", model.item(Decimal(1))), *scene.written[1:]])
+
+
+# -- Copies ------------------------------------------------------------------------------------------------
+
+
+def check_copy(scene, route, kind, field):
+    model = kind(field.type)
+    scene.fill(model, field.values)
+    scene.declare_target(model.declared)
+    route(scene)
+    assert values_of(scene.target.read()) == [item for _, item in scene.written]
+
+
+@cells(route=ROUTES, field=FIELDS, sample=40)
+def test_copy_of_any_field_is_equal(scene, route, field):
+    check_copy(scene, route, dataclass, field)
+
+
+@cells(route=ROUTES, kind=CLASSES)
+def test_copy_of_any_class_is_equal(scene, route, kind):
+    check_copy(scene, route, kind, FIELDS["object"])
+
+
+@cells(route=only(ROUTES, "stream_restart", "sql_filter", "sql_join", "csv"), field=FIELDS | PYDANTIC_FIELDS)
+def test_copy_of_pydantic_field_is_equal(scene, route, field):
+    check_copy(scene, route, pydantic_model, field)
+
+
+@cells(route=ROUTES, partitions=PARTITIONS)
+def test_copy_is_equal_with_any_partition_counts(scene, route, partitions):
+    scene.partitions = partitions
+    check_copy(scene, route, dataclass, FIELDS["object"])
+
+
+@cells(route=KEYED_ROUTES, key=KEYS, target_type={"same": None, "bytes": bytes, "text": str})
+def test_copy_keeps_its_key(scene, route, key, target_type):
+    model, strings = dataclass(int), [str(in_sql(value)) for value in key.values]
+    scene.fill(model, range(3), key)
+    scene.declare_target(model.declared, target_type or key.type)
+    route(scene)
+    expected = {None: key.values, str: strings, bytes: list(map(str.encode, strings))}[target_type]
+    assert [found for found, _ in pairs_of(scene.target.read())] == expected
+
+
+@cells(
+    selection=SELECTIONS,
+    field=only(FIELDS, "aware", "naive", "naive_or_aware", "decimal"),
+    is_declared={"declared": True, "created": False},
+)
+def test_selected_value_is_written_as_it_was(scene, selection, field, is_declared):
+    model = dataclass(field.type)
+    scene.fill(model, field.values)
+    if is_declared:
+        scene.declare_target(model.declared)
+    scene.run_sql(f"CREATE {selection}")
+    records = scene.cluster.topic("copies").read()
+    copies = [msgspec.json.decode(record.value, type=model.declared) for record in records]
+    assert sorted(copies, key=lambda item: item.n) == [item for _, item in scene.written]
+
+
+@cells(
+    statement={
+        "group": "TABLE copies AS SELECT detail, MAX(n) AS n FROM items GROUP BY detail",
+        "nested": "TABLE copies AS SELECT detail, MAX(n) AS n FROM (SELECT * FROM items) GROUP BY detail",
+        "partition": "STREAM copies AS SELECT detail, n FROM items PARTITION BY detail",
+        "join": "STREAM copies AS SELECT i.detail, j.n FROM items i JOIN items j WITHIN 1 HOUR ON i.detail = j.detail",
+    },
+    key=KEYS,
+)
+def test_query_writes_a_field_that_is_also_its_key(scene, statement, key):
+    result = dataclass_of(n=int, detail=key.type)
+    scene.fill(dataclass(key.type), key.values)
+    scene.declare_target(result, key.type, table=statement.startswith("TABLE"))
+    scene.run_sql(f"CREATE {statement}")
+    assert pairs_of(scene.target.read()) == [(value, result(n, value)) for n, value in enumerate(key.values)]
+
+
+# -- Queries -----------------------------------------------------------------------------------------------
+
+
+def check_answer(scene, form, question, is_persistent, field, kind=dataclass):
+    scene.fill(kind(field.type), field.values)
+    details = list(map(in_sql, field.values))
+    query = question.query.format(source=form.source, middle=literal(details[1]))
+    expected = question.answer(*details)
+    if form.setup:
+        scene.sql(form.setup)
+    if is_persistent:
+        scene.sql(f"CREATE {'TABLE' if form.is_table or question.is_table else 'STREAM'} answer AS {query}")
+        query = f"SELECT {', '.join('abcd'[: len(expected[0])])} FROM answer"
+    assert list(map(typed, sorted(scene.sql(query)))) == list(map(typed, expected))
+
+
+def is_defined(question, field, **_):
+    return question != "arithmetic" or field in ("int", "float", "decimal")
+
+
+@cells(form=FORMS, question=QUESTIONS, is_persistent=MODES, field=ORDERED, where=is_defined, sample=40)
+def test_query_gives_pythons_answer(scene, form, question, is_persistent, field):
+    check_answer(scene, form, question, is_persistent, field)
+
+
+@cells(form=FORMS, partitions=PARTITIONS, field=FRAGILE)
+def test_answer_is_the_same_with_any_partition_counts(scene, form, partitions, field):
+    scene.partitions = partitions
+    check_answer(scene, form, QUESTIONS["extremes"], True, field)
+
+
+@cells(kind=CLASSES, is_persistent=MODES, field=FRAGILE)
+def test_answer_is_the_same_for_any_class(scene, kind, is_persistent, field):
+    check_answer(scene, FORMS["join"], QUESTIONS["extremes"], is_persistent, field, kind)
+
+
+@cells(form=FORMS, field=FRAGILE)
+def test_push_query_returns_the_types_of_a_pull_query(scene, form, field):
+    scene.fill(dataclass(field.type), field.values)
+    if form.setup:
+        scene.run_sql(form.setup)
+    rows = scene.sql(f"SELECT i.n, i.detail FROM {form.source} EMIT CHANGES LIMIT 3")
+    assert typed(detail for _, detail in sorted(rows)) == typed(map(in_sql, field.values))
+
+
+@cells(key=KEYS, is_table={"table": True, "events": False}, condition={"equal": "= ?", "in": "IN (?)"})
+def test_query_finds_a_key(scene, key, is_table, condition):
+    scene.fill(dataclass(int), range(3), key, table=is_table)
+    for n, value in enumerate(key.values):
+        assert scene.sql(f"SELECT key, n FROM items WHERE key {condition}", value) == [(in_sql(value), n)]
+
+
+# -- Streams -----------------------------------------------------------------------------------------------
+
+SELECTORS = {"expression": col.detail, "function": lambda item: item.detail}
+
+
+@cells(field=ORDERED, detail=SELECTORS, kind=only(CLASSES, "dataclass", "pydantic", "union"))
+def test_aggregate_gives_pythons_answer(scene, field, detail, kind):
+    def build(app):
+        shops = app.stream(scene.source).group_by(col.shop)
+        shops.aggregate(
+            "answer",
+            low=min_(detail),
+            high=max_(detail),
+            last=max_by(detail, col.n),
+            n=count_distinct(detail),
+        )
+
+    scene.fill(kind(field.type), field.values)
+    low, _, high = field.values
+    assert typed(scene.run_app(build).store("answer")["s"].values()) == typed([low, high, high, 3])
+
+
+def keys_in_function(scene, detail, **options):
+    """Group the items by their detail. Return the keys that a function gets, and the store."""
+    seen = {}
+
+    def build(app):
+        numbers = app.stream(scene.source).group_by(detail, **options).aggregate("numbers", max_(col.n))
+        numbers.to_stream().peek(lambda key, n: seen.update({n: key}), with_key=True).to(scene.target)
+
+    store = scene.run_app(build).store("numbers")
+    return [seen[n] for n in sorted(seen)], store
+
+
+@cells(key=KEYS, detail=SELECTORS)
+def test_computed_key_has_the_type_of_its_format(scene, key, detail):
+    scene.fill(dataclass(key.type), key.values)
+    scene.declare_target(int, key.type)
+    seen, store = keys_in_function(scene, detail, format=key.type)
+    expected = {value: n for n, value in enumerate(key.values)}
+    assert typed(seen) == typed(key.values)
+    assert dict(store.items()) == {value: store[value] for value in key.values} == expected
+    assert {record.key: record.value for record in scene.target.read()} == expected
+
+
+@cells(key=only(KEYS, "uuid", "date", "int"), detail=SELECTORS)
+def test_computed_key_without_a_format_is_text_with_a_warning(scene, warned, key, detail):
+    scene.fill(dataclass(key.type), key.values)
+    scene.declare_target(int, key.type)
+    seen, _ = keys_in_function(scene, detail)
+    assert seen == [msgspec.json.encode(value).decode() for value in key.values]
+    assert "format=" in "".join(warned.take())
+
+
+@cells(key=KEYS, detail=SELECTORS)
+def test_computed_key_that_no_function_gets_needs_no_format(scene, key, detail):
+    scene.fill(dataclass(key.type), key.values)
+    scene.declare_target(int, key.type)
+    scene.run_app(lambda app: app.stream(scene.source).group_by(detail).count("counts").to(scene.target))
+    assert {record.key: record.value for record in scene.target.read()} == dict.fromkeys(key.values, 1)
+
+
+@cells(
+    kind=UNIONS,
+    steps={
+        "source": lambda items: items,
+        "filter": lambda items: items.filter(lambda item: True),
+        "map": lambda items: items.map(lambda item: item),
+        "repartition": lambda items: items.repartition(2),
+    },
+)
+def test_tag_of_a_union_is_a_column(scene, kind, steps):
+    def build(app):
+        items = steps(app.stream(scene.source)).filter(col.type == tag)
+        items.group_by(col.type).aggregate("totals", sum_(col.detail))
+
+    model = kind(Decimal)
+    scene.fill(model, DECIMALS)
+    tag = msgspec.json.decode(next(scene.cluster.topic("items").read()).value)["type"]
+    scene.source.write(get_args(model.declared)[0](reason="late"), key="p")
+    assert dict(scene.run_app(build).store("totals").items()) == {tag: sum(DECIMALS)}
+    assert scene.sql("SELECT SUM(detail) FROM items WHERE type = ?", tag) == [(sum(DECIMALS),)]
