@@ -2,52 +2,115 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Iterable, Mapping
+from decimal import Decimal
+from functools import lru_cache
+from typing import Any, Final
 
 import msgspec
 
 from streamlog.files.column_types import SCHEMA_TYPES, converter, types_of
 from streamlog.files.json_records import BadLine
 from streamlog.record import Headers
-from streamlog.values.described_values import BINARY_FORMATS, from_text
+from streamlog.values.described_values import UNDECODABLE, from_text, readable
 from streamlog.values.descriptions import Encoding
-from streamlog.values.shapes import TypeShape, to_json
+from streamlog.values.fitting import Fitted, RowFitter
+from streamlog.values.keys import value_of
+from streamlog.values.shapes import Misfit, TypeShape, to_json
+
+_TEXT_KINDS: Final = {"string", "uuid", "bytes"}
+_decode_exactly: Final = msgspec.json.Decoder(float_hook=Decimal).decode
 
 
-def declared_encoder(
-    encoding: Encoding, is_key: bool, is_csv: bool
-) -> Callable[[bytes, Headers], bytes] | None:
-    """Return the function that writes a key or value as the program that declared the topic would."""
-    kinds = {field.name: field.shape.kind for field in encoding.shape.fields}
-    declared = {name: SCHEMA_TYPES[kind] for name, kind in kinds.items() if kind in SCHEMA_TYPES}
-    # The file may have 0 and 1.
-    booleans = {name: spec for name, spec in declared.items() if spec == "boolean"}
+class DeclaredInput:
+    """The conversion of input to the keys or the values of one declared topic."""
 
-    def convert(data: bytes, row_headers: Headers) -> bytes:
-        if is_csv:
-            types = types_of(row_headers)  # the file has no type for a column whose cells are all empty
-            data = typed_cells(
-                msgspec.json.decode(data),
-                declared | (types.specs if types else {}) | booleans,
-                encoding.shape,
-            )
+    def __init__(
+        self,
+        topic: str,
+        encoding: Encoding,
+        declarations: Iterable[Encoding | None],
+        *,
+        is_key: bool = False,
+        has_cells: bool = False,
+    ) -> None:
+        """Prepare the conversion. `encoding` is the merged `declarations`; see `RowFitter` for the rest."""
+        self._topic, self._encoding, self._is_key, self._has_cells = topic, encoding, is_key, has_cells
+        self._fitter = RowFitter(topic, declarations, is_key=is_key, has_cells=has_cells)
+        self._kind_of = lru_cache(4096)(self._declared_kind)
+
+    def fit(self, data: bytes, headers: Headers = ()) -> Fitted:
+        """Return input as the topic's class reads it. Raise ValueError if it cannot be converted without loss."""
+        if not self._fitter.is_typed:
+            return Fitted(self.unchecked(data, headers))
         try:
-            return from_text(data, encoding, is_key=is_key)
+            value = self._decoded(data, headers)
+        except (*UNDECODABLE, ArithmeticError) as error:
+            part = "key" if self._is_key else "value"
+            raise Misfit(f"topic {self._topic!r} cannot hold this {part}: {data[:60]!r}: {error}") from None
+        fitted = self._fitter.fit(value)
+        is_document = self._encoding.format == "json" and not (self._is_key or self._has_cells)
+        if is_document and fitted.data != data and fitted.data == to_json(value):
+            return Fitted(data, fitted.doubt)  # a document that fits keeps its spacing and escapes
+        return fitted
+
+    def unchecked(self, data: bytes, headers: Headers = ()) -> bytes:
+        """Return input in the declared format, whether or not the class can read it. Raises `BadLine`."""
+        encoding = self._encoding
+        if self._has_cells and (encoding.shape.fields or encoding.format == "msgpack"):
+            data = _without_empty_cells(self._typed(msgspec.json.decode(data), headers), encoding.shape)
+        try:
+            return from_text(data, encoding, is_key=self._is_key)
         except ValueError as error:
             raise BadLine(str(error)) from None
 
-    return convert if is_key or encoding.shape.fields or encoding.format in BINARY_FORMATS else None
+    def _decoded(self, data: bytes, headers: Headers) -> Any:
+        if self._encoding.format == "text":
+            return data.decode()
+        if self._encoding.format != "json" and not data.decode("latin-1").isprintable():
+            data = readable(data, self._encoding) or data  # a transform may have written the binary format
+        if self._is_key:
+            return value_of(data)
+        row = _decode_exactly(data)
+        return self._typed(row, headers) if self._has_cells and self._encoding.shape.kind == "record" else row
+
+    def _typed(self, row: Any, headers: Headers) -> dict[str, Any]:
+        """Parse the cells of a row in the file's spelling of numbers and dates."""
+        if not isinstance(row, dict):
+            raise BadLine("it is not an object")
+        types = types_of(headers)
+        inferred = types.specs if types else {}
+        for name, cell in row.items():
+            kind = self._kind_of(name)
+            # The file has no type for a column whose cells are all empty, and takes 0 and 1 for integers.
+            spec = "boolean" if kind == "boolean" else inferred.get(name) or SCHEMA_TYPES.get(kind)
+            row[name] = _typed_cell(cell, spec, kind)
+        return row
+
+    def _declared_kind(self, column: str) -> str:
+        """Return the kind of the field that a column fills, whose name may be in another letter case."""
+        kinds = {field.name: field.shape.kind for field in self._encoding.shape.fields}
+        similar = (name for name in kinds if name.upper() == column.upper())
+        name = column if column in kinds else next(similar, column)
+        kind, accepted = kinds.get(name, "any"), self._fitter.kinds_at([name]) - {"null"}
+        return accepted.pop() if kind == "any" and len(accepted) == 1 else kind
 
 
-def typed_cells(row: dict[str, Any], specs: dict[str, str], shape: TypeShape) -> bytes:
-    """Convert the cells of a CSV row to their inferred types, unless the schema wants their text or digits."""
-    strings = {field.name for field in shape.fields if field.shape.kind in ("string", "uuid", "bytes")}
-    exact = {field.name for field in shape.fields if field.shape.kind == "decimal"}
-    for name in (row.keys() & specs.keys()) - strings:
-        row[name] = converter(specs[name].replace("double", "decimal") if name in exact else specs[name])(
-            row[name]
-        )
-    # An empty cell leaves a field its default, since the field may not accept null.
+def typed_cells(row: dict[str, Any], specs: Mapping[str, str], shape: TypeShape) -> bytes:
+    """Convert the cells of a CSV row to JSON for a registered schema."""
+    kinds = {field.name: field.shape.kind for field in shape.fields}
+    typed = {name: _typed_cell(cell, specs.get(name), kinds.get(name)) for name, cell in row.items()}
+    return _without_empty_cells(typed, shape)
+
+
+def _typed_cell(cell: Any, spec: str | None, kind: str | None) -> Any:
+    """Convert a cell to its inferred type, unless the kind of its field needs its text or digits."""
+    if spec is None or kind in _TEXT_KINDS:
+        return cell
+    return converter(spec.replace("double", "decimal") if kind == "decimal" else spec)(cell)
+
+
+def _without_empty_cells(row: dict[str, Any], shape: TypeShape) -> bytes:
+    """Encode a row. An empty cell leaves a field its default, since the field may not accept null."""
     defaults = {field.name for field in shape.fields if field.default is not None}
     return to_json({name: cell for name, cell in row.items() if cell is not None or name not in defaults})

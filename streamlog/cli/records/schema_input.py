@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.cli.failures import CommandError, about
 from streamlog.errors import InvalidSchemaError, SerializationError
 from streamlog.files import content_of
@@ -18,7 +19,7 @@ from streamlog.files.json_records import BadLine
 from streamlog.record import Headers
 
 if TYPE_CHECKING:
-    pass
+    from streamlog.values.descriptions import Encoding
 
 TYPES: Final = ("AVRO", "PROTOBUF", "JSON")
 _AVRO_TYPES: Final = ("record", "enum", "fixed", "map", "int", "long", "float", "double", "bytes")
@@ -86,9 +87,38 @@ def _type_of(path: str, text: str) -> str:
     return "AVRO"
 
 
+def _declared_encoder(
+    cluster: Any, arguments: argparse.Namespace, encoding: Encoding, is_key: bool
+) -> Encode | None:
+    """Return the conversion to a declaration. Unlike a source, the command writes rows that do not fit."""
+    from streamlog.client.cluster.descriptions import declarations_of
+    from streamlog.files.declared_input import DeclaredInput
+    from streamlog.values.described_values import BINARY_FORMATS
+
+    if not (is_key or encoding.shape.fields or encoding.format in BINARY_FORMATS):
+        return None
+    topic = arguments.topic
+    if is_key or arguments.format != "csv":
+        return DeclaredInput(topic, encoding, (), is_key=is_key).unchecked
+    rows = DeclaredInput(
+        topic, encoding, [one.value for one in declarations_of(cluster, topic)], has_cells=True
+    )
+
+    def convert(data: bytes, row_headers: Headers) -> bytes:
+        try:
+            data, doubt = rows.fit(data, row_headers)
+        except ValueError as error:
+            data, doubt = rows.unchecked(data, row_headers), str(error)
+        if doubt:
+            pitfalls.warn("row-may-not-fit", f"topic {topic!r}", doubt)
+        return data
+
+    return convert
+
+
 def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode | None:
     """Return the function that converts a key or value, as an option or a declaration asks. It raises BadLine."""
-    from streamlog.files.declared_input import declared_encoder, typed_cells
+    from streamlog.files.declared_input import typed_cells
 
     given = arguments.key_schema if is_key else arguments.schema
     if given is None:
@@ -98,11 +128,7 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
         holds = None if arguments.raw else declaration_of(cluster, arguments.topic)
         encoding = None if holds is None else holds.key if is_key else holds.value
         if encoding is None or encoding.format != "schema":
-            return (
-                None
-                if encoding is None
-                else declared_encoder(encoding, is_key, arguments.format == "csv" and not is_key)
-            )
+            return None if encoding is None else _declared_encoder(cluster, arguments, encoding, is_key)
     subject, version = f"{arguments.topic}-{'key' if is_key else 'value'}", "latest"
     if given and (Path(given).is_file() or given.endswith((".avsc", ".json"))):
         try:

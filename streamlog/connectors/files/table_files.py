@@ -27,9 +27,10 @@ from streamlog.connectors.files.file_reader import Segment
 from streamlog.connectors.files.file_source import QUIET_MS, FileSource
 from streamlog.connectors.running.connector import IS_STOPPING
 from streamlog.connectors.running.destination import Destination
+from streamlog.connectors.running.refusals import Refusal
 from streamlog.connectors.running.row_descriptions import described_files, file_of
 from streamlog.connectors.running.source import Batch
-from streamlog.errors import ConfigError, ConnectorError, StreamlogError
+from streamlog.errors import ConfigError, ConnectorError, SerializationError, StreamlogError
 from streamlog.files.column_types import HEADER, NATIVE_HEADER
 from streamlog.files.documents import is_json
 from streamlog.record import Record
@@ -81,18 +82,15 @@ class TableFiles(FileSource):
             pitfalls.warn("file-not-read", subject, "the topic keeps its rows", count=0)
             return
         earlier, numbers = self._topic_rows(destination), count(1)
-        declared = destination.declared_rows(destination.topic)
+        destination.refresh_declarations()
+        misfits: list[Refusal] = []
         keys: set[bytes] = set()
         with TemporaryFile() as spool:
             sizes = []
             for file in sorted(listing.files, key=lambda file: file.path):
                 try:
                     for rows in self._file_rows(file, numbers):
-                        stored = (
-                            rows
-                            if declared is None
-                            else [declared.convert(row, self.has_cells) for row in rows]
-                        )
+                        stored = self._converted(destination, rows, misfits)
                         if changed := list(_changed(stored, earlier, keys)):
                             sizes.append(spool.write(msgspec.msgpack.encode(changed)))
                 except (OSError, StreamlogError, ValueError, RecursionError) as error:
@@ -102,6 +100,13 @@ class TableFiles(FileSource):
             if Listing(self._paths, self._hidden).files != listing.files:
                 return
             destination.describe(destination.topic, described_files(self._options.key, is_table=True))
+            if destination.misfits is not None:
+                destination.misfits += misfits
+            if misfits and not keys:  # no row fits, so this is not an export of the table
+                return
+            # A rejected row keeps its earlier version.
+            rejected_keys = [Record(key=row.key) for row, _ in misfits]
+            keys.update(row.key for row in self._converted(destination, rejected_keys, []))
             deleted = [key for key in earlier if key not in keys]
             for start in range(0, len(deleted), TOMBSTONES_MAX):
                 yield [
@@ -111,6 +116,23 @@ class TableFiles(FileSource):
             spool.seek(0)
             for size in sizes:
                 yield msgspec.msgpack.decode(spool.read(size), type=list[Record[bytes | None, bytes | None]])
+
+    def _converted(
+        self, destination: Destination, rows: list[Record], misfits: list[Refusal]
+    ) -> list[Record]:
+        """Convert rows for a declared topic. Add those that do not fit to `misfits`, if they may be skipped."""
+        declared = destination.declared_rows(destination.topic)
+        if declared is None:
+            return rows
+        converted = []
+        for row in rows:
+            try:
+                converted.append(declared.convert(row, self.has_cells))
+            except SerializationError as error:
+                if destination.misfits is None:
+                    raise
+                misfits.append((row, error))
+        return converted
 
     def _topic_rows(self, destination: Destination) -> dict[bytes, bytes]:
         """Return a digest of the topic's current row for each key. Raise if it has records that are not such rows."""

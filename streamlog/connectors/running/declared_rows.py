@@ -1,52 +1,111 @@
-"""Convert the rows of a built-in source, so that the classes of a declared topic can read them."""
+"""Convert the rows of a built-in source, so that the classes of a declared topic can read them.
+
+A row that does not fit is rejected. A connector that began before rows were checked writes it as it always has,
+with a warning, and keeps the spelling of its keys.
+"""
 
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.errors import SerializationError
 from streamlog.files.change_headers import is_change, is_truncation
 from streamlog.files.column_types import HEADER, NATIVE_HEADER, types_of
-from streamlog.files.declared_input import declared_encoder
+from streamlog.files.declared_input import DeclaredInput
 from streamlog.files.json_paths import fields_of, scalar
-from streamlog.record import Record
+from streamlog.record import Headers, Record
 from streamlog.values.described_values import UNDECODABLE, decoder_of
-from streamlog.values.descriptions import Encoding, type_name
+from streamlog.values.descriptions import Description, Encoding, type_name
 
 
 class DeclaredRows:
-    """The conversion to one declaration's key and value."""
+    """The conversion to the declared keys and values of one topic.
 
-    def __init__(self, key: Encoding, value: Encoding) -> None:
-        self._encode_key = declared_encoder(key, is_key=True, is_csv=False)
-        self._encode_cells = declared_encoder(value, is_key=False, is_csv=True)
-        self._encode_json = declared_encoder(value, is_key=False, is_csv=False)
+    Attributes:
+        holds_rows: Whether the declared values can have fields, unlike text or bytes.
+    """
+
+    def __init__(
+        self, topic: str, key: Encoding, value: Encoding, declarations: list[Description], is_checked: bool
+    ) -> None:
+        self.declarations, self._topic, self._is_checked = declarations, topic, is_checked
+        self.holds_rows = value.format in ("json", "msgpack")
+        values = [one.value for one in declarations]
+        self._keys = DeclaredInput(topic, key, [one.key for one in declarations], is_key=True)
+        self._cells = DeclaredInput(topic, value, values, has_cells=True)
+        self._documents = DeclaredInput(topic, value, values)
         self._fields, self._decode = value.shape.fields, decoder_of(value)
-        self._has_plain_keys = key.format in ("text", "int64")
-        self._booleans = {field.name for field in value.shape.fields if field.shape.kind == "boolean"}
+        self._keeps_types = not self._fields and value.format != "msgpack"
+        self._has_plain_keys = self.holds_rows and key.format in ("text", "int64")
+        self._has_scalar_keys = key.shape.kind not in ("any", "string", "bytes", "record", "map")
 
     def convert(self, record: Record, has_cells: bool) -> Record:
         """Return a record in the declared formats. Raise SerializationError if it does not fit them.
 
         `has_cells` says that its fields are text, as in a CSV file.
         """
-        if is_truncation(record.headers):
+        key, value, headers = record.key, record.value, record.headers
+        if is_truncation(headers):
             return record
+        values = self._cells if has_cells else self._documents
         try:
-            key, value = self._key(record), self._value(record, has_cells)
-            if value is not None and self._fields and self._decode is not None:
-                self._check(self._decode(value))
+            key = None if key is None else self._key(key, is_change(headers))
+            value = None if value is None else self._value(values, value, headers)
         except UNDECODABLE as error:
             raise SerializationError(f"a row does not fit the topic's declaration: {error}") from None
-        headers = tuple(header for header in record.headers if header[0] not in (HEADER, NATIVE_HEADER))
-        return replace(record, key=key, value=value, headers=headers if self._encode_json else record.headers)
+        if not self._keeps_types:
+            headers = tuple(header for header in headers if header[0] not in (HEADER, NATIVE_HEADER))
+        return replace(record, key=key, value=value, headers=headers)
 
-    def _check(self, row: Any) -> None:
-        """Raise ValueError for a missing column, or for text in place of a number or a boolean."""
+    def _key(self, key: bytes, has_columns: bool) -> bytes:
+        column = key
+        if has_columns and (self._has_plain_keys or self._has_scalar_keys):
+            with suppress(ValueError, msgspec.DecodeError):  # unless the key is an object with one column
+                [cell] = fields_of(key).values()
+                column = str(scalar(cell)).encode()
+        fitted, doubt = self._fit(self._keys, column, ())
+        if fitted is not None and self._is_checked:
+            key = fitted
+        elif self.holds_rows:
+            key = self._keys.unchecked(column if self._has_plain_keys else key)
+        if doubt or key != fitted:
+            self._warn(
+                doubt or f"the connector keeps the key {key!r:.60}, which the class writes as {fitted!r:.60}"
+            )
+        return key
+
+    def _value(self, values: DeclaredInput, value: bytes, headers: Headers) -> bytes:
+        fitted, doubt = self._fit(values, value, headers)
+        if fitted is None:
+            fitted = (
+                values.unchecked(self._with_booleans(value, headers), headers) if self.holds_rows else value
+            )
+        if doubt:
+            self._check_columns(fitted)
+            self._warn(doubt)
+        return fitted
+
+    def _fit(self, part: DeclaredInput, data: bytes, headers: Headers) -> tuple[bytes | None, str | None]:
+        """Return the converted data and any doubt. If it does not fit, an unchecked connector gets only the reason."""
+        try:
+            return part.fit(data, headers)
+        except UNDECODABLE as error:
+            if self._is_checked:
+                raise
+            return None, str(error)
+
+    def _warn(self, doubt: str) -> None:
+        pitfalls.warn("row-may-not-fit", f"topic {self._topic!r}", doubt)
+
+    def _check_columns(self, value: bytes) -> None:
+        """Raise ValueError for the faults that every connector rejects: a missing column, or text for a number."""
+        if not self._fields or self._decode is None:
+            return
+        row = self._decode(value)
         if not isinstance(row, dict):
             raise ValueError("it is not an object")
         for field in self._fields:
@@ -57,21 +116,15 @@ class DeclaredRows:
                     f"{field.name!r} is {row[field.name]!r:.40}, but its type is {type_name(field.shape)}"
                 )
 
-    def _key(self, record: Record) -> bytes | None:
-        key = record.key
-        if key and self._has_plain_keys and is_change(record.headers):
-            with suppress(ValueError, msgspec.DecodeError):  # unless the key is an object with one column
-                [column] = fields_of(key).values()
-                key = str(scalar(column)).encode()
-        return key if key is None or self._encode_key is None else self._encode_key(key, ())
-
-    def _value(self, record: Record, has_cells: bool) -> bytes | None:
-        value, types = record.value, types_of(record.headers)
-        # SQLite and MySQL store booleans as 0 and 1.
-        if value is not None and types and types.is_native and self._booleans:
-            row = fields_of(value)
-            numbers = {name: bytes(row[name]) for name in self._booleans & row.keys()}
-            booleans = {name: number == b"1" for name, number in numbers.items() if number in (b"0", b"1")}
-            value = msgspec.json.encode({**row, **booleans})
-        encode = self._encode_cells if has_cells else self._encode_json
-        return value if value is None or encode is None else encode(value, record.headers)
+    def _with_booleans(self, value: bytes, headers: Headers) -> bytes:
+        """Convert 0 and 1, as which SQLite and MySQL store booleans, in a row that does not fit otherwise."""
+        types, names = (
+            types_of(headers),
+            {field.name for field in self._fields if field.shape.kind == "boolean"},
+        )
+        if not (types and types.is_native and names):
+            return value
+        row = fields_of(value)
+        numbers = {name: bytes(row[name]) for name in names & row.keys()}
+        booleans = {name: number == b"1" for name, number in numbers.items() if number in (b"0", b"1")}
+        return msgspec.json.encode({**row, **booleans})

@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import declaration_of, describe, descriptions_of
+from streamlog.client.cluster.descriptions import declaration_of, declarations_of, describe, descriptions_of
 from streamlog.client.cluster.newest_record import newest_record
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.declared_rows import DeclaredRows
@@ -28,6 +28,7 @@ from streamlog.values.descriptions import Description, Encoding
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.record import Record
 
 TABLE_TOPIC: Final = {"retention.ms": "-1"}
 """The `topic_config` of a source of table rows. Compaction would reject rows without keys, and remove history."""
@@ -50,13 +51,23 @@ class Destination:
         topic: The connector's topic, which is only a prefix if the source names its topics.
         identity: The ID after which the source names external state; see `positions.identity_of`.
         is_transformed: Whether a user's function may change the records, so that the source cannot describe them.
+        is_checked: Whether rows that a declared class cannot read are rejected; see `positions.CHECKED`.
+        misfits: The rows that a source which converts them itself has rejected since its last batch. It is None
+            unless the error policy skips such rows.
     """
 
     def __init__(
-        self, cluster: Cluster, connector: str, topic: str, identity: str, is_transformed: bool
+        self,
+        cluster: Cluster,
+        connector: str,
+        topic: str,
+        identity: str,
+        is_transformed: bool,
+        is_checked: bool = True,
     ) -> None:
         self.cluster, self.connector, self.topic, self.identity = cluster, connector, topic, identity
-        self.is_transformed = is_transformed
+        self.is_transformed, self.is_checked = is_transformed, is_checked
+        self.misfits: list[tuple[Record, Exception]] | None = None
         self._described: dict[str, Description | None] = {}
         """The latest argument of `describe` for each topic ID."""
         self._declared: dict[str, DeclaredRows | None] = {}
@@ -66,14 +77,34 @@ class Destination:
         if topic not in self._declared:
             self._declared[topic], declared = None, declaration_of(self.cluster, topic)
             if declared and declared.key and declared.value:
-                if declared.value.format in ("json", "msgpack"):
-                    self._declared[topic] = DeclaredRows(declared.key, declared.value)
-                elif declared.value.format == "schema" and not self.is_transformed:
+                if declared.value.format == "schema" and not self.is_transformed:
                     raise ConnectorError(
                         f"topic {topic!r} is declared with a registered schema, which sources do not write; use "
                         "`streamlog produce` or another topic"
                     )
+                if declared.value.format != "schema" and {declared.key.format, declared.value.format} != {
+                    "bytes"
+                }:
+                    declarations = declarations_of(self.cluster, topic)
+                    self._declared[topic] = DeclaredRows(
+                        topic, declared.key, declared.value, declarations, self.is_checked
+                    )
         return self._declared[topic]
+
+    def refresh_declarations(self) -> bool:
+        """Discard the conversions of topics that were declared again, and return whether there were any."""
+        outdated = [
+            topic
+            for topic, rows in self._declared.items()
+            if rows and rows.declarations != declarations_of(self.cluster, topic)
+        ]
+        for topic in outdated:
+            del self._declared[topic]
+        return bool(outdated)
+
+    def _holds_declared_rows(self, topic: str) -> bool:
+        rows = self.declared_rows(topic)
+        return rows is not None and rows.holds_rows
 
     def open_table(self, name: str) -> str:
         """Create or check a topic that must keep all rows of a table, and return its ID."""
@@ -102,7 +133,7 @@ class Destination:
         if (topic_id, rows) in self._described.items():
             return
         stored = descriptions_of(self.cluster, topic)
-        if rows is not None and self.declared_rows(topic):
+        if rows is not None and self._holds_declared_rows(topic):
             self._store(topic, replace(rows, key=None, value=None), stored, deletes_old_keys)
         elif rows is not None:
             self._store(topic, rows, stored, deletes_old_keys)
@@ -112,7 +143,7 @@ class Destination:
 
     def written_columns(self) -> set[str]:
         """Return the fields of the topic's newest row, or none if they may not be the columns of the source."""
-        if self.is_transformed or self.declared_rows(self.topic):
+        if self.is_transformed or self._holds_declared_rows(self.topic):
             return set()
         is_only_source = sum(bool(one.source) for one in descriptions_of(self.cluster, self.topic)) == 1
         if is_only_source and (record := newest_record(self.cluster, self.topic)) is not None:

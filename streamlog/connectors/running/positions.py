@@ -37,6 +37,9 @@ TOPIC: Final = "connect-offsets"
 OF_ANY_TOPIC: Final = ""
 """The topic ID assumed for legacy keys, which have none. The source's first topic adopts the position."""
 IDENTITY: Final = "identity"
+CHECKED: Final = "streamlog.checked"
+"""A hidden field of a built-in source's position. Without it, the source began in a release that did not check its
+rows against a declared class, so that check must not stop it."""
 
 POLL_MS: Final = 50
 WARN_AFTER_POLLS: Final = 40
@@ -196,13 +199,16 @@ def identity_of(cluster: Cluster, stored: Mapping[tuple[str, str], Mapping[str, 
 
 
 def _decoded(fields: Mapping[str, bytes]) -> dict[str, Any]:
-    return {field: msgspec.json.decode(value) for field, value in fields.items()}
+    return {field: msgspec.json.decode(value) for field, value in fields.items() if field != CHECKED}
 
 
 class Positions:
     """The stored position of one source for one destination topic."""
 
-    def __init__(self, cluster: Cluster, name: str, topic: str) -> None:
+    def __init__(self, cluster: Cluster, name: str, topic: str, is_built_in: bool = False) -> None:
+        self._is_built_in = is_built_in
+        self.is_checked = False
+        """Whether the position has the field `CHECKED`, or will be stored with it."""
         self._cluster = cluster
         self._name = name
         self._topic = topic
@@ -222,6 +228,8 @@ class Positions:
         self.identity = identity_of(self._cluster, found, self._name)
         self._fields = found.get((self._name, self._topic_id), {})
         self._taken_over = found.get((self._name, OF_ANY_TOPIC), {})
+        is_new = not (self._fields or self._taken_over)
+        self.is_checked = CHECKED in self._fields or (is_new and self._is_built_in)
         return _decoded(self._fields or self._taken_over) or None
 
     def changes(self, position: Position | None) -> dict[bytes, bytes | None]:
@@ -234,6 +242,8 @@ class Positions:
             }
         else:
             fields = {**dict.fromkeys(self._fields), **dict(self._encoded(position))}
+        if self.is_checked and position:
+            fields[CHECKED] = b"true"
         self._pending = {field: value for field, value in fields.items() if self._fields.get(field) != value}
         return {
             **{msgspec.json.encode([self._name, field]): None for field in self._taken_over},

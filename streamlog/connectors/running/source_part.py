@@ -63,7 +63,7 @@ class SourcePart:
         self.source = as_source(source)
         self._reporter = self.source.reporter
         self._refusals = refusals
-        self._positions = Positions(cluster, name, topic)
+        self._positions = Positions(cluster, name, topic, is_built_in=isinstance(source, Source))
         self._batches: Iterator[Batch] | None = None
         self._originals: dict[int, Record] = {}
         """The source's record for each transformed record of the current batch, by `id`."""
@@ -79,8 +79,13 @@ class SourcePart:
     def start(self) -> None:
         """Read the stored position and pass it to the source."""
         position = self._read_position()
-        identity, is_transformed = self._positions.identity, self._is_transformed
-        self.source.attach(Destination(self._cluster, self._name, self._topic, identity, is_transformed))
+        identity, is_checked = self._positions.identity, self._positions.is_checked
+        destination = Destination(
+            self._cluster, self._name, self._topic, identity, self._is_transformed, is_checked
+        )
+        if not self._refusals.policy.stops(SerializationError("a row does not fit")):
+            destination.misfits = []
+        self.source.attach(destination)
         self._batches = iter(self.source(position))
 
     def replace_position(self, position: Position | None) -> None:
@@ -137,6 +142,8 @@ class SourcePart:
             refused = [(_as_letter(self._typed, record), error) for record, error in refused]
         elif self.source.needs_conversion and self.source.destination is not None:
             records = self._converted(self.source.destination, records, refused)
+        elif (destination := self.source.destination) and destination.misfits:
+            refused, destination.misfits = refused + destination.misfits, []
         self._refusals.check(refused, TRANSFORMATION)
         changes = self._positions.changes(position)
         if not (records or refused or changes):
@@ -163,14 +170,17 @@ class SourcePart:
         topics = {record.topic for record in records} if names_topics else {self._topic}
         if not any(map(destination.declared_rows, topics)):
             return records
-        converted, originals = [], {}
+        converted, originals, misfits = [], {}, list[Refusal]()
         for record in records:
             rows = destination.declared_rows(record.topic if names_topics else self._topic)
             try:
                 converted.append(record if rows is None else rows.convert(record, self.source.has_cells))
                 originals[id(converted[-1])] = self._originals.get(id(record), record)
             except SerializationError as error:
-                refused.append((record, error))
+                misfits.append((record, error))
+        if misfits and destination.refresh_declarations():  # a newer class may read them
+            return self._converted(destination, records, refused)
+        refused += misfits
         self._originals = originals
         return converted
 

@@ -22,5 +22,12 @@ class Correction(NamedTuple):
 CORRECTIONS: dict[str, list[Correction]] = {"f7d9e60a": []}
 """By release."""
 
-NEW_WARNINGS: dict[str, dict[str, str]] = {"f7d9e60a": {}}
+NEW_WARNINGS: dict[str, dict[str, str]] = {
+    "f7d9e60a": {
+        **{
+            f"sources/stored/warning row-may-not-fit for topic 'declared_{name}'": "a row lacks a required price"
+            for name in ("csv", "jsonl", "keyed", "query", "tables")
+        },
+    }
+}
 """By release: the `PROGRAM/DIRECTORY/RESULT` of each warning that it lacked, and the reason."""

@@ -1,0 +1,178 @@
+"""Sources convert what people save to a topic's class, and reject the rest under their error policy."""
+
+import json
+from dataclasses import make_dataclass
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from enum import Enum, IntEnum
+from pathlib import Path
+from uuid import UUID
+
+import pyarrow.parquet
+import pydantic
+import pytest
+
+import streamlog
+from streamlog import connectors, pitfalls
+from streamlog.cli import main
+from streamlog.connectors.resetting import clear_fields
+from streamlog.connectors.running.positions import CHECKED
+from streamlog.errors import ConnectorError
+from tests.promises.archives import execute
+from tests.waiting import until
+
+Size, Floor = Enum("Size", {"LARGE": "large"}), IntEnum("Floor", {"FIRST": 1})
+Line = make_dataclass("Line", [("price", Decimal)])
+CELLS = {
+    "note": (str, "", ""),
+    "code": (str, "1,50", "1,50"),
+    "room": (int | None, "", None),
+    "seats": (int, "3,0", 3),
+    "price": (Decimal, "1.234,50", Decimal("1234.50")),
+    "arrived": (datetime, "31.01.2026", datetime(2026, 1, 31)),
+    "due": (date, "2026-01-31 00:00:00", date(2026, 1, 31)),
+    "wait": (timedelta, "PT300S", timedelta(minutes=5)),
+    "paid": (bool, "1", True),
+    "floor": (Floor, "1", Floor.FIRST),
+    "lines": (list[Line], '"[{""price"": 9.5}]"', [Line(Decimal("9.5"))]),
+}
+"""The type of each field, a cell of a German CSV file, and its value."""
+KINDS = {
+    "dataclass": lambda **types: make_dataclass("Item", types.items()),
+    "pydantic": lambda **types: pydantic.create_model(
+        "Item", **{name: (one, ...) for name, one in types.items()}
+    ),
+}
+SOURCES = {
+    "csv": lambda: connectors.files("in.csv", format="csv", key="id"),
+    "replace": lambda: connectors.files("in.csv", format="csv", key="id", replace=True),
+    "json": lambda: connectors.files("in.jsonl", format="json", key="id"),
+    "parquet": lambda: connectors.files("in.parquet", key="id"),
+    "tables": lambda: connectors.tables("sqlite:///in.db", "t"),
+    "query": lambda: connectors.query("sqlite:///in.db", "t", settle_ms=0),
+}
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with streamlog.open("streamlog-data", shared=True, sync="off") as cluster:
+        yield cluster
+
+
+def save(*rows):
+    """Write rows of an ID and a value for each kind of source."""
+    objects = [{"id": key, "X": value} for key, value in rows]
+    Path("in.csv").write_text("id,X\n" + "".join(f"{key},{value or ''}\n" for key, value in rows))
+    Path("in.jsonl").write_text("".join(json.dumps(row) + "\n" for row in objects))
+    pyarrow.parquet.write_table(pyarrow.Table.from_pylist(objects), "in.parquet")
+    execute("in.db", "CREATE TABLE IF NOT EXISTS t (id PRIMARY KEY, X)")
+    execute("in.db", f"REPLACE INTO t VALUES {', '.join(map(str, rows))}".replace("None", "NULL"))
+
+
+def copy(cluster, source, **options):
+    with connectors.Worker(cluster) as worker:
+        worker.source("import", source, to="t", **options)
+        worker.run(stop_at_end=True)
+
+
+def declare(cluster, field_type, key=int):
+    return cluster.declare_topic(
+        "t", key=key, value=KINDS["dataclass"](x=field_type), table=True, partitions=2
+    )
+
+
+def current(topic):
+    return {record.key: record.value and record.value.x for record in topic.read()}
+
+
+@pytest.mark.parametrize("is_command", [False, True])
+@pytest.mark.parametrize("kind", KINDS)
+def test_cells_are_converted_whatever_the_case_of_the_header(cluster, kind, is_command):
+    model = KINDS[kind](**{name: cell[0] for name, cell in CELLS.items()})
+    topic = cluster.declare_topic("t", value=model, partitions=2)
+    Path("in.csv").write_text(f"{';'.join(CELLS).title()}\n{';'.join(cell[1] for cell in CELLS.values())}\n")
+    if is_command:
+        assert main(["produce", "t", "in.csv", "--format", "csv", "--sync", "off"]) == 0
+    else:
+        copy(cluster, connectors.files("in.csv", format="csv"))
+    assert [record.value for record in topic.read()] == [
+        model(**{name: cell[2] for name, cell in CELLS.items()})
+    ]
+    assert pitfalls.take() == []
+
+
+@pytest.mark.parametrize("source", SOURCES)
+def test_unreadable_rows_are_dead_letters_in_every_run(cluster, source):
+    topic = declare(cluster, int)
+    for rows in [(1, 3.0)], [(1, 3.0), (2, 4.5), (3, None), (4, 5.0)]:
+        save(*rows)
+        copy(cluster, SOURCES[source](), errors_deadletterqueue_topic_name="letters")
+    assert current(topic) == {1: 3, 4: 5}
+    assert len(list(cluster.topic("letters").read())) == 2
+
+
+def test_error_names_the_topic_field_and_value(cluster):
+    topic = declare(cluster, Size)
+    save((1, "huge"))
+    with pytest.raises(ConnectorError, match=r"topic 't'.*field 'x'.*'huge'"):
+        copy(cluster, SOURCES["csv"]())
+    assert current(topic) == {}
+
+
+@pytest.mark.parametrize("source", ["json", "tables"])
+@pytest.mark.parametrize(
+    ("key_format", "text", "key", "value_format"),
+    [
+        (int, "7.0", 7, bytes),
+        ("int64", "7", 7, "json"),
+        (UUID, UUID(int=255).hex.upper(), UUID(int=255), str),
+        (date, "2026-01-05 00:00:00", date(2026, 1, 5), "json"),
+        (Size, "large", Size.LARGE, "msgpack"),
+    ],
+)
+def test_keys_are_converted_or_rejected(cluster, source, key_format, text, key, value_format):
+    topic = cluster.declare_topic("t", key=key_format, value=value_format, table=True, partitions=2)
+    save((text, 1), ("unknown!", 2))
+    copy(cluster, SOURCES[source](), errors_deadletterqueue_topic_name="letters")
+    assert [record.key for record in topic.read()] == [key]
+    topic.write(None, key=key)
+    assert len({(record.partition, record.key) for record in cluster.topic("t").read()}) == 1
+    assert len(list(cluster.topic("letters").read())) == 1
+
+
+def test_earlier_connector_keeps_its_rows_and_keys_until_it_is_reset(cluster):
+    cluster.declare_topic("t", key=int, value=KINDS["dataclass"](X=int), partitions=2)
+    save(("1", 1))
+    copy(cluster, SOURCES["json"]())
+    clear_fields(cluster, "import", "t", [CHECKED])
+    rows = [("1", 1), ("2.0", 2), ("3", None)]
+    for count in (2, 3):
+        save(*rows[:count])
+        copy(cluster, SOURCES["json"]())
+        assert [message.endswith("[row-may-not-fit]") for message in pitfalls.take()] == [True]
+    assert sorted(record.key for record in cluster.topic("t").read()) == [b"1", b"2.0", b"3"]
+    cluster.connectors.reset("import")
+    with pytest.raises(ConnectorError, match="field 'X'"):
+        copy(cluster, SOURCES["json"]())
+
+
+def test_running_source_follows_a_wider_class(cluster):
+    declare(cluster, int)
+    save((1, 1))
+    with connectors.Worker(cluster) as worker:
+        worker.source("import", SOURCES["query"](), to="t")
+        until(lambda: worker.copied == 1)
+        topic = declare(cluster, int | None)
+        save((2, None))
+        worker.run(stop_at_end=True)
+    assert current(topic) == {1: 1, 2: None}
+
+
+@pytest.mark.parametrize(("tolerance", "rows"), [(None, {1: 1, 2: 2, 3: 3}), ("all", {1: 7, 2: 2, 3: None})])
+def test_replace_keeps_the_earlier_version_of_a_rejected_row(cluster, tolerance, rows):
+    topic = declare(cluster, int)
+    for export in [(1, 1), (2, 2), (3, 3)], [(1, 7), (2, 2.5)], [(9, 0.5)]:
+        save(*export)
+        copy(cluster, SOURCES["replace"](), errors_tolerance=tolerance)
+    assert current(topic) == rows
