@@ -11,7 +11,11 @@ from streamlog.aio.missing_await import NeedsAsyncFor, NeedsAsyncWith
 from streamlog.aio.waiting import Workers
 from streamlog.client.consuming.commits import checked_offsets
 from streamlog.client.consuming.consumer import Consumer as BlockingConsumer
-from streamlog.client.consuming.offsets import Partitions, checked_partitions
+from streamlog.client.consuming.offsets import (
+    PartitionLike,
+    Partitions,
+    listed_partitions,
+)
 from streamlog.client.handles import TopicList
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import milliseconds
@@ -150,13 +154,13 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
 
         Args:
             partitions: One partition or an iterable of partitions, each given as a `TopicPartition` or a
-                `(topic, number)` tuple.
+                `(topic, number)` tuple. A declared topic in a tuple brings its formats.
 
         Raises:
             UnknownTopicOrPartitionError: A topic or partition does not exist.
             IllegalStateError: The consumer is subscribed to topics. Call `unsubscribe()` first.
         """
-        listed = checked_partitions(partitions)
+        listed = listed_partitions(partitions)
         await self._calls.run(lambda consumer: consumer.assign(listed))
 
     async def subscribe(
@@ -220,7 +224,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
 
     # -- positions -------------------------------------------------------------------------------------------
 
-    async def seek(self, partition: TopicPartition | tuple[str, int], offset: int) -> None:
+    async def seek(self, partition: PartitionLike, offset: int) -> None:
         """Set the offset of the next record to read from a partition.
 
         As in Kafka, the offset is checked against the log at the next poll. If it is out of range,
@@ -258,9 +262,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
         """
         await self._calls.run(lambda consumer: consumer.seek_to_end(partitions))
 
-    async def seek_to_timestamp(
-        self, partition: TopicPartition | tuple[str, int], ms: int | datetime
-    ) -> None:
+    async def seek_to_timestamp(self, partition: PartitionLike, ms: int | datetime) -> None:
         """Seek to the first record whose timestamp is at least `ms`, or to the end if there is none.
 
         Args:
@@ -273,7 +275,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
         """
         await self._calls.run(lambda consumer: consumer.seek_to_timestamp(partition, ms))
 
-    async def position(self, partition: TopicPartition | tuple[str, int]) -> int:
+    async def position(self, partition: PartitionLike) -> int:
         """Return the consumer's position in a partition.
 
         If the partition has not been read yet, its position comes from the committed offset or from
@@ -292,7 +294,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
         """
         return await self._calls.run(lambda consumer: consumer.position(partition))
 
-    async def committed(self, partition: TopicPartition | tuple[str, int]) -> int | None:
+    async def committed(self, partition: PartitionLike) -> int | None:
         """Return the group's committed offset for a partition.
 
         Args:
@@ -303,7 +305,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
         """
         return await self._calls.run(lambda consumer: consumer.committed(partition))
 
-    async def committed_metadata(self, partition: TopicPartition | tuple[str, int]) -> str:
+    async def committed_metadata(self, partition: PartitionLike) -> str:
         """Return the metadata string that was committed with a partition's offset.
 
         Args:
@@ -360,7 +362,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
         """
         return await self._calls.run(lambda consumer: consumer.offsets_for_times(times))
 
-    async def lag(self, partition: TopicPartition | tuple[str, int]) -> int:
+    async def lag(self, partition: PartitionLike) -> int:
         """Return how far the consumer is behind the end of a partition.
 
         Args:
@@ -374,7 +376,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
         """
         return await self._calls.run(lambda consumer: consumer.lag(partition))
 
-    async def pause(self, *partitions: TopicPartition | tuple[str, int]) -> None:
+    async def pause(self, *partitions: PartitionLike) -> None:
         """Stop returning records from the given partitions until they are resumed.
 
         The consumer stays in its group and keeps the records that it has already fetched.
@@ -387,7 +389,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
         """
         await self._calls.run(lambda consumer: consumer.pause(*partitions))
 
-    async def resume(self, *partitions: TopicPartition | tuple[str, int]) -> None:
+    async def resume(self, *partitions: PartitionLike) -> None:
         """Resume reading partitions that were paused with `pause()`.
 
         Args:

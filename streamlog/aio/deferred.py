@@ -148,7 +148,7 @@ class SendingColumns(SendingMany):
     _how_to_await = "`sent = await producer.send_columns(...)`"
 
     def __init__(
-        self, topic: str, columns: tuple[Any, ...], partition: int | None, *, is_checked: bool
+        self, topic: str | Handle, columns: tuple[Any, ...], partition: int | None, *, is_checked: bool
     ) -> None:
         """Store the arguments of `send_columns`, which cannot be validated until the topic exists."""
         super().__init__(topic, [])
@@ -162,6 +162,7 @@ class SendingColumns(SendingMany):
         backend = producer._backend
         buffer = backend.buffer_of(self.topic)
         records = self._outgoing = checked_outgoing(buffer, *self._columns, is_repeated=self._is_checked)
+        producer._serializer.check_bytes(self.destination, records)
         self._count = len(records.values)
         step = max(1, PORTION_BYTES_MAX * self._count // max(1, records.size_bytes()))
         portions: list[SentMany] = []

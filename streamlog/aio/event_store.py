@@ -6,12 +6,13 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
 from typing_extensions import TypeVar
 
 from streamlog.aio.waiting import WAITING_THREADS_MAX, Workers
+from streamlog.client.handles import Handle, formats_of
 
 if TYPE_CHECKING:
     from streamlog.client.events import event_store
@@ -26,7 +27,7 @@ _appending: Final[WeakKeyDictionary[Workers, asyncio.Semaphore]] = WeakKeyDictio
 """The limit on each cluster's appends. They may wait for a transaction, which needs a thread of the same pool to end."""
 
 
-class EventStore(Generic[K, V]):
+class EventStore(Handle[K, V]):
     """The asyncio version of `streamlog.EventStore`, with the same arguments and errors.
 
     Get one with `await cluster.event_store(...)`.
@@ -36,7 +37,7 @@ class EventStore(Generic[K, V]):
     """
 
     def __init__(self, workers: Workers, blocking: event_store.EventStore[K, V]) -> None:
-        self.name = blocking.name
+        super().__init__(blocking.name, formats_of(blocking))
         self._workers, self._blocking = workers, blocking
         self._appending = _appending.setdefault(workers, asyncio.Semaphore(WAITING_THREADS_MAX // 2))
 

@@ -288,16 +288,17 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
         """
         if self._transaction is not None:
             self._transaction._check_sender()
-        backend, topic = self._backend, name_of(topic)
+        backend, destination, topic = self._backend, topic, name_of(topic)
         backend.check_sending()
         columns: tuple[Any, ...] = (values, keys, timestamps, headers)
         if backend.needs_topic(topic):
             # Copy the lists, because the caller may modify them.
             copies = tuple([list(column) if isinstance(column, list) else column for column in columns])
-            sending = SendingColumns(topic, copies, partition, is_checked=False)
+            sending = SendingColumns(destination, copies, partition, is_checked=False)
             self._defer(sending)
             return sending
         records = checked_outgoing(backend.buffer_of(topic), *columns)
+        self._serializer.check_bytes(destination, records)
         checked = (records.values, records.keys, records.timestamps, records.headers)
         sending = SendingColumns(topic, checked, partition, is_checked=True)
         if self._deferred or backend.is_full or records.size_bytes() > PORTION_BYTES_MAX:

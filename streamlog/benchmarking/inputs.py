@@ -18,6 +18,7 @@ from streamlog.benchmarking.settings import BYTES_MAX, RECORDS_MAX, RECORDS_MIN
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX
 from streamlog.client.cluster.topic import Topic, committed_reader
+from streamlog.client.events.event_store import EventStore
 from streamlog.client.handles import Handle
 from streamlog.client.serde import resolve_serializer
 from streamlog.connectors import files
@@ -99,6 +100,7 @@ def open_inputs(given: object, formats: Formats) -> Iterator[Inputs]:
         given = file_source(given)
     elif isinstance(given, Handle):
         given = getattr(given, "_blocking", given)  # of an asyncio topic
+        given = given._cluster.topic(given) if isinstance(given, EventStore) else given
     with ExitStack() as stack:
         if isinstance(given, FileSource):
             cluster = stack.enter_context(

@@ -8,12 +8,14 @@ from enum import Enum
 from typing import Any, Final, Literal, get_args, get_origin
 from uuid import UUID
 
+import msgspec
+
 from streamlog.client import serde
 from streamlog.errors.wording import invalid_argument
 from streamlog.values.class_shapes import encoding_of_type
 from streamlog.values.descriptions import TEXT, Encoding
-from streamlog.values.foreign_types import union_members
-from streamlog.values.keys import text_of
+from streamlog.values.foreign_types import declared_class, python_scalar, union_members
+from streamlog.values.keys import text_of, value_of
 from streamlog.values.shapes import TypeShape
 
 _PARSERS: Final[dict[type, Callable[[str], Any]]] = {int: int, UUID: UUID, date: date.fromisoformat}
@@ -53,14 +55,25 @@ def _text_serde(cls: type) -> serde.Serde[Any]:
     )
 
     def serialize(key: Any) -> bytes:
-        # Python counts a bool as an int and a datetime as a date, but their text would not be read back.
-        if not isinstance(key, cls) or isinstance(key, (bool, datetime)):
-            raise TypeError(f"expected {cls.__name__}, got {type(key).__name__}")
+        if type(key) is not cls:
+            key = python_scalar(key)
+            # Python counts a bool as an int and a datetime as a date, but their text would not be read back.
+            if not isinstance(key, cls) or isinstance(key, (bool, datetime)):
+                declared_class(type(key), [cls])
         return str(key.value if isinstance(key, Enum) else key).encode()
 
     return serde.TypedSerde(
         serialize, lambda data: parse(text_of(data).decode()), f"text({cls.__name__})", of_type=cls
     )
+
+
+def key_parser(codec: serde.Serde[Any]) -> Callable[[bytes], Any]:
+    """Return the function that converts a key in plain form (see `values.keys`) to the type of a serde."""
+    if encoding_of(codec).format == "text":
+        return lambda plain: codec.deserialize(text_of(plain))
+    if codec.name.startswith("json("):
+        return lambda plain: codec.deserialize(msgspec.json.encode(value_of(plain)))
+    return value_of
 
 
 def encoding_of(codec: serde.Serde[Any]) -> Encoding:

@@ -11,16 +11,18 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Mapping
+from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client import serde
-from streamlog.client.handles import Formats, Handle, formats_of
-from streamlog.errors import ConfigError, DeserializationError, SerializationError
+from streamlog.client.handles import Formats, Handle, formats_of, name_of
+from streamlog.client.write_check import WriteCheck
+from streamlog.errors import ConfigError
 from streamlog.errors.schemas import SchemaRegistryUnavailableError, is_fault_of_record
-from streamlog.values.foreign_types import changed_class
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.schemas import HasSchemas
+    from streamlog.client.producing.outgoing import Outgoing
     from streamlog.record import Record
 
 HeaderList = list[tuple[str, "bytes | None"]]
@@ -84,14 +86,14 @@ def _is_registry_failure(error: BaseException) -> bool:
 class _Side:
     """The serde for keys or for values, which is bound to each topic on first use."""
 
-    def __init__(self, spec: Any, option: str, cluster: HasSchemas) -> None:
+    def __init__(self, spec: Any, option: str, cluster: HasSchemas, check: WriteCheck | None = None) -> None:
         from inspect import iscoroutinefunction
 
         of_registry = _of_registry(spec)
         self.option, self.name = option, type(spec).__name__ if of_registry is None else of_registry.name
         self.adds_headers = of_registry is None or of_registry.id_in == "header"
         self.bound: dict[str, serde.BoundSerde[Any]] = {}
-        self._spec, self._of_registry, self._cluster = spec, of_registry, cluster
+        self._spec, self._of_registry, self._cluster, self._check = spec, of_registry, cluster, check
         if of_registry is None and (self.name.startswith("Async") or iscoroutinefunction(spec.__call__)):
             raise ConfigError(
                 f"invalid {option}: {self.name} must be awaited; use the class without `Async` in its name",
@@ -111,11 +113,17 @@ class _Side:
         if value is None:
             return None
         try:
-            return (self.bound.get(topic) or self.bind(topic)).serialize(value, headers)
+            bound = self.bound.get(topic) or self.bind(topic)
+            data = bound.serialize(value, headers)
         except Exception as error:
             if not is_fault_of_record(error):
                 raise
+            if self._check is not None:
+                raise self._check.rejection(value, error) from error
             raise serde.serialization_error(self.option, self.name, value, error) from error
+        if self._check is None:
+            return data
+        return self._check.checked(value, data, lambda data: bound.deserialize(data, headers or ()))
 
 
 class RecordSerializer:
@@ -127,27 +135,45 @@ class RecordSerializer:
         value: object,
         cluster: HasSchemas,
         options: tuple[str, str] = ("key_serializer", "value_serializer"),
+        *,
+        declared: tuple[str, Formats] | None = None,
+        keeps_classes: bool = False,
     ) -> None:
-        """Raise ConfigError if a serializer is invalid. `options` has their names, for error messages."""
+        """Raise ConfigError if a serializer is invalid.
+
+        Args:
+            options: The names of the serializers, for error messages.
+            declared: A topic's name and formats. They apply where no serializer is given, with a `WriteCheck`.
+            keeps_classes: The option of that check.
+        """
         self._given, self._cluster = (key, value), cluster
-        self._plain_key, self._plain_value = map(serde.resolve_serializer, (key, value), options)
+        self._declared, self._keeps_classes = declared, keeps_classes
         self._sides: list[_Side] = []
-        self._key = self._function(key, options[0], self._plain_key)
-        self._value = self._function(value, options[1], self._plain_value)
+        self._plain_key, self._key = self._functions(key, options[0])
+        self._plain_value, self._value = self._functions(value, options[1])
         self.converts = self._plain_key is not None or self._plain_value is not None
         """Whether there is any serializer."""
         self.adds_headers = any(side.adds_headers for side in self._sides)
         """Whether a serializer may add a header, so that `columns` cannot be used."""
+        self.is_plain_handle = declared is not None and self._given == (None, None) and not self._sides
+        """Whether only a handle's formats apply, and they need no schema registry."""
         self._prepared: set[str] = set()
         self._of_handles: dict[str, tuple[Formats, RecordSerializer]] = {}
 
-    def _function(
-        self, spec: object, option: str, plain: serde.Serializer | None
-    ) -> Callable[[str, Any, Any], Any]:
+    def _functions(
+        self, spec: object, option: str
+    ) -> tuple[serde.Serializer | None, Callable[[str, Any, Any], Any]]:
+        """Return a serializer as a function of the data alone, and as one of the topic, the data and the headers."""
+        check = None
+        if spec is None and self._declared is not None:
+            name, formats = self._declared
+            spec = codec = formats.key if option.startswith("key") else formats.value
+            check = None if codec is serde.BYTES else WriteCheck(codec, name, option, self._keeps_classes)
+        plain = serde.resolve_serializer(spec, option) if check is None else check.serialize
         if needs_record(spec):
-            self._sides.append(_Side(spec, option, self._cluster))
-            return self._sides[-1].serialize
-        return lambda topic, value, headers: value if plain is None else plain(value)
+            self._sides.append(_Side(spec, option, self._cluster, check))
+            return plain, self._sides[-1].serialize
+        return plain, lambda topic, value, headers: value if plain is None else plain(value)
 
     def for_topic(self, topic: str | Handle) -> tuple[str, RecordSerializer]:
         """Return a topic's name and its serializer. A handle's formats apply where no serializer was given."""
@@ -158,8 +184,7 @@ class RecordSerializer:
             return name, self
         known = self._of_handles.get(name)
         if known is None or known[0] is not formats:
-            key, value = self._given
-            serializer = RecordSerializer(key or formats.key, value or formats.value, self._cluster)
+            serializer = RecordSerializer(*self._given, self._cluster, declared=(name, formats))
             known = self._of_handles[name] = formats, serializer
         return name, known[1]
 
@@ -193,6 +218,18 @@ class RecordSerializer:
             )
         key, value = self._key, self._value
         return [key(topic, item, None) for item in keys], [value(topic, item, None) for item in values]
+
+    def check_bytes(self, topic: str | Handle, records: Outgoing) -> None:
+        """Raise SerializationError if a handle's formats cannot read records that are already serialized."""
+        if (formats := formats_of(topic)) is None:
+            return
+        sides = ("key", formats.key, records.keys), ("value", formats.value, records.values)
+        for given, (option, codec, column) in zip(self._given, sides, strict=True):
+            if given is None and codec is not serde.BYTES and not needs_record(codec):
+                check = WriteCheck(codec, name_of(topic), option)
+                for data, headers in zip(column, records.headers or repeat(()), strict=False):
+                    if data is not None:
+                        check.checked(data, data, serde.decoder_for(codec, headers))
 
     def is_prepared(self, topic: str) -> bool:
         """Return whether serializing for a topic does not block, because `prepare` has succeeded or is not needed."""
@@ -290,12 +327,15 @@ def record_deserializer(spec: object, option: str) -> Callable[[Record], Any] | 
     if found is None:
         return None
     (function, name), is_key = found, option.startswith("key")
+    declared = spec if isinstance(spec, serde.DeclaredSerde) else None
 
     def deserialize(record: Record) -> Any:
         data = record.key if is_key else record.value
         if data is None:
             return None
         try:
+            if record.headers and declared is not None:
+                data = declared.readable(data, record.headers)
             return function(data)
         except Exception as error:
             if not is_fault_of_record(error):
@@ -303,29 +343,3 @@ def record_deserializer(spec: object, option: str) -> Callable[[Record], Any] | 
             raise serde.deserialization_error(option, name, data, error) from error
 
     return deserialize
-
-
-def check_readable(
-    verb: str,
-    given: object,
-    record: Record,
-    key_of: Callable[[Record], Any] | None,
-    value_of: Callable[[Record], Any] | None,
-) -> None:
-    """Raise SerializationError if the serialized record of a value would fail or mislead its readers."""
-
-    def rejection(reason: str) -> SerializationError:
-        message = f"cannot {verb} {given!r:.80} to {record.topic!r}, because {reason}"
-        return SerializationError(message, topic=record.topic)
-
-    try:
-        if key_of is not None:
-            key_of(record)
-        read_back = record.value if value_of is None else value_of(record)
-    except DeserializationError as error:
-        raise rejection(f"it could not be read: {error}") from error
-    if classes := changed_class(given, read_back):
-        raise rejection(
-            f"{classes[0].__name__} would be read as {classes[1].__name__}; declare a union of all the classes, "
-            f"which needs {serde.UNION_MEMBERS}"
-        )

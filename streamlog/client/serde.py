@@ -25,8 +25,8 @@ These rules apply to every serde:
    schema registry raises `SchemaRegistryError` instead, because the record is not at fault.
 4. With JSON and MessagePack, a dict used as a key is encoded the same way regardless of the order of its
    entries, so equal keys go to the same partition.
-5. JSON and MessagePack also encode pydantic models, NumPy values, and subclasses of `int`, `float`, `str` and
-   `bytes`. streamlog does not depend on pydantic or NumPy.
+5. JSON and MessagePack also encode pydantic models, NumPy values, pandas scalars, and subclasses of `int`,
+   `float`, `str` and `bytes`. streamlog depends on none of these libraries.
 
 Pickle is deliberately not offered, because unpickling stored data can execute code.
 """
@@ -46,20 +46,23 @@ from streamlog.errors import ConfigError, DeserializationError, SerializationErr
 from streamlog.errors.wording import closest
 from streamlog.values.dataclass_unions import by_tag, tagging, tags_of
 from streamlog.values.foreign_types import (
-    decode_hook,
+    declared_class,
     encode_hook,
     field_names,
     is_pydantic,
     pydantic_adapter,
+    python_scalar,
     storing_defaults,
     union_members,
 )
+from streamlog.values.pydantic_models import decode_hook, is_table_model, model_decoder
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
     from streamlog.client.cluster.schemas import HasSchemas
     from streamlog.client.schema_registry import References
+    from streamlog.record import Headers
 
 T = TypeVar("T", default=Any)
 
@@ -103,11 +106,27 @@ class TypedSerde(Serde[T], frozen=True, kw_only=True):
     """A built-in serde that keeps its type, from which a topic's description is derived."""
 
     of_type: Any = None
+    direct: Serde[T] | None = None
+    """For instances of exactly that class, the library's own functions, which make a writer's check faster."""
 
     @property
     def format(self) -> str:
         """The name without the type: "json", "msgpack" or "text"."""
         return self.name.partition("(")[0]
+
+
+class DeclaredSerde(TypedSerde[T], frozen=True, kw_only=True):
+    """The serde of one topic's class, which knows of the topic's other writers; see `declared_reading`."""
+
+    readable: Callable[[bytes, Headers], bytes]
+    """Converts an imported row, which its headers identify, to data for `deserialize`. Other data is unchanged."""
+
+
+def decoder_for(codec: Serde[T], headers: Headers) -> Callable[[bytes], T]:
+    """Return the function that decodes the value of a record with these headers."""
+    if headers and isinstance(codec, DeclaredSerde):
+        return lambda data: codec.deserialize(codec.readable(data, headers))
+    return codec.deserialize
 
 
 class BoundSerde(Protocol[T]):
@@ -188,6 +207,8 @@ _int64 = struct.Struct(">q")
 
 
 def _encode_int64(value: int) -> bytes:
+    if type(value) is not int:
+        value = python_scalar(value)
     if not isinstance(value, int) or isinstance(value, bool):
         raise TypeError(f"expected int, got {type(value).__name__}")
     try:
@@ -235,7 +256,7 @@ def json(of_type: Any = None) -> Serde[Any]:
         group = cluster.consumer_group("billing", ["orders"], value_deserializer=serde.json(Order))
         ```
     """
-    return _msgspec_serde("json", of_type, msgspec.json.Encoder, msgspec.json.Decoder)
+    return _msgspec_serde("json", of_type)
 
 
 @overload
@@ -259,7 +280,7 @@ def msgpack(of_type: Any = None) -> Serde[Any]:
     Raises:
         ConfigError: The type is not supported.
     """
-    return _msgspec_serde("msgpack", of_type, msgspec.msgpack.Encoder, msgspec.msgpack.Decoder)
+    return _msgspec_serde("msgpack", of_type)
 
 
 def avro(
@@ -383,11 +404,12 @@ def _unbound(value: object) -> NoReturn:
     )
 
 
-def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any, untagged: str = "") -> Serde[Any]:
+def _msgspec_serde(codec: str, of_type: Any, untagged: str = "", hook: Any = encode_hook) -> Serde[Any]:
     """Build a JSON or MessagePack serde. msgspec has the same encoder and decoder interface for both."""
     name = codec if of_type is None else f"{codec}({getattr(of_type, '__name__', None) or of_type})"
-    encode = encoder(enc_hook=encode_hook).encode
-    encode_key = encoder(enc_hook=encode_hook, order="deterministic").encode
+    encoder, decoder = getattr(msgspec, codec).Encoder, getattr(msgspec, codec).Decoder
+    encode = encoder(enc_hook=hook).encode
+    encode_key = encoder(enc_hook=hook, order="deterministic").encode
     if of_type is None:
         return TypedSerde(encode, decoder().decode, name, encode_key)
     classes = union_members(of_type)
@@ -402,14 +424,12 @@ def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any, untagge
         return TypedSerde(tagging(encode, tags), decode, name, tagging(encode_key, tags), of_type=of_type)
     is_model_union = len(classes) > 1 and all(map(is_pydantic, classes))
     adapter = pydantic_adapter(of_type) if is_model_union or is_pydantic(of_type) else None
-    if adapter is None:
-        decode = _typed_decoder(of_type, decoder, codec, name)
-    elif codec == "json":
-        decode = adapter.validate_json
-    else:
-        decode = _chained(decoder().decode, adapter.validate_python)
+    decode = (
+        _typed_decoder(of_type, decoder, codec, name) if adapter is None else model_decoder(of_type, codec)
+    )
     if not (is_model_union or _is_record_class(of_type)):
         return TypedSerde(encode, decode, name, encode_key, of_type=of_type)
+    has_tables = any(map(is_table_model, classes))
 
     @lru_cache
     def omitted_fields(cls: type) -> list[str]:
@@ -424,31 +444,36 @@ def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any, untagge
             cls: type = type(value)
             if cls not in classes:
                 if not isinstance(value, classes):
-                    expected = " or ".join(member.__name__ for member in classes)
-                    raise TypeError(f"expected {expected}, got {cls.__name__}")
+                    declared_class(cls, classes)
+                    return encode_one(value)
                 if adapter is not None and (omitted := omitted_fields(cls)):
                     message = f"serde.{name} does not write the subclass's fields: {', '.join(omitted)}"
                     pitfalls.warn("subclass-fields-dropped", f"class {cls.__name__}", message, count=0)
                     omitted.clear()  # the cached list, so that later values cost nothing
             if adapter is not None:
+                for field in field_names(cls) or () if has_tables else ():
+                    getattr(value, field)  # SQLAlchemy loads the fields that a commit has expired
                 value = adapter.dump_python(value, mode="json", by_alias=True)
             return encode_one(value)
 
         return serialize
 
-    return TypedSerde(checked(encode), decode, name, checked(encode_key), of_type=of_type)
+    direct = Serde(checked(encode), decode, name, checked(encode_key))
+    if adapter is None:
+        direct = Serde(encode, decoder(of_type, dec_hook=decode_hook).decode, name, encode_key)
+    return TypedSerde(checked(encode), decode, name, checked(encode_key), of_type=of_type, direct=direct)
 
 
-def with_untagged(codec: Serde[Any], class_name: str) -> Serde[Any]:
-    """Return the serde of a union of dataclasses that reads data without a class name as the given class."""
-    if not isinstance(codec, TypedSerde):
+def rebuilt(codec: Serde[Any], *, untagged: str = "", hook: Any = encode_hook) -> Serde[Any]:
+    """Return a variant of a JSON or MessagePack serde.
+
+    Args:
+        untagged: The class as which a union of dataclasses reads data without a class name.
+        hook: The conversion of the values that msgspec does not support.
+    """
+    if not isinstance(codec, TypedSerde) or codec.format == "text":
         return codec
-    module = getattr(msgspec, codec.format)
-    return _msgspec_serde(codec.format, codec.of_type, module.Encoder, module.Decoder, class_name)
-
-
-def _chained(first: Callable[[bytes], Any], second: Callable[[Any], Any]) -> Callable[[bytes], Any]:
-    return lambda data: second(first(data))
+    return _msgspec_serde(codec.format, codec.of_type, untagged, hook)
 
 
 def _typed_decoder(of_type: Any, decoder: Any, codec: str, name: str) -> Callable[[bytes], Any]:
@@ -614,7 +639,7 @@ def _deserializer(function: Callable[[Any], object], name: str, option: str) -> 
     return deserialize
 
 
-def serialization_error(option: str, name: str, value: object, reason: Exception) -> SerializationError:
+def serialization_error(option: str, name: str, value: object, reason: object) -> SerializationError:
     """Create the error for a value that the serde called `name` has rejected."""
     return SerializationError(
         f"{option} {name} cannot serialize {type(value).__name__} {_shown(value)}: {reason}",

@@ -27,8 +27,9 @@ import msgspec
 from streamlog.errors import ConfigError
 from streamlog.schemas.formats.avro_names import NAME, Named, branch_name, definition_of, resolved
 from streamlog.schemas.formats.avro_values import Checkers
-from streamlog.values.foreign_types import decode_hook, is_pydantic, pydantic_adapter, storing_defaults
+from streamlog.values.foreign_types import is_pydantic, pydantic_adapter, storing_defaults
 from streamlog.values.instances import NO_DEFAULT, fields_of_class, has_fields
+from streamlog.values.pydantic_models import decode_hook
 from streamlog.values.shapes import Misfit
 
 DRAFT: Final = "https://json-schema.org/draft/2020-12/schema"

@@ -25,7 +25,7 @@ from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams.grouped import Grouped
 from streamlog.streams.rows.declared import with_declared
 from streamlog.streams.rows.expressions import ColumnFunction, Expression
-from streamlog.streams.rows.formats import Format, computed_keys, format_of, uses_registry
+from streamlog.streams.rows.formats import Format, computed_keys, format_of, key_argument, uses_registry
 from streamlog.streams.rows.topology import Node, SourceNode, StoreSpec, Topology, changelog_topic
 from streamlog.streams.rows.typedefs import (
     AnyStream,
@@ -243,8 +243,8 @@ class Program:
                 value=repr(given),
                 allowed="one function or expression",
             )
-        format = computed_keys(self.format("str" if given is None else given, "key"))
-        format.is_computed = True
+        format = computed_keys(self.format(key_argument(given), "key"))
+        format.is_computed, format.is_default = True, given is None
         return format
 
     # -- stores ----------------------------------------------------------------------------------------------

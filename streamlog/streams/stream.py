@@ -212,7 +212,8 @@ class Stream(SuggestsNames, Generic[K, V]):
         Args:
             key: A function or expression that computes the key from the value. Strings are written as UTF-8,
                 bytes unchanged, and other keys as JSON.
-            format: The format in which later steps and store queries read the keys. Defaults to `"str"`.
+            format: The format in which later steps and store queries read the keys, or their type, such as
+                `int`, `UUID` or an enum. By default they get text.
             with_key: Whether the function is called with the old key and the value.
 
         Returns:
@@ -266,6 +267,7 @@ class Stream(SuggestsNames, Generic[K, V]):
                 values = rows.shown
                 originals = copied_column(values) if may_change and rows.encoded is not None else values
                 if with_key:
+                    self.key_format.check_computed_type()
                     keys = self.key_format.decodable(rows)
                     rows = rows.with_values(list(zip(keys, rows.shown, strict=True)), rows.encoded)
                 if overlapping is None:
@@ -633,7 +635,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         Args:
             topic: The name of the topic, or a function or expression that computes it from each value. A
                 record for which it returns None is not written. Keys and values are converted to the formats of a
-                declared topic.
+                declared topic, and the error policy applies to those that it could not read.
             key: A serde of the schema registry to convert the keys to. Other formats have no effect: keys are
                 written as they were read, or as `rekey` encoded them.
             value: The format of the values, as in `Streams.stream`. By default they keep the format in which
@@ -642,11 +644,12 @@ class Stream(SuggestsNames, Generic[K, V]):
             partitions: The number of partitions if the topic is created. Defaults to the highest number
                 among the input topics.
         """
+        from streamlog.streams.steps.output_check import output_checks
         from streamlog.streams.steps.sink import sink
 
         if others:
             raise unknown_argument(Stream.to, others)
-        convert_key = None
+        convert_key, check_of = None, output_checks(self.program, topic, key is None, value is None)
         if declared := formats_of(topic):
             key, wanted = with_declared(topic, key, value)
             own = None if self.value_format is None else self.value_format.name
@@ -662,10 +665,10 @@ class Stream(SuggestsNames, Generic[K, V]):
             from streamlog.streams.steps.schema_sink import schema_sink
 
             node = schema_sink(
-                self.node, topic, format, value is not None, self.key_format, keys, convert_key
+                self.node, topic, check_of, format, value is not None, self.key_format, keys, convert_key
             )
         else:
-            node = sink(self.node, topic, format, value is not None, convert_key)
+            node = sink(self.node, topic, check_of, format, value is not None, convert_key)
         if declared and convert_key:
             keys = self.program.format(declared.key, "key")
         node.format, node.key_format = format, keys or self.key_format

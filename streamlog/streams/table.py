@@ -131,6 +131,8 @@ class Table(SuggestsNames, Generic[K, V]):
                 return made
 
             def operate(rows: RowBatch) -> RowBatch:
+                if with_key:
+                    self.key_format.check_computed_type()
                 rows = task.owned(node, rows)
                 olds = side(rows, rows.olds or [None] * len(rows))
                 new_values = side(rows, rows.shown)

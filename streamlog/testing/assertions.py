@@ -48,7 +48,7 @@ def assert_records(
 
     In expected keys and values, a string matches its UTF-8 encoding. A dict, list, number or string also matches
     data that decodes to an equal value, with its registered schema or as JSON. A dataclass, pydantic model or
-    `msgspec.Struct` matches data that decodes to an equal instance and has no other fields.
+    `msgspec.Struct` matches data that decodes to an equal instance and has no other fields, except a union's tag.
     `unittest.mock.ANY` matches anything. Given a declared topic, every record must be readable in its
     formats, and predicates get decoded records.
 

@@ -14,6 +14,7 @@ from streamlog.client import serde
 from streamlog.client.handles import Handle, formats_of
 from streamlog.testing.records import deserialized
 from streamlog.values.branches import without_tags
+from streamlog.values.dataclass_unions import TAG, implied_tag
 from streamlog.values.instances import fields_of_instance, has_fields
 
 if TYPE_CHECKING:
@@ -48,8 +49,11 @@ class DeclaredData(bytes):
 
     def matches(self, wanted: Any) -> bool:
         """Return whether it decodes to the expected value, or a dict or list describes it."""
+        is_plain = isinstance(wanted, dict) and has_fields(type(self.value))
+        if is_plain and (tag := implied_tag(self.value, TAG)) is not None:
+            fields = json.loads(self) if self.is_json else fields_of_instance(self.value)
+            return _is_equal({TAG: tag, **wanted}, {TAG: tag, **fields})
         if not self.is_json:
-            is_plain = isinstance(wanted, dict) and has_fields(type(self.value))
             return _is_equal(wanted, fields_of_instance(self.value) if is_plain else self.value)
         stored = json.loads(self)
         if not has_fields(type(wanted)) or not has_fields(type(self.value)):
@@ -185,11 +189,15 @@ def _is_changed_by_parsing(parsed: Any, value: Any) -> bool:
     if isinstance(value, list) and isinstance(parsed, (list, tuple)):
         return any(map(_is_changed_by_parsing, parsed, value))
     if isinstance(value, dict) and has_fields(type(parsed)):
-        tag = getattr(getattr(parsed, "__struct_config__", None), "tag_field", None)
         fields = {**getattr(parsed, "__dict__", {}), **fields_of_instance(parsed)}
-        names = [name for name in value if name != tag]
+        names = [name for name in value if not _is_tag(parsed, name, value[name])]
         return any(name not in fields or _is_changed_by_parsing(fields[name], value[name]) for name in names)
     return isinstance(value, str) and type(parsed) in (int, float, bool)
+
+
+def _is_tag(parsed: Any, name: str, stored: Any) -> bool:
+    """Return whether a stored field names the class of an object, as a union writes it."""
+    return (name, stored) == (TAG, type(parsed).__name__) or implied_tag(parsed, name) == stored is not None
 
 
 @lru_cache(128)

@@ -15,5 +15,6 @@
 | `accepted_types`, `class_types` | the data that a class can read |
 | `fitting`, `scalar_fitting` | converting a row for a declared topic without its class |
 | `defaults` | the defaults that a description stores |
-| `foreign_types` | pydantic models and NumPy values |
+| `foreign_types`, `pydantic_models` | pydantic models, and NumPy and pandas values |
+| `round_trips` | the differences between a value and what is read back |
 """

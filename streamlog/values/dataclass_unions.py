@@ -8,12 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
+from weakref import WeakKeyDictionary
 
 import msgspec
 
-from streamlog.values.foreign_types import is_pydantic
+from streamlog.values.foreign_types import declared_class, is_pydantic
 
 TAG: Final = "type"
+_member_tags: Final[WeakKeyDictionary[type, str]] = WeakKeyDictionary()
+"""The tag of each dataclass that the serde of a union writes."""
 
 
 class _Tagged(msgspec.Struct):
@@ -48,16 +51,25 @@ def _tag_of(cls: Any) -> str:
     return str(get_args(annotation)[0])
 
 
+def implied_tag(value: object, field: object) -> Any:
+    """Return the tag that an object has in this field only when it is encoded, or else None."""
+    if isinstance(value, msgspec.Struct):
+        config = value.__struct_config__
+        return config.tag if config.tag_field == field else None
+    return _member_tags.get(type(value)) if field == TAG else None
+
+
 def tagging(encode: Callable[[Any], bytes], tags: Mapping[type, str]) -> Callable[[Any], bytes]:
     """Wrap an encoder so that it adds the tag."""
     from dataclasses import fields
 
+    _member_tags.update(tags)
     names = {cls: [field.name for field in fields(cls)] for cls in tags}
 
     def serialize(value: Any) -> bytes:
         cls = type(value)
         if cls not in tags:
-            raise TypeError(f"expected {' or '.join(member.__name__ for member in tags)}, got {cls.__name__}")
+            cls = declared_class(cls, tags)
         return encode({TAG: tags[cls], **{name: getattr(value, name) for name in names[cls]}})
 
     return serialize

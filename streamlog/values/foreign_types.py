@@ -1,4 +1,4 @@
-"""Hooks that let msgspec handle pydantic models, NumPy values and subclasses of built-in types.
+"""Hooks that let msgspec handle pydantic models, NumPy and pandas values and subclasses of built-in types.
 
 A library is only looked up in `sys.modules`, because its values cannot exist before the application imports it.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 from collections import deque
 from collections.abc import Callable, Collection
+from datetime import datetime, timedelta
 from types import UnionType
 from typing import Annotated, Any, Union, get_args, get_origin
 
@@ -43,27 +44,52 @@ def field_names(cls: type) -> Collection[str] | None:
     return None
 
 
-def changed_class(written: Any, read: Any) -> tuple[type, type] | None:
-    """Return the class of an object in `written` and the one that it has in `read`, if any object's differs."""
-    if isinstance(read, (str, int, float)):
-        return None
-    if isinstance(written, (list, tuple)) and isinstance(read, (list, tuple)):
-        pairs = list(zip(written, read, strict=False))
-    elif isinstance(written, dict) and isinstance(read, dict):
-        pairs = [(item, read.get(name)) for name, item in written.items()]
-    elif (names := field_names(type(read))) is None:
-        return None
-    elif type(written) is type(read):
-        pairs = [(getattr(written, name, None), getattr(read, name, None)) for name in names]
-    else:
-        return None if field_names(type(written)) is None else (type(written), type(read))
-    return next(filter(None, (changed_class(*pair) for pair in pairs)), None)
+def is_same_class(cls: type, declared: type) -> bool:
+    """Return whether a class is the declared one, or the result of running its definition again, as a notebook does."""
+    return cls is declared or (_is_namesake(cls, declared) and field_names(cls) == field_names(declared))
+
+
+def _is_namesake(cls: type, other: type) -> bool:
+    return (cls.__module__, cls.__qualname__) == (other.__module__, other.__qualname__)
+
+
+def declared_class(cls: type, classes: Collection[type]) -> type:
+    """Return the one of some classes that is the same as `cls`, or raise TypeError."""
+    for declared in classes:
+        if is_same_class(cls, declared):
+            return declared
+    message = f"expected {' or '.join(member.__name__ for member in classes)}, got {cls.__name__}"
+    if any(_is_namesake(cls, declared) for declared in classes):
+        message += (
+            ", which was defined again with other fields; call declare_topic() again with the new class"
+        )
+    raise TypeError(message)
 
 
 def is_numpy(value: object) -> bool:
     """Return whether a value is a NumPy scalar or array."""
     numpy = sys.modules.get("numpy")
     return numpy is not None and isinstance(value, (numpy.generic, numpy.ndarray))
+
+
+def python_scalar(value: Any) -> Any:
+    """Return the Python equivalent of a NumPy or pandas scalar, or else the value itself. Missing values are None."""
+    if is_numpy(value) and not value.shape:
+        if value.dtype.kind in "Mm" and type(value.item()) is int:  # Python has no nanoseconds
+            value = value.astype(f"{value.dtype.kind}8[us]")
+        return value.item()
+    if type(value).__module__.partition(".")[0] != "pandas":
+        return value
+    if value is sys.modules["pandas"].NA or value is sys.modules["pandas"].NaT:
+        return None
+    if hasattr(value, "nanosecond") and isinstance(value, datetime) and not value.nanosecond:
+        return datetime.combine(value.date(), value.timetz())
+    return timedelta(value.days, value.seconds, value.microseconds) if isinstance(value, timedelta) else value
+
+
+def scalar_hook(value: Any) -> Any:
+    """Convert a value like `encode_hook`, but write NumPy's times and durations as Python's are written."""
+    return encode_hook(value) if (scalar := python_scalar(value)) is value else scalar
 
 
 def encode_hook(value: Any) -> Any:
@@ -84,15 +110,11 @@ def encode_hook(value: Any) -> Any:
         if value.dtype.kind in "Mm":  # `tolist` turns nanosecond times into bare integers
             return value.astype(str).tolist()
         return (value.astype(float) if value.dtype.kind == "f" else value).tolist()
+    if (scalar := python_scalar(value)) is not value:
+        return scalar
+    if isinstance(value, datetime):  # a subclass, such as a `pandas.Timestamp` with nanoseconds
+        return value.isoformat()
     raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
-
-
-def decode_hook(of_type: Any, value: Any) -> Any:
-    """Validate a pydantic model that is nested in another type, such as `list[Order]`."""
-    if is_pydantic(of_type):
-        # Strict models accept an ISO string for a datetime only if they parse the JSON themselves.
-        return of_type.model_validate_json(msgspec.json.encode(value))
-    return value  # msgspec raises ValidationError unless it is an instance of the type
 
 
 def storing_defaults(decode: Callable[[Any], Any], of_type: Any) -> Callable[[Any], Any]:

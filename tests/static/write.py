@@ -208,7 +208,7 @@ _Untyped: TypeAlias = Literal["json", "msgpack", "schema"] | None
 _Data: TypeAlias = bytes | bytearray | memoryview | None
 _Serializer: TypeAlias = Serde[V] | Callable[[V], _Data] | _ConfluentSerde | _Untyped
 _Deserializer: TypeAlias = Serde[V] | Callable[[bytes], V] | _ConfluentSerde | _Untyped
-_TwoWay: TypeAlias = Serde[V] | _Untyped
+_TwoWay: TypeAlias = type[V] | Serde[V] | _Untyped
 _Output: TypeAlias = V | tuple[Any, V | None] | RecordLike[Any, V] | None
 _Outputs: TypeAlias = _Output[V] | Iterable[_Output[V]]
 _AsyncOutputs: TypeAlias = _Outputs[V] | Awaitable[_Outputs[V]] | AsyncIterable[_Output[V]]
@@ -288,7 +288,8 @@ def combinations(method: Method) -> list[tuple[Side, Side]]:
     if method.group:
         return list(product(keys, values))
     # The first has no type variables, so that the method can be passed to a function such as `map`.
-    return [(Side("", "Any"), Side("", "Any")), *product(keys[:-1], values[:-1]), (keys[-1], values[-1])]
+    pairs = [(Side("", "Any"), Side("", "Any")), *product(keys[:-1], values[:-1]), (keys[-1], values[-1])]
+    return pairs if method.serde else [*pairs, *product(keys, declared_sides("value")[-1:])]
 
 
 def outputs(name: str, is_aio: bool) -> list[tuple[str, str]]:

@@ -7,12 +7,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
+from streamlog.client.cluster.declared_reading import bound_formats
 from streamlog.client.cluster.derived_topics import readable_config
 from streamlog.client.cluster.descriptions import declare
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.handles import Formats
-from streamlog.client.serde import SchemaSerde, with_untagged
+from streamlog.client.serde import SchemaSerde
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import ReadOnlyError, TopicAlreadyExistsError
 from streamlog.errors.wording import invalid_argument
@@ -52,8 +53,7 @@ def declare_topic(
     # The defaults are not compared, because the program has not asked for them.
     cluster.create_topic(name, partitions, replication_factor, overrides, exist_ok=True)
     values = declare(cluster, name, description, replace=replace).value
-    if values is not None and values.dataclass in values.members:
-        formats = formats._replace(value=with_untagged(formats.value, values.dataclass))
+    formats = bound_formats(cluster, name, formats, values)
     for codec, is_key in (formats.key, True), (formats.value, False):
         if isinstance(codec, SchemaSerde) and codec.model is not None and codec.auto_register:
             with suppress(ReadOnlyError):  # the schema is the description of such a topic

@@ -37,14 +37,15 @@ if TYPE_CHECKING:
 LOGGER: Final = "streamlog.topics"
 REPLICAS_WITHOUT_INPUTS: Final = 3
 MESSAGE_BYTES_DEFAULT: Final = 1_048_588
+AHEAD_MS_DEFAULT: Final = "3600000"
 MESSAGE_BYTES: Final = "max.message.bytes"
 MIN_ISR: Final = "min.insync.replicas"
 UNLIMITED_MS: Final = str(2**63 - 1)
-_TIMESTAMP_LIMITS: Final = ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms")
+TIMESTAMP_LIMITS: Final = ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms")
 _OLD_TIMESTAMP_LIMIT: Final = "message.timestamp.difference.max.ms"
 """The option that the other two replace. Kafka 3.6 added them, and Kafka 4.0 removed this one."""
 
-EVENT_TIME: Final = {"message.timestamp.type": "CreateTime", **dict.fromkeys(_TIMESTAMP_LIMITS, UNLIMITED_MS)}
+EVENT_TIME: Final = {"message.timestamp.type": "CreateTime", **dict.fromkeys(TIMESTAMP_LIMITS, UNLIMITED_MS)}
 """The options of a topic that must store every record with the timestamp that its producer set."""
 COMPACTED: Final = {"cleanup.policy": "compact"}
 
@@ -63,6 +64,19 @@ def readable_broker_config(cluster: Cluster) -> dict[str, str]:
         return cluster.config
     except AuthorizationError:
         return {}
+
+
+def lift_timestamp_limit(cluster: Cluster, name: str) -> None:
+    """Let a topic take event times in the future, unless the user has set a limit for it or for the brokers."""
+    option, topic = TIMESTAMP_LIMITS[1], cluster.topic(name)
+    if (
+        readable_config(cluster, name).get(option) == AHEAD_MS_DEFAULT
+        and option not in topic.config_overrides
+    ):
+        try:
+            topic.alter_config({option: UNLIMITED_MS})
+        except (AuthorizationError, PolicyViolationError, ConfigError) as error:
+            Logger(LOGGER).log(INFO, "the timestamp limit of topic %r could not be lifted: %s", name, error)
 
 
 def missing_brokers(cluster: Cluster, topic: str, prefix: str) -> str:
@@ -185,7 +199,7 @@ class DerivedTopics:
     ) -> dict[str, str]:
         """Return the required value of each option whose effective value is unsuitable."""
         required = dict(config)
-        if _TIMESTAMP_LIMITS[0] in config:
+        if TIMESTAMP_LIMITS[0] in config:
             required[_OLD_TIMESTAMP_LIMIT] = UNLIMITED_MS
         if MESSAGE_BYTES in effective:
             required[MESSAGE_BYTES] = str(
@@ -227,9 +241,9 @@ class DerivedTopics:
         try:
             self._cluster.create_topic(name, partitions, replicas, options)
         except ConfigError as error:
-            if not any(option in str(error) for option in _TIMESTAMP_LIMITS):
+            if not any(option in str(error) for option in TIMESTAMP_LIMITS):
                 raise
-            older = {option: value for option, value in options.items() if option not in _TIMESTAMP_LIMITS}
+            older = {option: value for option, value in options.items() if option not in TIMESTAMP_LIMITS}
             self._cluster.create_topic(name, partitions, replicas, older)
 
     @property

@@ -39,8 +39,8 @@ class HasEventStores:
 
         Args:
             name: The topic name.
-            key: The serde of the keys: a name such as `"str"`, or a `Serde`. By default, keys are bytes.
-            value: The serde of the events, such as `"json"` or `serde.json(Deposit)`. By default, they are bytes.
+            key: The type or format of the keys, as in `declare_topic`. By default, keys are bytes.
+            value: That of the events, such as `Deposit | Withdrawal` or `"json"`. By default, they are bytes.
             partitions: The number of partitions. Defaults to the cluster's `num_partitions`.
             replication_factor: The number of replicas. Defaults to the cluster's `default_replication_factor`.
             config: Topic options under Kafka's names.

@@ -17,9 +17,6 @@ from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.producer import Producer, place_alone
 from streamlog.client.record_serdes import (
     RecordSerializer,
-    bound_deserializer,
-    check_readable,
-    record_deserializer,
 )
 from streamlog.client.transactions.queue import warn_if_in_transaction
 from streamlog.errors import RecordTooLargeError, SerializationError
@@ -85,10 +82,10 @@ class TopicRecords:
 
     def __init__(self, cluster: Cluster, name: str, formats: Formats | None) -> None:
         self._cluster, self._name = cluster, name
-        self._formats = key, value, _ = formats or _UNDECLARED
-        self._serializer = RecordSerializer(key, value, cluster, ("key", "value"))
-        self._key_of = record_deserializer(bound_deserializer(key, "key", cluster), "key")
-        self._value_of = record_deserializer(bound_deserializer(value, "value", cluster), "value")
+        self._formats = formats or _UNDECLARED
+        self._serializer = RecordSerializer(
+            None, None, cluster, ("key", "value"), declared=(name, self._formats), keeps_classes=True
+        )
 
     def write(
         self,
@@ -120,14 +117,12 @@ class TopicRecords:
                 topic=name,
             )
         key_data, data, headers = self._serializer.serialize(name, key, value, headers)
-        record: Record = Record(
+        return Record(
             name,
             key=serde.to_bytes(key_data, "key"),
             value=serde.to_bytes(data, "value"),
             headers=check_headers(headers) if headers else (),
         )
-        check_readable("write", value, record, self._key_of, self._value_of)
-        return record
 
     @cached_property
     def _decoder(self) -> RecordDecoder:

@@ -8,9 +8,15 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn
 
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.consuming.engine import ConsumerEngine
-from streamlog.client.consuming.offsets import Partitions, checked_count, checked_partitions
+from streamlog.client.consuming.offsets import (
+    PartitionLike,
+    Partitions,
+    checked_count,
+    checked_partitions,
+    listed_partitions,
+)
 from streamlog.client.consuming.polled_list import PolledList
-from streamlog.client.handles import has_formats, listed
+from streamlog.client.handles import formats_of, has_formats, listed
 from streamlog.client.retrying import retried
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import milliseconds
@@ -221,14 +227,18 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
 
         Args:
             partitions: One partition or an iterable of partitions, each given as a `TopicPartition` or a
-                `(topic, number)` tuple.
+                `(topic, number)` tuple. A declared topic in a tuple brings its formats.
 
         Raises:
             UnknownTopicOrPartitionError: A topic or partition does not exist.
             IllegalStateError: The consumer is subscribed to topics. Call `unsubscribe()` first.
         """
         self._engine.check_usable()
-        self._engine.assignment.assign(checked_partitions(partitions))
+        given = listed_partitions(partitions)
+        wanted = checked_partitions(given)
+        self._engine.assignment.assign(wanted)
+        handles = {pair[0].name: pair[0] for pair in given if isinstance(pair, tuple) and formats_of(pair[0])}
+        self._use_formats([handles.get(name, name) for name in {tp.topic for tp in wanted}])
 
     def subscribe(
         self,
@@ -309,7 +319,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         """The partitions currently assigned to this consumer."""
         return frozenset(self._engine.assigned)
 
-    def pause(self, *partitions: TopicPartition | tuple[str, int]) -> None:
+    def pause(self, *partitions: PartitionLike) -> None:
         """Stop returning records from the given partitions until they are resumed.
 
         The consumer stays in its group and keeps the records that it has already fetched.
@@ -325,7 +335,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
             assigned.pause()
         self._engine.backend.pause(named)
 
-    def resume(self, *partitions: TopicPartition | tuple[str, int]) -> None:
+    def resume(self, *partitions: PartitionLike) -> None:
         """Resume reading partitions that were paused with `pause()`.
 
         Args:
@@ -349,7 +359,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
 
     # -- positions -------------------------------------------------------------------------------------------
 
-    def seek(self, partition: TopicPartition | tuple[str, int], offset: int) -> None:
+    def seek(self, partition: PartitionLike, offset: int) -> None:
         """Set the offset of the next record to read from a partition.
 
         As in Kafka, the offset is checked against the log at the next poll. If it is out of range,
@@ -395,7 +405,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
             self._engine.seek(assigned, self._engine.offsets.end_offset(assigned.partition))
 
     @retried
-    def seek_to_timestamp(self, partition: TopicPartition | tuple[str, int], ms: int | datetime) -> None:
+    def seek_to_timestamp(self, partition: PartitionLike, ms: int | datetime) -> None:
         """Seek to the first record whose timestamp is at least `ms`, or to the end if there is none.
 
         Args:
@@ -411,7 +421,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         self._engine.seek(assigned, offsets.end_offset(assigned.partition) if found is None else found.offset)
 
     @retried
-    def position(self, partition: TopicPartition | tuple[str, int]) -> int:
+    def position(self, partition: PartitionLike) -> int:
         """Return the consumer's position in a partition.
 
         If the partition has not been read yet, its position comes from the committed offset or from
@@ -496,7 +506,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         }
 
     @retried
-    def lag(self, partition: TopicPartition | tuple[str, int]) -> int:
+    def lag(self, partition: PartitionLike) -> int:
         """Return how far the consumer is behind the end of a partition.
 
         Args:
@@ -511,7 +521,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         assigned = self._assigned(partition)
         return self._engine.offsets.end_offset(assigned.partition) - self.position(partition)
 
-    def _assigned(self, partition: TopicPartition | tuple[str, int]) -> AssignedPartition:
+    def _assigned(self, partition: PartitionLike) -> AssignedPartition:
         self._engine.check_usable()
         [tp] = checked_partitions([partition])
         assigned = self._engine.assigned.get(tp)
@@ -575,7 +585,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         engine.commits.commit(offsets, timeout_ms)
 
     @retried
-    def committed(self, partition: TopicPartition | tuple[str, int]) -> int | None:
+    def committed(self, partition: PartitionLike) -> int | None:
         """Return the group's committed offset for a partition.
 
         Args:
@@ -589,7 +599,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         return self._engine.offsets.committed(tp)
 
     @retried
-    def committed_metadata(self, partition: TopicPartition | tuple[str, int]) -> str:
+    def committed_metadata(self, partition: PartitionLike) -> str:
         """Return the metadata string that was committed with a partition's offset.
 
         Args:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from streamlog.broker.partitions.reading import check_end_known, end_for, view_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
+from streamlog.client.handles import Handle
 from streamlog.config import ConsumerConfig
 from streamlog.config.durations import AWARE_DATETIME, timestamp_ms
 from streamlog.core.replica.leader_epochs import UNDEFINED, EpochEntry, EpochHistory
@@ -34,19 +35,27 @@ if TYPE_CHECKING:
 BY_DURATION: Final = "by_duration:"
 
 
-Partitions: TypeAlias = TopicPartition | tuple[str, int] | Iterable[TopicPartition | tuple[str, int]]
+PartitionLike: TypeAlias = TopicPartition | tuple[str | Handle, int]
+Partitions: TypeAlias = PartitionLike | Iterable[PartitionLike]
 """One partition or an iterable of partitions."""
+
+
+def listed_partitions(partitions: Partitions | Iterable[Any]) -> list[Any]:
+    """Return one or more partitions as a list, without checking them."""
+    if isinstance(partitions, tuple) and partitions and isinstance(partitions[0], (str, Handle)):
+        return [partitions]
+    if not isinstance(partitions, Iterable) or isinstance(partitions, (str, bytes)):
+        return [partitions]
+    return list(partitions)
 
 
 def checked_partitions(partitions: Partitions | Iterable[Any]) -> list[TopicPartition]:
     """Convert one or more partitions to a list of TopicPartition. Raises ConfigError for invalid ones."""
-    if isinstance(partitions, tuple) and partitions and isinstance(partitions[0], str):
-        partitions = [partitions]
-    if not isinstance(partitions, Iterable) or isinstance(partitions, (str, bytes)):
-        partitions = [partitions]
     checked: list[TopicPartition] = []
-    for given in partitions:
+    for given in listed_partitions(partitions):
         partition = getattr(given, "topic_partition", given)  # also accept a Partition
+        if isinstance(partition, tuple) and partition and isinstance(partition[0], Handle):
+            partition = (partition[0].name, *partition[1:])
         if (
             not isinstance(partition, tuple)
             or len(partition) != 2

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 from typing_extensions import TypeVar
@@ -16,12 +16,12 @@ from streamlog.client.cluster.internals import backend_of, check_open, component
 from streamlog.client.events.event_batch import EncodedEvent, EventBatch, too_large_error
 from streamlog.client.events.pending import pending_events, warn_of_pending
 from streamlog.client.events.reading import read_key
+from streamlog.client.handles import Formats, Handle
 from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.partitioner import Crc32Partitioner
 from streamlog.client.record_serdes import (
     RecordSerializer,
     bound_deserializer,
-    check_readable,
     record_deserializer,
 )
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS
@@ -95,10 +95,11 @@ class _Change(NamedTuple):
     expected: int | None
 
 
-class EventStore(Generic[K, V]):
+class EventStore(Handle[K, V]):
     """A topic whose records are read by key, and appended only if the key has not changed.
 
-    Get one from `Cluster.event_store`. It is thread-safe, and needs no closing.
+    Get one from `Cluster.event_store`. It is thread-safe, and needs no closing. Groups, streams and other
+    readers accept it as they do a declared topic.
 
     A key's **version** is 0 while it has no events, and then the offset of its last event plus 1. It grows with
     each append, but is not a count of events.
@@ -115,15 +116,14 @@ class EventStore(Generic[K, V]):
         ```
     """
 
-    def __init__(self, cluster: Cluster, name: str, key: object, value: object) -> None:
-        self.name = name
+    def __init__(self, cluster: Cluster, name: str, formats: Formats) -> None:
+        super().__init__(name, formats)
         self._cluster, self._backend = cluster, cast("LogBackend", backend_of(cluster))
-        self._serialize = _serializer(cluster, name, key, value)
-        self._key_of = record_deserializer(bound_deserializer(key, "key", cluster), "key")
-        self._value_of = record_deserializer(bound_deserializer(value, "value", cluster), "value")
-        self._may_be_unreadable = any(
-            isinstance(spec, serde.Serde) or spec == "schema" for spec in (key, value)
+        self._serializer = RecordSerializer(
+            None, None, cluster, ("key", "value"), declared=(name, formats), keeps_classes=True
         )
+        self._key_of = record_deserializer(bound_deserializer(formats.key, "key", cluster), "key")
+        self._value_of = record_deserializer(bound_deserializer(formats.value, "value", cluster), "value")
 
     def __repr__(self) -> str:
         return f"<EventStore {self.name!r}>"
@@ -277,7 +277,7 @@ class EventStore(Generic[K, V]):
         for change in changes:
             data, number = self._locate(change.key)
             conditions.append((data, change.expected))
-            batch.extend(data, number, self._encoded(call, change.key, data, change.events))
+            batch.extend(data, number, self._encoded(call, change.key, change.events))
             if data not in batch.ends:
                 versions[data] = version_after(self._last_record(data, number, timeout_ms))
                 if change.expected not in (None, versions[data]):
@@ -315,10 +315,16 @@ class EventStore(Generic[K, V]):
             raise SerializationError(f"the key of an event in {self.name!r} cannot be None", topic=self.name)
         return data, partition_of(data, count)
 
+    def _serialize(
+        self, key: Any, value: Any, headers: Headers
+    ) -> tuple[bytes | None, bytes | None, Headers]:
+        key, value, headers = self._serializer.serialize(self.name, key, value, headers)
+        return serde.to_bytes(key, "key"), serde.to_bytes(value, "value"), tuple(headers or ())
+
     def _last_record(self, data: bytes, number: int, timeout_ms: int) -> Record | None:
         return read_key(self._backend, self.name, number, data, partial(_last, data), timeout_ms)
 
-    def _encoded(self, call: str, key: K, data: bytes, events: Iterable[Any]) -> Iterator[EncodedEvent]:
+    def _encoded(self, call: str, key: K, events: Iterable[Any]) -> Iterator[EncodedEvent]:
         """Serialize a key's events one at a time."""
         if type(events) is not list and (
             isinstance(events, _SINGLE_EVENTS)
@@ -338,9 +344,6 @@ class EventStore(Generic[K, V]):
             else:
                 given, headers, timestamp = event, (), now_ms
             _, value, headers = self._serialize(key, given, headers)
-            if self._may_be_unreadable:
-                stored: Record = Record(self.name, key=data, value=value, headers=headers)
-                check_readable("append", given, stored, self._key_of, self._value_of)
             yield value, headers, timestamp
 
     def _deserialized(self, records: list[Record]) -> list[Record]:
@@ -374,29 +377,6 @@ class EventStore(Generic[K, V]):
 
 def _last(key: bytes, reader: KeyReader, view: ReplicaState) -> Record | None:
     return reader.last(key, view.log_start_offset, view.last_stable_offset, view.high_watermark)[0]
-
-
-def _serializer(
-    cluster: Cluster, topic: str, key: object, value: object
-) -> Callable[[Any, Any, Headers], tuple[bytes | None, bytes | None, Headers]]:
-    """Return the function that serializes an event's key, value and headers. Raises ConfigError."""
-    for option, spec in (("key", key), ("value", value)):
-        if spec is not None and not isinstance(spec, (str, serde.Serde)):
-            # JSON would put a key such as a UUID in quotes, which SQL and commands would then need too.
-            usual = '"str" (pass str(id) for a UUID)' if option == "key" else '"json", serde.json(YourClass)'
-            raise ConfigError(
-                f"invalid {option}={spec!r:.80}: an event store both writes and reads, so it needs a format such "
-                f"as {usual} or serde.Serde(serialize, deserialize)",
-                option=option,
-                value=spec,
-            )
-    serializer = RecordSerializer(key, value, cluster, ("key", "value"))
-
-    def serialize(key: Any, value: Any, headers: Headers) -> tuple[bytes | None, bytes | None, Headers]:
-        key, value, headers = serializer.serialize(topic, key, value, headers)
-        return serde.to_bytes(key, "key"), serde.to_bytes(value, "value"), tuple(headers or ())
-
-    return serialize
 
 
 def _check_version(argument: str, version: object) -> None:

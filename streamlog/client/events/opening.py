@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog import pitfalls
 from streamlog.client.cluster.declarations import check_declaration
-from streamlog.client.cluster.descriptions import describe
+from streamlog.client.cluster.declared_reading import bound_formats
+from streamlog.client.cluster.descriptions import describe, description_of
 from streamlog.client.cluster.internals import backend_of, is_remote
 from streamlog.client.cluster.options import topic_overrides
 from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.events.event_store import EventStore, partition_of
 from streamlog.client.events.reading import index_progress
+from streamlog.client.handles import Formats
 from streamlog.client.retrying import TRANSIENT_ERRORS
 from streamlog.config import TopicConfig
 from streamlog.core.cluster.topic_changes import EVENT_STORE, is_event_store, validate_topic_name
@@ -48,7 +50,7 @@ def open_event_store(
             "events to Kafka",
             topic=name,
         )
-    store: EventStore[Any, Any] = EventStore(cluster, name, key, value)  # first, to reject invalid serdes
+    formats = Formats(declared_serde(key, "key"), declared_serde(value, "value"), False)
     backend = cast("LogBackend", backend_of(cluster))
     overrides = {**topic_overrides(config), **topic_overrides(options)}
     if overrides.pop(EVENT_STORE, "true") != "true":
@@ -66,12 +68,13 @@ def open_event_store(
         backend.alter_topic(name, {**_declaration(backend.topic(name).config)})
     if not backend.directory.read_only:
         # Bytes can hold any format, so a tool that opens the store with them contradicts no other program.
-        encodings = encoding_of(declared_serde(key, "key")), encoding_of(declared_serde(value, "value"))
+        encodings = encoding_of(formats.key), encoding_of(formats.value)
         keys, values = (None if encoding.format == "bytes" else encoding for encoding in encodings)
         describe(cluster, name, Description(keys, values, EVENTS))
         _await_index(backend, name, is_started=is_converted)
     _warn_of_missing_events(backend, name, is_converted=is_converted)
-    return store
+    stored = description_of(cluster, name, waits=False)
+    return EventStore(cluster, name, bound_formats(cluster, name, formats, stored.value if stored else None))
 
 
 def _declaration(overrides: Mapping[str, str]) -> dict[str, str]:

@@ -30,6 +30,7 @@ from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.groups.handling import GroupRun
+from streamlog.client.groups.passed_keys import PassedKeys
 from streamlog.client.groups.worker import GroupWorker, Handled, complete
 from streamlog.client.handles import Handle, name_of
 from streamlog.client.producing.checks import check_headers
@@ -110,6 +111,7 @@ class ProcessRun(GroupRun):
         self._producer_options = _merged(producer_options, serializers)
         config = ProducerConfig.from_options({}, self._producer_options)
         self._serializer = RecordSerializer(config.key_serializer, config.value_serializer, cluster)
+        self._passed_keys = PassedKeys() if config.key_serializer is None else None
         self.sizes = make_sizes(config, self._producer_options)
         is_plain = to is not None and not self._serializer.for_topic(to)[1].converts
         self._plain_bytes_max = max(0, config.max_request_size - RECORD_OVERHEAD_BYTES) if is_plain else 0
@@ -192,6 +194,8 @@ class ProcessRun(GroupRun):
         if destination is None:
             return None, (key, result)
         topic, serializer = self._serializer.for_topic(destination)
+        if key is read.key and key is not None and self._passed_keys is not None:
+            key = self._passed_keys.converted(read, destination, serializer)
         key, result, headers = serializer.serialize(topic, key, result, getattr(named, "headers", None))
         if headers and named is None:
             named = Record(topic)
@@ -227,12 +231,14 @@ class ProcessWorker(GroupWorker):
         self._outputs: dict[str, list[Output]] = defaultdict(list)
         self._by_key: dict[str, dict[bytes | None, list[Output]]] = {}
         """The same outputs by key, for the topics that the handler has read in this poll."""
+        self._stored: dict[tuple[str, int, int], Record] = {}
         self._handled = Handled([], 0, 0, 0)
         self._singly = 0
         """The number of records to retry one at a time, to isolate a rejected output."""
 
     async def _fetch(self, records_max: int | None) -> list[Record]:
         """Poll, but return nothing during a cooperative rebalance, whose end would abort the transaction."""
+        self._stored = {}
         records = await super()._fetch(records_max)
         membership = engine_of(self.consumer).membership
         if records and self._run.exactly_once and membership is not None and not membership.is_stable:
@@ -240,6 +246,13 @@ class ProcessWorker(GroupWorker):
             await self._sleep(REBALANCE_WAIT_MS)
             return []
         return records
+
+    def stored(self, record: Record) -> Record:
+        """Find a stored record through an index, because each output may need its key."""
+        if not self._stored:
+            polled = engine_of(self.consumer).last_stored
+            self._stored = {(raw.topic, raw.partition, raw.offset): raw for raw in polled}
+        return self._stored.get((record.topic, record.partition, record.offset), record)
 
     def _accept(self, record: Record, result: list[tuple[str | None, Output]]) -> None:
         if self._run.to is None and not all(map(itemgetter(0), result)):

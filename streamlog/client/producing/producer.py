@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, overload
 from zlib import crc32
 
 from streamlog._native import speedups
@@ -167,7 +167,8 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
 
         Raises:
             UnknownTopicOrPartitionError: The topic or partition does not exist.
-            SerializationError: The key, value or headers cannot be serialized.
+            SerializationError: The key, value or headers cannot be serialized, or a declared topic could not
+                read them.
             InvalidTimestampError: The timestamp is invalid or outside the range that the topic accepts.
             RecordTooLargeError: The record is larger than `max_request_size`.
             BufferExhaustedError: The buffer was still full after `max_block_ms`.
@@ -186,7 +187,12 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             forks.notice()
         serializer = self._serializer
         if type(topic) is not str:
-            topic, serializer = serializer.for_topic(topic)
+            topic, declared = serializer.for_topic(topic)
+            if declared.is_plain_handle and headers is None and partition is None and timestamp is None:
+                # With a name and bytes, the C extension does the rest.
+                key, value, _ = declared.serialize(topic, key, value, None)
+                return _send(self, topic, value, key)
+            serializer = declared
         try:
             buffer = self._topics[topic]
             is_known = buffer.image is buffer.images.get(topic)
@@ -307,7 +313,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         below is raised for them. Other errors behave as in `send_many()`.
 
         Args:
-            topic: The name of the topic.
+            topic: The name of the topic, or a declared topic, whose formats must be able to read the bytes.
             values: The value of each record, as bytes or None.
             keys: The key of each record, as bytes or None. By default no record has a key.
             timestamps: One timestamp for all records or one per record, as for `send()`.
@@ -328,9 +334,11 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             ```
         """
         forks.notice()
-        backend, topic = self._backend, name_of(topic)
-        records = checked_outgoing(backend.buffer_of(topic), values, keys, timestamps, headers)
-        return backend.append_columns(topic, records, partition)
+        backend, name = self._backend, name_of(topic)
+        records = checked_outgoing(backend.buffer_of(name), values, keys, timestamps, headers)
+        if name is not topic:
+            self._serializer.check_bytes(topic, records)
+        return backend.append_columns(name, records, partition)
 
     def _send_mixed(self, topic: Any, items: list[Any]) -> SentMany:
         futures: list[SendFuture] = []
@@ -549,3 +557,5 @@ if speedups is not None:
     Producer.send = speedups.sender(  # type: ignore[method-assign]
         Producer, TopicBuffer, ProducerBatch, Gate, SendFuture, SystemClock.wall_ns
     )
+_send: Final[Callable[..., SendFuture]] = Producer.send
+"""The method as it is without tracing, which must see each record once."""

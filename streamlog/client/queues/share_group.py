@@ -26,7 +26,6 @@ from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy, reject_ar
 from streamlog.client.handles import (
     Handle,
     TopicList,
-    formats_of,
     listed,
     name_of,
 )
@@ -227,14 +226,12 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
 
         Raises:
             ConfigError: Not exactly one of `delay`, `at`, `cron` and `every` is given, or an argument is invalid.
+            SerializationError: The job cannot be serialized, or a declared topic could not read it.
             UnknownTopicOrPartitionError: The topic or the partition does not exist.
         """
         self._subscription()
         if not self._is_declared:
             declare(self)
-        options = self._producer_options
-        if formats := formats_of(topic):
-            options = {"key_serializer": formats.key, "value_serializer": formats.value, **options}
         if skip_if_unfinished and is_remote(self._cluster):
             raise UnsupportedOperationError(
                 "skip_if_unfinished is not available on Apache Kafka, where a job that waits for a retry counts as "
@@ -245,7 +242,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
                 "topic", topic, "a topic that this group reads, because skip_if_unfinished is set"
             )
         return schedule_of(self._cluster, self.group_id).add(
-            name_of(topic),
+            topic,
             value,
             key,
             headers=headers,
@@ -257,7 +254,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             timezone=timezone,
             every=every,
             skip_if_unfinished=skip_if_unfinished,
-            producer_options=options,
+            producer_options=self._producer_options,
         )
 
     def cancel(self, id: str) -> bool:

@@ -15,6 +15,7 @@ from contextlib import AbstractContextManager, ExitStack, closing, contextmanage
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from streamlog.client.cluster.declared_reading import other_member
 from streamlog.client.groups.error_policy import unless_deliberate
 from streamlog.client.groups.handling import GroupRun
 from streamlog.client.groups.worker import SLICE_MS, Run, check_finished, complete, current_worker
@@ -148,6 +149,8 @@ class QueueWorker:
         try:
             job = await self._deserialized(stored)
         except DeserializationError as error:
+            if other_member(error):  # a newer worker may have its class
+                return await self._after_error(stored, error)
             return await self._give_up(stored, error)
         except SchemaRegistryUnavailableError as error:
             run.log.warn("waits for the schema registry", "waiting for the schema registry: %s", error)

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.cluster.internals import backend_of, check_open, component_of, is_remote
 from streamlog.client.groups.error_policy import reject_argument
+from streamlog.client.handles import Handle
 from streamlog.client.retrying import retried
 from streamlog.client.scheduling.index import Checkpoint, Entry, Index, find_topic, unreadable
 from streamlog.client.scheduling.mover import POLL_MS, Mover, fencing_producer, is_recoverable
@@ -79,7 +80,7 @@ class Schedule:
 
     def add(
         self,
-        topic: str,
+        topic: str | Handle,
         value: Any = None,
         key: Any = None,
         *,
@@ -118,7 +119,7 @@ class Schedule:
             declared = self._read(lambda index: index.entry(job_key).job, None)
             if declared is not None and declared.recurrence == recurrence:
                 due_us = declared.due_us or due_us  # the job's progress still applies
-        topic_id = self._backend.topic(topic).topic_id if ends_with_topic else ""
+        topic_id = self._backend.topic(job.topic).topic_id if ends_with_topic else ""
         self._writer.write(job_key, replace(job, topic_id=topic_id, due_us=due_us, recurrence=recurrence))
         if due_us < wall_us(self._runtime) + 1000 * POLL_MS:
             self._wake()

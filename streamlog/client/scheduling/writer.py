@@ -11,6 +11,7 @@ import msgspec
 from streamlog.client.cluster.derived_topics import COMPACTED, MESSAGE_BYTES, DerivedTopics
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.groups.error_policy import reject_argument, seconds_of
+from streamlog.client.handles import Handle
 from streamlog.client.producing.checks import check_headers, check_size
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES
 from streamlog.client.producing.producer import Producer, record_serializer_of
@@ -53,7 +54,7 @@ class Writer:
 
     def job(
         self,
-        topic: str,
+        topic: str | Handle,
         value: Any,
         key: Any,
         headers: Any,
@@ -61,11 +62,12 @@ class Writer:
         options: Mapping[str, Any],
     ) -> Job:
         """Serialize, partition and validate a record as a producer with these options would."""
+        producer = self._producer(dict(options))
+        topic, serializer = record_serializer_of(producer).for_topic(topic)
         if self._backend.topic(topic).is_hidden:
             raise InvalidTopicError(f"cannot schedule a job for the internal topic {topic!r}", topic=topic)
-        producer = self._producer(dict(options))
         buffer = producer_backend_of(producer).buffer_of(topic)
-        key, value, headers = record_serializer_of(producer).serialize(topic, key, value, headers)
+        key, value, headers = serializer.serialize(topic, key, value, headers)
         key, value = to_bytes(key, "key_serializer"), to_bytes(value, "value_serializer")
         partition = buffer.place(key, value) if partition is None else buffer.checked_partition(partition)
         buffer.partitioner.on_batch_closed(partition)  # spreads the jobs that have no key

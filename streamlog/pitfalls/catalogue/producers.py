@@ -18,6 +18,13 @@ PITFALLS: tuple[Pitfall, ...] = (
         "To keep them, declare a union of the subclasses, as in `serde.json(Opened | Closed)`.",
     ),
     Pitfall(
+        "value-changes-when-read",
+        "A field of a value that was written to a declared topic is read back with another value. It may be a "
+        "secret, be excluded or untyped, or be changed again by a validator or `__post_init__`.",
+        "Give the field a type that keeps its value, such as `str` instead of `SecretStr`. If it is not meant to be "
+        "stored, make it a private attribute of a model, or `field(compare=False)` in a dataclass.",
+    ),
+    Pitfall(
         "write-outside-transaction",
         "A call that writes without a producer, such as an event store's `append`, is not part of the "
         "transaction around it. An abort does not undo it, and a retry repeats it.",

@@ -24,6 +24,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Convert them to UTC, for example with `astimezone(timezone.utc)`.",
     ),
     Pitfall(
+        "computed-key-as-text",
+        "A function gets a computed UUID, date, enum or number as text, which may include JSON's quotation marks.",
+        'Pass the key\'s type to `group_by` or `rekey`, as in `format=UUID`. `format="str"` keeps the text.',
+    ),
+    Pitfall(
         "key-field-added",
         "The class of a store's keys has gained a field, so new records do not join the stored groups.",
         "Rebuild the store with `app.reset(store, publish=True)`, or group by a dict of the stored fields.",

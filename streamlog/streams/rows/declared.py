@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from streamlog.client import serde
-from streamlog.client.declared_formats import encoding_of
+from streamlog.client.declared_formats import encoding_of, key_parser
 from streamlog.client.handles import formats_of
 from streamlog.streams.rows.formats import Format
 from streamlog.values.descriptions import Encoding
 from streamlog.values.instances import has_fields
-from streamlog.values.keys import text_of, value_of, written_key
+from streamlog.values.keys import value_of, written_key
 
 if TYPE_CHECKING:
     from streamlog.streams.rows.windows import Windows
@@ -34,6 +34,8 @@ def _argument(codec: serde.Serde[Any]) -> object:
     """Return the name or class that selects a serde, since those have formats that convert whole columns."""
     if codec.name in _NAMES and encoding_of(codec).format != "custom":
         return codec.name
+    if isinstance(codec, serde.DeclaredSerde):
+        return codec
     if isinstance(codec, serde.TypedSerde) and codec.format == "json" and has_fields(codec.of_type):
         return codec.of_type
     return codec
@@ -43,15 +45,12 @@ def declared_key_converter(read: Format, codec: serde.Serde[Any]) -> Callable[[b
     """Return the function that writes a stream's keys as a declared topic has them, or None if they already are."""
     if codec is serde.BYTES or read.name == "bytes" or (read.name == codec.name and not read.is_computed):
         return None
-    encode, is_text = codec.serialize_key or codec.serialize, encoding_of(codec).format == "text"
+    encode, parse = codec.serialize_key or codec.serialize, key_parser(codec)
 
     def convert(key: bytes) -> bytes | None:
-        plain = key if read.is_computed else written_key(read.decode_one(key))
-        if is_text:
-            return encode(codec.deserialize(text_of(plain)))
-        if codec.name.startswith("json("):
-            return encode(codec.deserialize(serde.json().serialize(value_of(plain)) or b""))
-        return encode(value_of(plain) if read.is_computed else read.decode_one(key))
+        if read.is_computed:
+            return encode(parse(key))
+        return encode(read.decode_one(key) if parse is value_of else parse(written_key(read.decode_one(key))))
 
     return convert
 

@@ -21,13 +21,12 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from msgspec import Struct
-
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.async_calls import is_async, may_return_awaitable, resolving
 from streamlog.streams.rows.copies import copied, is_read_only
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.typedefs import ComputeColumn, Value
+from streamlog.values.dataclass_unions import implied_tag
 from streamlog.values.numbers import EXACT
 
 Function: TypeAlias = Callable[[Value], Value]
@@ -162,10 +161,10 @@ class Expression:
         return partial(_exactly, compiled) if is_exact else compiled
 
 
-def _attribute(owner: Value, name: str, *default: Value) -> Value:
-    """Read an attribute like `getattr`, or the tag of a `msgspec.Struct`, which is a field only when it is encoded."""
-    config = getattr(owner, "__struct_config__", None)
-    return config.tag if config is not None and config.tag_field == name else getattr(owner, name, *default)
+def _attribute(owner: Value, name: str) -> Value:
+    """Read an attribute, or the tag of a member of a union."""
+    tag = implied_tag(owner, name)
+    return getattr(owner, name) if tag is None else tag
 
 
 class _AttributeCalls(ast.NodeTransformer):
@@ -178,8 +177,8 @@ class _AttributeCalls(ast.NodeTransformer):
 def _field_reader(name: str) -> Callable[[Value, Value], Value]:
     def read(owner: Value, default: Value) -> Value:
         value = owner.get(name) if isinstance(owner, Mapping) else getattr(owner, name, None)
-        if value is None and isinstance(owner, Struct):
-            value = _attribute(owner, name, None)
+        if value is None:
+            value = implied_tag(owner, name)
         return default if value is None else value
 
     return read
@@ -376,7 +375,7 @@ class ColumnFunction:
         try:
             return self._loops[by_item](values)
         except AttributeError as error:
-            if not isinstance(error.obj, Struct) or error.obj.__struct_config__.tag_field != error.name:
+            if implied_tag(error.obj, error.name) is None:
                 raise
         # Reading tags is slower, so it is done only where it is needed.
         self._loops[by_item] = self._expression._comprehension(by_item, reads_tags=True)

@@ -24,30 +24,37 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from functools import cached_property
+from datetime import date
+from decimal import Decimal
+from enum import Enum
+from functools import cached_property, partial
 from itertools import chain
 from keyword import iskeyword
 from math import isfinite
 from typing import TYPE_CHECKING, Any, Final, Literal, get_origin
+from uuid import UUID
 
 import msgspec
 
 from streamlog._native import speedups
 from streamlog.client import serde
+from streamlog.client.declared_formats import declared_serde
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.streams.rows.batch import RowBatch, has_none, types_in
 from streamlog.streams.rows.type_tags import SUPPORTED, Tagger
 from streamlog.streams.rows.typedefs import Value
-from streamlog.values.dataclass_unions import tags_of
+from streamlog.values.dataclass_unions import TAG, tags_of
 from streamlog.values.foreign_types import (
     encode_hook,
+    field_names,
     is_pydantic,
     pydantic_adapter,
     storing_defaults,
     union_members,
 )
-from streamlog.values.keys import KEY_ENCODER, value_of, written_key
+from streamlog.values.instances import has_fields
+from streamlog.values.keys import KEY_ENCODER, unquoted, value_of, written_key
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -65,6 +72,7 @@ _encode_json = msgspec.json.Encoder(enc_hook=encode_hook).encode
 _encode_lines = msgspec.json.Encoder(enc_hook=encode_hook).encode_lines
 _encode_key_lines = KEY_ENCODER.encode_lines
 _JSON_KEYS: Final = frozenset({int, float, bool, tuple, list, dict})
+_TAG: Final = _encode_json(TAG)
 _split_lines = getattr(speedups, "split_lines", None)
 _encode_builtin_lines = msgspec.json.Encoder().encode_lines
 
@@ -83,6 +91,8 @@ class Format:
     """Whether its keys are known to differ from their plain form (see `values.keys`)."""
     is_computed = False
     """Whether `rekey` or `group_by` computes keys of this format."""
+    is_default = False
+    """Whether that step was given no `format`."""
     key_shape: Callable[[], TypeShape] | None = None
     """Returns the type of the keys that `group_by` computes."""
     key_topic: str | None = None
@@ -113,6 +123,8 @@ class Format:
         self.partners: list[Format] = []
         """The formats of the keys that joins compare keys of this format with."""
         self.is_binary |= name in ("int64", "msgpack")
+        self.reads_text = name.partition("(")[0] in ("str", "bytes", "text")
+        """Whether it can decode the text of a UUID, date or enum key."""
         self.decode_one: Callable[[bytes], Value] = codec.deserialize
         self.encode_one: Callable[[Value], bytes | None] = codec.serialize
 
@@ -145,6 +157,11 @@ class Format:
 
     def check_copies(self, rows: RowBatch, computed: list[Value]) -> None:
         """Raise ConfigError if computed keys are copies of these rows' keys, and equal keys decode differently."""
+
+    def check_computed_type(self) -> None:
+        """Warn if a function is about to get computed keys as text, although they had another type."""
+        if self.is_default and self.numbers is not None:
+            self.numbers.check_is_text()
 
     def compare(self) -> None:
         """Note that a step groups or joins by keys of this format."""
@@ -209,14 +226,15 @@ class _Text(Format):
 class _Json(Format):
     """JSON, decoded as one array per column. The module's docstring explains the nonce."""
 
-    def __init__(self, of_type: Any, nonce: str) -> None:
-        codec = serde.json(of_type)
+    def __init__(self, of_type: Any, nonce: str, declared: serde.Serde[Any] | None = None) -> None:
+        codec = declared or serde.json(of_type)
         super().__init__(codec.name, codec)
         self.is_typed = of_type is not None
         self._type, self._nonce = of_type, nonce
         self._separator = b',"' + nonce.encode() + b'",'
         self._adapter = pydantic_adapter(of_type) if is_pydantic(of_type) else None
         self._is_tagged = bool(tags_of(union_members(of_type)))
+        self._ignores_tag = declared is not None and TAG not in (field_names(of_type) or ())
         self._decode_array: Callable[[bytes], list[Any]] | None = None
         if self._adapter is None:
             literal: Any = Literal
@@ -244,6 +262,8 @@ class _Json(Format):
             joined = self._separator.join(column)  # type: ignore[arg-type]
         except TypeError:
             joined = self._separator.join([b"null" if value is None else value for value in column])
+        if self._ignores_tag and _TAG in joined:  # a value may belong to another member of the topic's union
+            return super().decode(column)
         try:
             found = self._decode_array(b"[" + joined + b"]")
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -300,8 +320,32 @@ class ComputedKeys(Format):
 
 def computed_keys(format: Format) -> Format:
     """Return the format that reads computed keys, given the one that the application has asked for."""
+    of_type = getattr(format.codec, "of_type", None)
+    if (
+        isinstance(format, _Json)
+        and isinstance(of_type, type)
+        and issubclass(of_type, (Enum, UUID, date, Decimal))
+    ):
+        format.decode_one, format.reads_text = partial(_with_or_without_quotes, format.decode_one), True
     is_plain = isinstance(format, ComputedKeys) or not (format.is_binary or format.name == "json")
     return format if is_plain else ComputedKeys(format)
+
+
+def _with_or_without_quotes(decode: Callable[[bytes], Value], key: bytes) -> Value:
+    """Decode a JSON string that may be stored as its text, as a member of a `str` enum is. See `key_quotes`."""
+    try:
+        return decode(key)
+    except msgspec.DecodeError:
+        return decode(_encode_json(key.decode()))
+
+
+def key_argument(given: object) -> object:
+    """Return the format for the `format` argument of a step that computes keys, which may be a built-in type."""
+    if given is str:
+        return serde.Serde(serde.STR.serialize, lambda key: unquoted(key).decode(), "str")
+    return (
+        declared_serde(given, "key") if given is int or given is bytes else "str" if given is None else given
+    )
 
 
 def key_converter(read: Format, encode: Callable[[Value], bytes | None]) -> Callable[[bytes], bytes | None]:
@@ -556,6 +600,8 @@ def format_of(given: object, option: str, nonce: str) -> Format:
     if isinstance(given, str):
         if given in _NAMED:
             return Format(given, _NAMED[given])
+    elif isinstance(given, serde.DeclaredSerde) and given.format == "json" and has_fields(given.of_type):
+        return _Json(given.of_type, nonce, given)
     elif isinstance(given, serde.Serde):
         return Format(given.name, given)
     elif (isinstance(given, type) and given not in (str, int, bytes, dict, list, object)) or get_origin(

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from datetime import datetime, time
+from datetime import date, datetime, time
 from decimal import Decimal, InvalidOperation
+from enum import Enum
+from numbers import Number
 from typing import TYPE_CHECKING, Any
+from uuid import UUID
 
 from streamlog import pitfalls
 from streamlog.streams.rows.batch import types_in
-from streamlog.values.keys import value_of
+from streamlog.values.foreign_types import python_scalar
+from streamlog.values.keys import value_of, written_key
 from streamlog.values.spellings import NumberSpellings, omitted_default
 
 if TYPE_CHECKING:
@@ -66,6 +70,15 @@ class KeyNumbers:
                 "or scales can be different keys"
             )
             pitfalls.warn("keys-with-mixed-numbers", self._subject, message, count=0, remedy=self._remedy)
+
+    def check_is_text(self) -> None:
+        """Warn unless the keys are text, because a function gets them as such."""
+        key = python_scalar(self.example)
+        if isinstance(key, (UUID, date, time, Number, Enum)) and not isinstance(key, str):
+            name = type(key).__name__
+            message = f"a function gets its {name} keys as text, such as {written_key(key).decode()!r}"
+            remedy = f"Pass format={name} to group_by or rekey, or format='str' to keep this text"
+            pitfalls.warn("computed-key-as-text", self._subject, message, count=0, remedy=remedy)
 
     def _check_fields(self, keys: Sequence[Any]) -> None:
         """Warn if the store has keys from before their dataclass gained a field, or stored its defaults."""

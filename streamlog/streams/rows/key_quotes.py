@@ -35,8 +35,7 @@ class KeyQuotes:
 
     def __init__(self, program: Program, format: Format) -> None:
         self._program, self._format = program.run.substitute or program, format
-        can_read_text = format.name.partition("(")[0] in ("str", "bytes", "text")
-        self._is_text: bool | None = None if can_read_text and program.hooks.checks_keys else False
+        self._is_text: bool | None = None if format.reads_text and program.hooks.checks_keys else False
 
     def applied(self, keys: list[Any]) -> list[Any]:
         """Return computed keys, with strings in place of those that must be written without quotes."""

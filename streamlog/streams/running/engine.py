@@ -606,7 +606,10 @@ class Engine:
             with explaining_sizes(self.cluster):
                 self._write_batch(self._with_progress(offsets))
         except RecordTooLargeError as error:
-            if widen_repartition(self.program, self.cluster, str(error.facts.get("topic"))):
+            topic = str(error.facts.get("topic"))
+            if widen_repartition(self.program, self.cluster, topic) or (
+                self.program.hooks.kind == "application" and self.faults.will_skip_oversized(topic, error)
+            ):
                 raise _TopicsChanged from None
             raise
         for fold in self._folds():

@@ -20,6 +20,7 @@ from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.runtime import INFO, WARNING, Logger
 from streamlog.streams.rows.formats import Format, written_format
+from streamlog.streams.rows.output_limits import accept_event_times
 from streamlog.streams.rows.topology import (
     RepartitionNode,
     Subtopology,
@@ -140,6 +141,8 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
         )
     for topic, (_, config) in internal.items():
         topics.check(topic, config)
+    for topic in outputs.keys() & existing:
+        accept_event_times(cluster, topic)
     for topic in outputs if program.hooks.kind == "application" else ():  # SQL describes its own
         sinks = program.output_descriptions.get(topic, [])  # the keys of two sinks may collide
         description = replace(sinks[0] if len(sinks) == 1 else Description(), source=program.subject)

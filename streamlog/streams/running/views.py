@@ -192,7 +192,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
                 found[encode(key)] = None
             except Exception:
                 continue  # the key has no such encoding, and a custom serde may raise any error for it
-        if isinstance(key, str) and not format.is_binary:
+        if (isinstance(key, str) or format.reads_text) and not format.is_binary:
             found |= dict.fromkeys(plain_forms(key))
         return tuple(stored for stored in found if stored is not None) or (written_key(key),)
 

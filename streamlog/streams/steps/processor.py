@@ -94,6 +94,8 @@ class _Processor:
     def __init__(self, task: Task, node: Node, function: Callable[..., Any], key_format: Format) -> None:
         self._task, self._node, self._function, self._key_format = task, node, function, key_format
         self._state = None if node.store is None else State(task.store(node.store))
+        code = getattr(function, "__code__", None)
+        self._reads_keys = code is None or "key" in code.co_names
 
     def __call__(self, rows: RowBatch) -> RowBatch | None:
         task, state, function, decode_key = (
@@ -102,6 +104,8 @@ class _Processor:
             self._function,
             self._key_format.decode_one,
         )
+        if self._reads_keys:
+            self._key_format.check_computed_type()
         rows = task.owned(self._node, rows)
         keys, timestamps, order = rows.keys, rows.timestamps, rows.order
         all_headers = rows.headers or [()] * len(rows)
@@ -333,6 +337,7 @@ class Batch(Mapping[str, list[Any]]):
     @property
     def record_keys(self) -> list[Any]:
         """The decoded keys."""
+        self._key_format.check_computed_type()
         return self._key_format.decode(self._key_format.decodable(self._rows))
 
     @property

@@ -12,17 +12,19 @@ from streamlog.streams.rows.expressions import Selector
 from streamlog.streams.rows.formats import Format, key_converter, written_format
 from streamlog.streams.rows.schema_formats import SchemaFormat
 from streamlog.streams.rows.topology import Node
+from streamlog.streams.steps.output_check import OutputCheck
 from streamlog.streams.steps.sink import converted, sink_node
 from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
-    from streamlog.streams.steps.sink import ConvertKey
+    from streamlog.streams.steps.sink import CheckOf, ConvertKey
     from streamlog.streams.tasks.task import Task
 
 
 def schema_sink(
     parent: Node,
     topic: str | Selector,
+    check_of: CheckOf,
     format: Format | None,
     converts: bool,
     read_key: Format,
@@ -42,7 +44,8 @@ def schema_sink(
         encode = (format or written_format()).encode
         return lambda value: encode([value])[0]
 
-    def write(task: Task, name: str, rows: RowBatch) -> None:
+    def write(task: Task, output: OutputCheck, rows: RowBatch) -> None:
+        name = output.topic
         values, is_copy = rows.encoded, rows.encoded is not None and not converts
         if values is None or converts:
             (values,), rows = converted(task, value_encoder(name), rows.shown, rows, node)
@@ -65,8 +68,8 @@ def schema_sink(
             keys, headers = registered.adopted(name, keys, headers)
         if isinstance(format, SchemaFormat):
             values, headers = format.with_id_headers(values, headers)
-        task.sends.append(OutputRecords(name, keys, values, rows.timestamps, headers=headers))
+        output.send(task, node, rows, OutputRecords(name, keys, values, rows.timestamps, headers=headers))
 
     arguments = described(key=written_key, value=format if converts else None)
-    node = sink_node(parent, topic, write, converts, arguments)
+    node = sink_node(parent, topic, check_of, write, converts, arguments)
     return node

@@ -6,25 +6,28 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streamlog.client.handles import name_of
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.formats import Bytes, Format, written_format
 from streamlog.streams.rows.topology import VALUES, Node, Operate
 from streamlog.streams.steps.evaluation import computed, filled, kept
+from streamlog.streams.steps.output_check import OutputCheck
 from streamlog.streams.tasks.task import OutputRecords, written
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
     ConvertKey = Callable[[bytes], bytes | None]
-    Write = Callable[[Task, str, RowBatch], None]
+    Write = Callable[[Task, OutputCheck, RowBatch], None]
+    CheckOf = Callable[[Any], OutputCheck]
+    """Returns the checks of a topic, given as a name or a handle."""
 
 
 def sink(
     parent: Node,
     topic: str | Selector,
+    check_of: CheckOf,
     format: Format | None,
     converts: bool,
     convert_key: ConvertKey | None = None,
@@ -32,13 +35,15 @@ def sink(
     """Create a sink node. If `converts` is true, the values are always serialized again."""
     encode = (format or written_format()).encode
 
-    def write(task: Task, name: str, rows: RowBatch) -> None:
+    def write(task: Task, output: OutputCheck, rows: RowBatch) -> None:
         if convert_key is not None:
             (keys,), rows = converted(task, convert_key, rows.keys, rows, node)
             rows = rows.with_keys(keys)
         if rows.changes is not None and not converts and isinstance(topic, str):
-            task.sends += written(rows.changes, name)
-            return
+            sends = written(rows.changes, topic)
+            if all(output.accepts(task, records) for records in sends):
+                task.sends += sends
+                return
         values = rows.encoded
         if values is None or converts:
             shown = rows.shown
@@ -46,13 +51,20 @@ def sink(
                 values = encode(shown)
             except Exception:  # find the values that cannot be serialized
                 (values,), rows = converted(task, lambda value: encode([value])[0], shown, rows, node)
-        task.sends.append(OutputRecords(name, rows.keys, values, rows.timestamps, headers=rows.headers))
+        output.send(
+            task,
+            node,
+            rows,
+            OutputRecords(output.topic, rows.keys, values, rows.timestamps, headers=rows.headers),
+        )
 
-    node = sink_node(parent, topic, write, converts, described(value=format if converts else None))
+    node = sink_node(parent, topic, check_of, write, converts, described(value=format if converts else None))
     return node
 
 
-def sink_node(parent: Node, topic: str | Selector, write: Write, converts: bool, arguments: str) -> Node:
+def sink_node(
+    parent: Node, topic: str | Selector, check_of: CheckOf, write: Write, converts: bool, arguments: str
+) -> Node:
     """Create the node that calls `write` with the rows of each topic."""
     chosen = None if isinstance(topic, str) else ColumnFunction(topic, "to")
 
@@ -62,9 +74,9 @@ def sink_node(parent: Node, topic: str | Selector, write: Write, converts: bool,
             topics, rows = computed(task, chosen, task.owned(node, rows), node)
             for name in dict.fromkeys(topics):
                 if name is not None:
-                    write(task, str(name_of(name)), rows.where([topic == name for topic in topics]))
+                    write(task, check_of(name), rows.where([topic == name for topic in topics]))
 
-        return partial(write, task, topic) if isinstance(topic, str) else write_each
+        return partial(write, task, check_of(topic)) if isinstance(topic, str) else write_each
 
     node = Node(
         "to",

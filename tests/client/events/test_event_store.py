@@ -260,7 +260,7 @@ def test_single_pydantic_event_is_not_stored_as_its_fields(cluster):
 
 
 def test_invalid_arguments_store_nothing(cluster):
-    with pytest.raises(ConfigError, match="both writes and reads"):
+    with pytest.raises(ConfigError, match="expected a type, a format name"):
         accounts(cluster, value=str.encode)
     assert cluster.topics == []
     store = accounts(cluster, max_message_bytes=1000)

@@ -1,0 +1,135 @@
+"""Bind a class's serde to its topic, so that it reads the records of the topic's other writers correctly.
+
+written by                              is read
+a dataclass, before it joined a union   as that member of the union
+another member of the stored union      never; the error's cause is an `OtherMemberError`
+an import, before the declaration       as if it had been imported afterwards
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, Literal, get_args, get_origin
+
+import msgspec
+
+from streamlog.client import serde
+from streamlog.client.cluster.descriptions import description_of
+from streamlog.client.cluster.internals import runtime_of, without_handle
+from streamlog.client.declared_formats import encoding_of
+from streamlog.errors import ClosedError, StreamlogError
+from streamlog.values.dataclass_unions import TAG
+from streamlog.values.foreign_types import union_members
+from streamlog.values.instances import fields_of_class, has_fields
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.handles import Formats
+    from streamlog.values.descriptions import Encoding
+
+REFRESH_MS: Final = 1_000
+"""How long a tag that is in no stored union is taken for ordinary data, without another look at the description."""
+UNKNOWN_TAGS_MAX: Final = 16
+"""The number of such tags in that time, above which their field is taken for ordinary data too."""
+
+
+class OtherMemberError(ValueError):
+    """A record belongs to a member of its topic's union that the reader does not have."""
+
+
+def other_member(error: BaseException | None) -> bool:
+    """Return whether an error was caused by an `OtherMemberError`."""
+    return error is not None and (isinstance(error, OtherMemberError) or other_member(error.__cause__))
+
+
+def bound_formats(cluster: Cluster, topic: str, formats: Formats, stored: Encoding | None) -> Formats:
+    """Return the formats of a handle. `stored` is the topic's merged description of its values."""
+    codec = formats.value
+    if stored is not None and stored.dataclass in stored.members:
+        codec = serde.rebuilt(codec, untagged=stored.dataclass)
+    if not isinstance(codec, serde.TypedSerde) or codec.of_type is None:
+        return formats
+    members = _Members(without_handle(cluster), topic, codec, stored)
+    own = {"deserialize": members.guarded_decoder(), "readable": lambda data, headers: data}
+    return formats._replace(value=serde.DeclaredSerde(**(msgspec.structs.asdict(codec) | own)))
+
+
+class _Members:
+    """The members of a topic's stored union, which may be declared long after this reader has started."""
+
+    def __init__(
+        self, cluster: Cluster, topic: str, codec: serde.TypedSerde[Any], stored: Encoding | None
+    ) -> None:
+        self._cluster, self._topic, self._codec, self._stored = cluster, topic, codec, stored
+        self._clock = runtime_of(cluster).clock
+        self._tags = _own_tags(codec)
+        self._unknown: set[tuple[str, str]] = set()
+        self._expiry_ms = 0
+
+    def guarded_decoder(self) -> Callable[[bytes], Any]:
+        """Return the serde's decoder, which raises `OtherMemberError` for a record of another member."""
+        decode, check, encoding = self._codec.deserialize, self._check, encoding_of(self._codec)
+        mark = getattr(msgspec, self._codec.format).encode(TAG)
+        # A class that has the tag among its fields rejects the other members by itself.
+        ignores_tag = TAG in self._tags and all(field.name != TAG for field in encoding.shape.fields)
+
+        def guarded(data: bytes) -> Any:
+            if ignores_tag and data.find(mark) >= 0:
+                check(data)
+            try:
+                return decode(data)
+            except ValueError:
+                check(data)
+                raise
+
+        return guarded if self._tags else decode
+
+    def _check(self, data: bytes) -> None:
+        try:
+            row = getattr(msgspec, self._codec.format).decode(data, type=dict)
+        except ValueError:
+            return
+        for field, own in self._tags.items():
+            if field in row and (tag := str(row[field])) not in own and self._is_member(field, tag):
+                raise OtherMemberError(
+                    f"its {field} is {tag!r}, not {' or '.join(own)}; topic {self._topic!r} is also declared with "
+                    "a union that has this class, so update this reader"
+                )
+
+    def _is_member(self, field: str, tag: str) -> bool:
+        """Return whether a tag shares the stored union with one of the reader's classes."""
+        if self._stored is None or tag not in self._stored.members:
+            if (now_ms := self._clock.monotonic_ms()) >= self._expiry_ms:
+                self._unknown, self._expiry_ms = set(), now_ms + REFRESH_MS
+            if (field, tag) not in self._unknown and len(self._unknown) < UNKNOWN_TAGS_MAX:
+                self._refresh()
+                self._unknown.add((field, tag))
+        stored = self._stored
+        members = stored.members if stored is not None and stored.tag == field else {}
+        return tag in members and any(own in members for own in self._tags[field])
+
+    def _refresh(self) -> None:
+        try:
+            description = description_of(self._cluster, self._topic)
+        except ClosedError:  # the handle is used with another cluster, as in a test
+            return
+        except StreamlogError as error:
+            error.facts["is_state"] = True  # the record is not at fault, so no error policy may skip it
+            raise
+        self._stored = self._stored if description is None else description.value
+
+
+def _own_tags(codec: serde.TypedSerde[Any]) -> dict[str, list[str]]:
+    """Return the fields that a union could identify a serde's classes by, with their values for these classes."""
+    encoding, classes = encoding_of(codec), union_members(codec.of_type)
+    if encoding.tag:
+        return {encoding.tag: list(encoding.members)}
+    if len(classes) != 1 or not has_fields(classes[0]):
+        return {}
+    tags = {TAG: [classes[0].__name__]}
+    with suppress(NameError):
+        for field in fields_of_class(classes[0]):
+            if get_origin(field.annotation) is Literal:
+                tags[field.name] = [str(getattr(tag, "value", tag)) for tag in get_args(field.annotation)]
+    return tags

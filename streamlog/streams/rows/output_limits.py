@@ -1,0 +1,100 @@
+"""Find the results that an output topic would reject, before they can fail a whole transaction."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from streamlog.client.cluster.derived_topics import (
+    MESSAGE_BYTES,
+    TIMESTAMP_LIMITS,
+    UNLIMITED_MS,
+    lift_timestamp_limit,
+    readable_config,
+)
+from streamlog.client.cluster.descriptions import declaration_of
+from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
+from streamlog.errors import (
+    InvalidRecordError,
+    InvalidTimestampError,
+    RecordTooLargeError,
+    UnknownTopicOrPartitionError,
+)
+from streamlog.streams.rows.batch import has_none
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.tasks.task import OutputRecords
+
+BATCH_OVERHEAD_BYTES: Final = 128
+"""An allowance for the header of a batch, which counts towards a topic's size limit."""
+
+
+def accept_event_times(cluster: Cluster, topic: str) -> None:
+    """Let a declared output take any event time, as one that the application creates does."""
+    if declaration_of(cluster, topic) is not None:
+        lift_timestamp_limit(cluster, topic)
+
+
+class OutputLimits:
+    """The options of an application's outputs that restrict their records."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster, self._clock = cluster, runtime_of(cluster).clock
+        self._configs: dict[str, dict[str, str]] = {}
+        self._sized: set[str] = set()
+
+    def refresh(self, topic: str) -> dict[str, str]:
+        """Read a topic's options, which may have changed."""
+        is_new, self._configs[topic] = topic not in self._configs, {}
+        with suppress(UnknownTopicOrPartitionError):  # it will be created without limits
+            if is_new:  # a function may have chosen it
+                accept_event_times(self._cluster, topic)
+            self._configs[topic] = readable_config(self._cluster, topic)
+        return self._configs[topic]
+
+    def watch_size(self, topic: str) -> bool:
+        """Check sizes too, after an output has rejected one. Return False if that will not find the record.
+
+        They are not checked from the start, because a record above the limit may fit once it is compressed.
+        """
+        if topic not in self._configs or topic in self._sized:
+            return False
+        self._sized.add(topic)
+        return MESSAGE_BYTES in self.refresh(topic)
+
+    def check(self, records: OutputRecords) -> None:
+        """Raise the error with which the topic would reject one of some records."""
+        topic = records.topic
+        config = self._configs[topic] if topic in self._configs else self.refresh(topic)
+        if "compact" in config.get("cleanup.policy", "") and has_none(records.keys):
+            raise InvalidRecordError(f"topic {topic!r} is compacted, so each record needs a key", topic=topic)
+        if config.get("message.timestamp.type") == "CreateTime" and records.values:
+            self._check_times(records, config)
+        if topic in self._sized and MESSAGE_BYTES in config:
+            _check_sizes(records, int(config[MESSAGE_BYTES]))
+
+    def _check_times(self, records: OutputRecords, config: dict[str, str]) -> None:
+        times = [records.timestamps] if isinstance(records.timestamps, int) else records.timestamps
+        for option, extreme, sign in zip(TIMESTAMP_LIMITS, (min, max), (-1, 1), strict=True):
+            limit_ms = config.get(option, UNLIMITED_MS)
+            if limit_ms != UNLIMITED_MS and sign * (extreme(times) - self._clock.wall_ms()) > int(limit_ms):
+                raise InvalidTimestampError(
+                    f"topic {records.topic!r} rejects the timestamp {extreme(times)}, because it has {option}={limit_ms}",
+                    topic=records.topic,
+                    timestamp=extreme(times),
+                )
+
+
+def _check_sizes(records: OutputRecords, allowed_bytes: int) -> None:
+    for index, (key, value) in enumerate(zip(records.keys, records.values, strict=True)):
+        size_bytes = BATCH_OVERHEAD_BYTES + RECORD_OVERHEAD_BYTES + len(key or b"") + len(value or b"")
+        size_bytes += headers_bytes(records.headers[index]) if records.headers else 0
+        if size_bytes > allowed_bytes:
+            raise RecordTooLargeError(
+                f"the result needs {size_bytes} bytes, but topic {records.topic!r} has {MESSAGE_BYTES}={allowed_bytes}",
+                topic=records.topic,
+                size_bytes=size_bytes,
+                allowed_bytes=allowed_bytes,
+            )

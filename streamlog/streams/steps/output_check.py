@@ -1,0 +1,115 @@
+"""Apply the error policy to the results that an output would reject, or that its declared class could not read."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from streamlog.client import serde
+from streamlog.client.handles import Handle, formats_of, name_of
+from streamlog.client.write_check import WriteCheck
+from streamlog.errors import SerializationError
+from streamlog.streams.steps.evaluation import filled, kept
+from streamlog.streams.tasks.task import OutputRecords
+
+if TYPE_CHECKING:
+    from streamlog.record import Headers
+    from streamlog.streams.program import Program
+    from streamlog.streams.rows.batch import RowBatch
+    from streamlog.streams.rows.topology import Node
+    from streamlog.streams.tasks.task import Task
+
+
+class OutputCheck:
+    """The checks of one topic of a sink. A batch is checked as a whole, and row by row only if that fails."""
+
+    def __init__(
+        self, program: Program, topic: str | Handle, *, checks_keys: bool, checks_values: bool
+    ) -> None:
+        self.topic, formats = str(name_of(topic)), formats_of(topic)
+        self._keys: WriteCheck | None = None
+        self._values: WriteCheck | None = None
+        self._registered: Any = None
+        """The format of the values, if they have a registered schema."""
+        if formats is None:
+            return
+        if checks_keys and formats.key is not serde.BYTES and not isinstance(formats.key, serde.SchemaSerde):
+            self._keys = WriteCheck(formats.key, self.topic, "key")
+        if checks_values and formats.value is not serde.BYTES:
+            self._values = WriteCheck(formats.value, self.topic, "value")
+            if isinstance(formats.value, serde.SchemaSerde):
+                self._registered = program.format(formats.value, "value")
+
+    def accepts(self, task: Task, records: OutputRecords, values: list[Any] | None = None) -> bool:
+        """Return whether all records pass. `values` are the objects that they were encoded from, if any."""
+        try:
+            task.faults.limits.check(records)
+            if self._keys is not None:
+                self._keys.check_column(records.keys)
+            if self._registered is not None:
+                for index, data in enumerate(records.values):
+                    self._checked_value(data, data, records.headers[index] if records.headers else ())
+            elif self._values is not None:
+                self._values.check_column(records.values, values)
+        except Exception:
+            return False
+        return True
+
+    def send(self, task: Task, step: Node, rows: RowBatch, records: OutputRecords) -> None:
+        """Add the records that pass to the task's output. There is one for each row."""
+        values = None if self._values is None or records.values is rows.encoded else rows.values
+        if self.accepts(task, records, values):
+            task.sends.append(records)
+            return
+        task.faults.limits.refresh(self.topic)
+        headers = list(records.headers or [()] * len(rows))
+
+        def checked(index: int) -> bytes | None:
+            key, data = records.keys[index], records.values[index]
+            if self._keys is not None and key is not None:
+                self._keys.checked(key, key, self._keys.codec.deserialize)
+            data = self._checked_value(data if values is None else values[index], data, headers[index])
+            one = OutputRecords(self.topic, [key], [data], rows.timestamps[index], headers=[headers[index]])
+            task.faults.limits.check(one)
+            return data
+
+        failed: set[int] = set()
+        column = filled(
+            task, lambda done, rest: done.extend(map(checked, rest)), range(len(rows)), rows, step, failed
+        )
+        (keys, column, headers), passed = kept([records.keys, column, headers], rows, failed)
+        if column:
+            own_headers = headers if records.headers else None
+            task.sends.append(OutputRecords(self.topic, keys, column, passed.timestamps, headers=own_headers))
+
+    def _checked_value(self, value: Any, data: bytes | None, headers: Headers) -> bytes | None:
+        check = self._values
+        if check is None or data is None:
+            return data
+        if self._registered is not None:
+            bound = self._registered.bound(self.topic)
+            return check.checked(value, data, lambda data: bound.deserialize(data, headers))
+        try:
+            return check.checked(value, data, serde.decoder_for(check.codec, headers))
+        except SerializationError as error:
+            if isinstance(value, bytes):
+                raise
+            try:  # a topic that a function has chosen may have another format than the stream
+                return check.serialize(value)
+            except SerializationError:
+                raise error from error.__cause__
+
+
+def output_checks(
+    program: Program, target: object, checks_keys: bool, checks_values: bool
+) -> Callable[[Any], OutputCheck]:
+    """Return the function that gives the checks of each topic of a sink. `target` is the argument of `to`."""
+    known: dict[str, OutputCheck] = {}
+
+    def check_of(chosen: Any) -> OutputCheck:
+        if (name := str(name_of(chosen))) not in known:
+            topic = target if isinstance(target, Handle) else chosen
+            known[name] = OutputCheck(program, topic, checks_keys=checks_keys, checks_values=checks_values)
+        return known[name]
+
+    return check_of

@@ -1,0 +1,126 @@
+"""Compare a value with the result of writing and reading it, and find the field that is at fault."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, NamedTuple, get_args
+
+import msgspec
+
+from streamlog.values.foreign_types import encode_hook, field_names, is_pydantic, is_same_class, python_scalar
+from streamlog.values.instances import fields_of_class, has_fields
+
+
+class Change(NamedTuple):
+    """A part of a value that readers get in another form."""
+
+    path: str
+    written: Any
+    read: Any
+
+
+def changed_class(written: Any, read: Any) -> tuple[type, type] | None:
+    """Return the class of an object in `written` and the one that it has in `read`, if any object's differs."""
+    if isinstance(read, (str, int, float)):
+        return None
+    if isinstance(written, (list, tuple)) and isinstance(read, (list, tuple)):
+        pairs = list(zip(written, read, strict=False))
+    elif isinstance(written, dict) and isinstance(read, dict):
+        pairs = [(item, read.get(name)) for name, item in written.items()]
+    elif (names := field_names(type(read))) is None:
+        return None
+    elif is_same_class(type(written), type(read)):
+        pairs = [(getattr(written, name, None), getattr(read, name, None)) for name in names]
+    else:
+        return None if field_names(type(written)) is None else (type(written), type(read))
+    return next(filter(None, (changed_class(*pair) for pair in pairs)), None)
+
+
+def first_change(written: Any, read: Any, path: str = "$", annotation: Any = None) -> Change | None:
+    """Return the first part of a value that has lost its meaning in `read`.
+
+    A conversion to the declared type, such as that of "9.50" to a decimal or of a dict to a class, is no change.
+    """
+    written_parts, read_parts = _parts(written), _parts(read)
+    if written_parts is None or read_parts is None:
+        return Change(path, written, read) if _is_changed(python_scalar(written), read, annotation) else None
+    if type(written) is type(read) and isinstance(read, (list, tuple)) and len(written) != len(read):
+        return Change(path, written, read)
+    cls: Any = type(read)
+    annotations = {}
+    if has_fields(cls):
+        if not isinstance(written, cls) and not is_same_class(type(written), cls):
+            return None  # the input of a class, which its validators are meant to change
+        with suppress(NameError):
+            annotations = {f".{field.attribute}": field.annotation for field in fields_of_class(cls)}
+    changes = (
+        first_change(part, read_parts[step], path + step, annotations.get(step, annotation))
+        for step, part in written_parts.items()
+        if step in read_parts
+    )
+    return next(filter(None, changes), None)
+
+
+def _is_changed(written: Any, read: Any, annotation: Any) -> bool:
+    if read is None:
+        return written is not None and written == written  # NaN is the missing value of a data frame
+    if isinstance(read, str) and not isinstance(written, str):
+        return _may_hold(annotation, type(written))
+    if isinstance(written, datetime) and isinstance(read, datetime):
+        return bool(written - read) if (written.tzinfo is None) == (read.tzinfo is None) else True
+    is_comparable = isinstance(written, type(read)) and type(read).__eq__ is not object.__eq__
+    return written is None or (is_comparable and (written != read) is True and written == written)
+
+
+def _may_hold(annotation: Any, cls: type) -> bool:
+    """Return whether a field's annotation allows a class, so that text in its place is not the declared type."""
+    is_open = annotation in (cls, Any, object, dict, list, tuple)
+    return is_open or any(_may_hold(argument, cls) for argument in get_args(annotation))
+
+
+def _parts(value: Any) -> dict[str, Any] | None:
+    """Return the items, or the fields that take part in comparisons, by their step in a path. A scalar has None."""
+    if isinstance(value, (list, tuple)):
+        return {f"[{index}]": item for index, item in enumerate(value)}
+    if isinstance(value, Mapping):
+        return {f".{name}": item for name, item in value.items()}
+    cls = type(value)
+    names = field_names(cls)
+    if hasattr(cls, "__dataclass_fields__"):
+        names = [name for name, field in cls.__dataclass_fields__.items() if field.compare]
+    elif hasattr(cls, "__attrs_attrs__"):
+        names = [field.name for field in cls.__attrs_attrs__ if field.eq]
+    return (
+        None
+        if names is None
+        else {f".{name}": getattr(value, name) for name in names if hasattr(value, name)}
+    )
+
+
+def faulty_field(value: Any, error: Exception) -> str:
+    """Return the words that add the field and its value to an error of msgspec. pydantic's errors have both."""
+    path = ""
+    if located := re.search(r" - at `\$(.+)`$", str(error)):
+        for step in re.findall(r"\.[^.[]+|\[.*?\]", located[1]):
+            if step not in (parts := _parts(value) or {}):  # msgspec does not name the keys of a dict
+                break
+            path, value = path + step, parts[step]
+    elif isinstance(error, (TypeError, UnicodeError)) and not is_pydantic(type(value)):
+        while found := next(
+            (item for item in (_parts(value) or {}).items() if _is_unsupported(item[1])), None
+        ):
+            if len(path) > 200:  # the value contains itself
+                break
+            path, value = path + found[0], found[1]
+    return f" (field {path.removeprefix('.')!r} is {value!r:.80})" if path else ""
+
+
+def _is_unsupported(value: Any) -> bool:
+    try:
+        msgspec.json.encode(value, enc_hook=encode_hook)
+    except (TypeError, ValueError, RecursionError):
+        return True
+    return False
