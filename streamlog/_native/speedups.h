@@ -516,7 +516,7 @@ int64_t microseconds_of_ms(int64_t ms);
 int64_t timestamp_of_ms(PyObject *integer);
 
 /* Create a naive datetime from the result of either. */
-PyObject *new_timestamp(int64_t microseconds);
+PyObject *new_timestamp(int64_t microseconds, int fold);
 
 /* ---------------------------------------------------------------- forks: speedups.c */
 

@@ -57,7 +57,8 @@ static unsigned char *put_field(unsigned char *to, const unsigned char *end, PyO
     if (value == Py_None) return put_big_endian(to, 0xc0, 1);
     if (kind != Py_None) {
         if ((PyObject *)Py_TYPE(value) != kind || PyTime_Check(value)) return NULL;
-        if (PyDateTime_Check(value)) return PyDateTime_DATE_GET_TZINFO(value) == Py_None ? put_datetime(to, value) : NULL;
+        if (PyDateTime_Check(value))
+            return PyDateTime_DATE_GET_TZINFO(value) == Py_None && !PyDateTime_DATE_GET_FOLD(value) ? put_datetime(to, value) : NULL;
         PyObject *string = PyObject_Str(value);
         to = put_string(to, end, string);
         Py_XDECREF(string);

@@ -55,15 +55,15 @@ int64_t timestamp_of_ms(PyObject *integer) {
     return overflow ? -1 : microseconds_of_ms(ms);
 }
 
-PyObject *new_timestamp(int64_t microseconds) {
+PyObject *new_timestamp(int64_t microseconds, int fold) {
     const int days = (int)(microseconds / day_us) + DAYS_BEFORE_1970, seconds = (int)(microseconds % day_us / 1000000);
     const int day_of_era = days % DAYS_IN_400_YEARS;
     const int year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36524 - day_of_era / 146096) / 365;
     const int day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     const int from_march = (5 * day_of_year + 2) / 153, month = from_march < 10 ? from_march + 3 : from_march - 9;
-    return PyDateTime_FromDateAndTime(days / DAYS_IN_400_YEARS * 400 + year_of_era + (month <= 2), month,
-                                      day_of_year - (153 * from_march + 2) / 5 + 1, seconds / 3600, seconds / 60 % 60,
-                                      seconds % 60, (int)(microseconds % 1000000));
+    return PyDateTime_FromDateAndTimeAndFold(days / DAYS_IN_400_YEARS * 400 + year_of_era + (month <= 2), month,
+                                             day_of_year - (153 * from_march + 2) / 5 + 1, seconds / 3600, seconds / 60 % 60,
+                                             seconds % 60, (int)(microseconds % 1000000), fold);
 }
 
 /* Returns NULL without an error if the value is not a time from 1970 to 9999. */
@@ -99,7 +99,25 @@ static PyObject *epoch_ms(PyObject *module, PyObject *column) {
     Py_RETURN_NONE;
 }
 
+PyDoc_STRVAR(has_folds_doc,
+             "has_folds(column) -> bool | None\n\n"
+             "Return whether a list of datetimes and None has one with fold=1; see sql/functions/zone_marks.py.");
+
+static PyObject *has_folds(PyObject *module, PyObject *column) {
+    (void)module;
+    RETURN_NONE_UNLESS(PyList_CheckExact(column));
+    if (prepare_timestamps() < 0) return NULL;
+    for (Py_ssize_t row = 0; row < PyList_GET_SIZE(column); row++) {
+        PyObject *value = PyList_GET_ITEM(column, row);
+        if (value == Py_None) continue;
+        RETURN_NONE_UNLESS(PyDateTime_CheckExact(value));
+        if (PyDateTime_DATE_GET_FOLD(value)) Py_RETURN_TRUE;
+    }
+    Py_RETURN_FALSE;
+}
+
 PyMethodDef timestamp_functions[] = {
+    {"has_folds", has_folds, METH_O, has_folds_doc},
     {"epoch_ms", epoch_ms, METH_O, epoch_ms_doc},
     {NULL, NULL, 0, NULL},
 };

@@ -43,6 +43,8 @@ class Semantics(Struct, frozen=True, eq=False):
     date_range_needs_interval: bool = False  # otherwise a number in RANGE counts milliseconds
     scaled_decimal_parameters: bool = False  # a Decimal has the precision and scale of the same literal
     compares_time_strings: bool = False  # see `columns.time_strings`
+    keeps_zones: bool = False  # see `functions.zone_marks`
+    typed_group_values: bool = False  # a grouping value that the state holds as a string regains its type
 
 
 VERSION_1: Final = Semantics(1)
@@ -78,8 +80,11 @@ VERSION_8: Final = replace(
     scaled_decimal_parameters=True,
 )
 VERSION_9: Final = replace(VERSION_8, version=9, compares_time_strings=True)
-RELEASED: Final = {semantics.version: semantics for semantics in (VERSION_1, VERSION_2, VERSION_8, VERSION_9)}
-SEMANTICS: Final = VERSION_9
+VERSION_10: Final = replace(VERSION_9, version=10, keeps_zones=True, typed_group_values=True)
+RELEASED: Final = {
+    semantics.version: semantics for semantics in (VERSION_1, VERSION_2, VERSION_8, VERSION_9, VERSION_10)
+}
+SEMANTICS: Final = VERSION_10
 """The rules for new definitions, and for queries that are not stored."""
 _outdated: Final[ContextVar[list[str] | None]] = ContextVar("streamlog.sql.outdated", default=None)
 

@@ -208,6 +208,8 @@ class Program:
 
     def format(self, given: object, option: str, topic: str | None = None) -> Format:
         """Return the format that an argument selects, or raise ConfigError. `topic` is the input that it reads."""
+        if isinstance(given, Format):  # SQL has its own formats for rows
+            return given
         if uses_registry(given):
             from streamlog.streams.rows.schema_formats import SchemaFormat
 

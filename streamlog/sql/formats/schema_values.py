@@ -27,10 +27,13 @@ from streamlog.sql.formats.value_formats import ValueDecoder
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import EPOCH
 from streamlog.sql.functions.types import ANY, SqlType, loses_values
+from streamlog.sql.functions.zone_marks import (
+    is_marking,
+    without_zone,
+)
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.values import shapes, times
 from streamlog.values.shapes import TypeShape
-from streamlog.values.times import in_utc
 from streamlog.values.versions import numbered_like
 
 if TYPE_CHECKING:
@@ -46,7 +49,13 @@ def sql_value(value: SqlValue) -> SqlValue:
         return {name: sql_value(element) for name, element in value.items()}
     if isinstance(value, list):
         return list(map(sql_value, value))
-    return in_utc(value) if isinstance(value, datetime) else str(value) if isinstance(value, UUID) else value
+    return (
+        without_zone(value)
+        if isinstance(value, datetime)
+        else str(value)
+        if isinstance(value, UUID)
+        else value
+    )
 
 
 def decoded_or_text(
@@ -245,6 +254,8 @@ class SchemaValues(ValueDecoder):
                 report(f"column {name} {type}", failed, given)
         if source.kind == shape.kind == "timestamp" and not is_json:
             column = [None if value is None else EPOCH + (value - times.EPOCH) for value in column]
+            if is_marking.get():
+                column = [value and value.replace(fold=1) for value in column]
         elif any(candidate.contains("timestamp", "uuid", "any") for candidate in (source, shape)):
             column = list(map(sql_value, column))
         return column, source

@@ -15,6 +15,9 @@ import msgspec
 from streamlog._native import speedups
 from streamlog.sql.formats.column_decoders import can_be_field
 from streamlog.sql.functions.types import DECIMAL, SqlType
+from streamlog.sql.functions.zone_marks import (
+    is_marking,
+)
 from streamlog.sql.typedefs import Column
 from streamlog.values.numbers import EXACT
 
@@ -44,6 +47,7 @@ def typed_columns(
     if not is_supported(names, types):
         return None
     kinds = "".join([_KINDS[types[name].name] for name in names]).encode()
+    kinds = kinds.replace(b"t", b"z") if is_marking.get() else kinds
     columns: list[Any] | None = _typed_fields(values, tuple(names), kinds, _decode)
     if columns is None or b"n" not in kinds:
         return columns

@@ -31,8 +31,10 @@ from streamlog.sql.formats.typed_json import typed_columns
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import BIGINT, NESTED, STRING, TIMESTAMP, UNKNOWN, SqlType
+from streamlog.sql.functions.zone_marks import (
+    without_zone,
+)
 from streamlog.sql.typedefs import Column
-from streamlog.values.times import in_utc
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -191,7 +193,7 @@ def _typed_column(name: str, ignores_case: bool, types: ColumnTypes, cells: list
     if ignores_case and name not in types.types:
         name = item({field: field for field in types.types}, name) or name
     values = typed_column(name, types, cells)
-    return list(map(in_utc, values)) if types.types.get(name) == "timestamptz" else values
+    return list(map(without_zone, values)) if types.types.get(name) == "timestamptz" else values
 
 
 def _valid(values: Sequence[bytes | None], decoded: list[Any], report: Report) -> list[Any]:

@@ -109,7 +109,7 @@ def _difference(left: SqlValue, right: SqlValue) -> SqlValue:
 def _moved(left: SqlValue, right: SqlValue, sign: int) -> SqlValue:
     """Add or subtract numbers, dates, timestamps and intervals, depending on `sign`."""
     try:
-        if type(left) is datetime and type(right) is timedelta:
+        if type(left) is datetime and type(right) is timedelta and not left.fold:
             return left + right if sign > 0 else left - right
         if isinstance(right, _SPANS) and isinstance(left, (str, date, int)):
             return moved(left, right, sign)

@@ -138,7 +138,8 @@ def _to_days(day: SqlValue = None) -> int:
 
 
 def _convert_zone(value: SqlValue, source: str, target: str) -> datetime:
-    return to_local(to_utc(to_timestamp(value), source), target).replace(tzinfo=None, fold=0)
+    local = to_timestamp(value).replace(fold=0)  # A mark would select the later of two ambiguous times.
+    return to_local(to_utc(local, source), target).replace(tzinfo=None, fold=0)
 
 
 def _part(name: str) -> Callable[[SqlValue], int | float]:

@@ -18,6 +18,9 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.errors.wording import closest
+from streamlog.sql.functions.zone_marks import (
+    is_marking,
+)
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.times import timestamp_of, without_date_zone
 
@@ -65,7 +68,7 @@ def to_timestamp(value: SqlValue) -> datetime:
         return value
     if isinstance(value, str):
         found = timestamp_of(value)
-        return found if found.tzinfo is None else found.replace(tzinfo=None)
+        return found if found.tzinfo is None else found.replace(tzinfo=None, fold=is_marking.get())
     if isinstance(value, date):
         return datetime(value.year, value.month, value.day)
     if isinstance(value, (int, float)) and not isinstance(value, bool):
@@ -194,7 +197,9 @@ def _truncate(unit: str) -> Callable[[Any], date]:
         if is_short and type(value) is int:
             return of_ms(value - value % span_ms)
         moment = to_moment(value)
-        return of_time(moment) if isinstance(moment, datetime) else of_time(to_timestamp(moment)).date()
+        if isinstance(moment, datetime):
+            return _marked_like(of_time(moment), moment)
+        return of_time(to_timestamp(moment)).date()
 
     return truncate
 
@@ -255,4 +260,9 @@ def moved(moment: SqlValue, by: timedelta | Months, sign: int = 1) -> date:
         return found.replace(year=year, month=month + 1, day=min(found.day, monthrange(year, month + 1)[1]))
     if not isinstance(found, datetime) and by % SPANS["day"]:
         found = to_timestamp(found)
-    return found + sign * by
+    return _marked_like(found + sign * by, found)
+
+
+def _marked_like(result: date, given: date) -> date:
+    """Keep the mark of `zone_marks`, which Python's arithmetic clears."""
+    return result.replace(fold=1) if getattr(given, "fold", 0) and isinstance(result, datetime) else result

@@ -11,6 +11,7 @@ are in milliseconds.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Iterable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -24,10 +25,14 @@ from msgspec.structs import replace
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.functions.timestamps import EPOCH, Months, to_date, to_timestamp
+from streamlog.sql.functions.zone_marks import (
+    is_marking,
+    without_zone,
+)
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.inference import KINDS, MIXED
 from streamlog.values.numbers import EXACT, PRECISION_MAX, digits_of, is_altered, paired_scalars
-from streamlog.values.times import in_utc, time_of
+from streamlog.values.times import time_of
 
 ANY: Final = "ANY"
 ANY_DECIMAL: Final = "ANY_DECIMAL"
@@ -43,6 +48,7 @@ NAMES: Final = (
 )
 TEMPORAL: Final = ("DATE", "TIME", "TIMESTAMP")
 NESTED: Final = ("ARRAY", "MAP", "STRUCT")
+_find_zone: Final = re.compile(r"[-+]|Z|UTC|GMT", re.IGNORECASE).search
 _INT32, _INT64 = 2**31, 2**63
 
 
@@ -347,10 +353,10 @@ def _to_double(value: SqlValue, to: SqlType) -> float:
 
 def _to_time(value: SqlValue, to: SqlType) -> time:
     if isinstance(value, datetime):
-        return value.time()
+        return value.time().replace(fold=0)
     if not isinstance(value, time):
-        return time_of(value)
-    utc: datetime = in_utc(datetime.combine(EPOCH, value))
+        return time_of(value).replace(fold=is_marking.get() and bool(_find_zone(value)))
+    utc: datetime = without_zone(datetime.combine(EPOCH, value))
     return utc.time()
 
 

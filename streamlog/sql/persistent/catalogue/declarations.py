@@ -39,7 +39,12 @@ from streamlog.sql.persistent.catalogue.options import (
     window_calendar_of,
     window_ms_of,
 )
-from streamlog.sql.persistent.catalogue.row_encoding import Encode, delimited_encoder, json_encoder
+from streamlog.sql.persistent.catalogue.row_encoding import (
+    Encode,
+    delimited_encoder,
+    json_encoder,
+    zoned_encoder,
+)
 from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import OptionValues
 from streamlog.values.descriptions import TABLE, Description, Encoding
@@ -190,7 +195,7 @@ class Declaration(msgspec.Struct, frozen=True):
             values, self.keys, self.kind == "TABLE", [*self.order, *windows], self.headers, self.name
         )
 
-    def encoder(self) -> Encode:
+    def encoder(self, semantics: Semantics = SEMANTICS) -> Encode:
         """Return a function that serializes the columns in `value_names` to record values."""
         types = self.types
         columns = {name: types[name] for name in self.value_names}
@@ -204,8 +209,10 @@ class Declaration(msgspec.Struct, frozen=True):
             (type,) = columns.values()
             return lambda given, count: [stored(value, type, "KAFKA") for value in given[0]]
         if self.value_format == "DELIMITED":
-            return delimited_encoder(columns, self.writes_numbers, self.delimiter)
-        return json_encoder(columns, self.writes_numbers, self.is_wrapped)
+            encode = delimited_encoder(columns, self.writes_numbers, self.delimiter)
+        else:
+            encode = json_encoder(columns, self.writes_numbers, self.is_wrapped)
+        return zoned_encoder(encode, columns) if semantics.keeps_zones and not self.writes_numbers else encode
 
 
 def declared(text: str, create: syntax.Create, semantics: Semantics = SEMANTICS) -> Declaration:

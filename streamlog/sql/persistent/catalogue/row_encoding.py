@@ -24,6 +24,10 @@ import msgspec
 from streamlog.sql.formats.column_decoders import can_be_field
 from streamlog.sql.functions.timestamps import EPOCH, to_ms
 from streamlog.sql.functions.types import ANY, TEMPORAL, SqlType, text_of
+from streamlog.sql.functions.zone_marks import (
+    CLOCK_TYPES,
+    with_zones,
+)
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.formats import json_column
@@ -63,6 +67,17 @@ def delimited_encoder(columns: Mapping[str, SqlType], as_numbers: bool, delimite
     return lambda given, count: [
         delimited_line(row, delimiter) for row in zip(*_encodable(given, types, as_numbers), strict=True)
     ]
+
+
+def zoned_encoder(encode: Encode, columns: Mapping[str, SqlType]) -> Encode:
+    """Extend an encoder to write the times that had a zone with that of UTC."""
+    has_times = [type.contains(*CLOCK_TYPES) for type in columns.values()]
+
+    def encode_zoned(given: Sequence[Column], count: int) -> list[bytes | None]:
+        pairs = zip(given, has_times, strict=True)
+        return encode([with_zones(column) if is_time else column for column, is_time in pairs], count)
+
+    return encode_zoned if any(has_times) else encode
 
 
 def delimited_line(row: Sequence[SqlValue], delimiter: str) -> bytes:

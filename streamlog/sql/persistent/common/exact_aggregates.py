@@ -17,12 +17,18 @@ import msgspec
 from streamlog.sql.formats.column_decoders import from_json
 from streamlog.sql.functions.aggregates import SqlAggregate
 from streamlog.sql.functions.types import SqlType, cast, text_of, widened
+from streamlog.sql.functions.zone_marks import (
+    CLOCK_TYPES,
+    marking_zones,
+    with_offsets,
+    without_zone,
+)
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.expressions import Selector
 from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.steps.aggregates import Aggregate
 
-_STORED_AS_STRINGS: Final = ("DECIMAL", "BYTES", "DATE", "TIME", "TIMESTAMP")
+STORED_AS_STRINGS: Final = ("DECIMAL", "BYTES", "DATE", "TIME", "TIMESTAMP")
 """Types whose values are stored as strings in a state store."""
 _IN_ORDER: Final = ("DATE", "TIME", "TIMESTAMP")
 """Types whose strings sort in the same order as their values."""
@@ -34,19 +40,31 @@ def needs_values(about: SqlAggregate, types: Sequence[SqlType]) -> bool:
     if about.name == "HISTOGRAM":  # Its keys are formatted differently from JSON.
         return names[0] in (*_IN_ORDER, "BOOLEAN")
     if about.name == "STRING_AGG_DISTINCT":
-        return names[0] in _STORED_AS_STRINGS
+        return names[0] in STORED_AS_STRINGS
     if len(names) == 1 and names[0] in _IN_ORDER:
         return False
     return (about.takes_numbers or about.compares or len(names) > 1) and not set(names).isdisjoint(
-        _STORED_AS_STRINGS
+        STORED_AS_STRINGS
     )
 
 
 def read_back(column: Column, type: SqlType) -> Column:
     """Convert a column of stored states to values of the given type."""
-    return (
-        from_json(column, widened(type)) if any(name in str(type) for name in _STORED_AS_STRINGS) else column
-    )
+    if not type.contains(*STORED_AS_STRINGS):
+        return column
+    with marking_zones():
+        return from_json(column, widened(type))
+
+
+def restored(column: Column, type: SqlType) -> Column:
+    """Convert stored values like `read_back`, but keep the scale of decimals, and the values of other types."""
+    if not type.contains(*STORED_AS_STRINGS):
+        return column
+    if type.name == "TIMESTAMP":
+        with marking_zones():
+            column = list(map(without_zone, column))
+    pairs = zip(column, read_back(column, widened(type, None)), strict=True)
+    return [old if new is None or isinstance(old, (int, float)) else new for old, new in pairs]
 
 
 class TypedAggregate(Aggregate):
@@ -59,27 +77,31 @@ class TypedAggregate(Aggregate):
         self.commutes = of.commutes
         # Drop the precision of the types, because a sum can have more digits than its operands.
         self._of, self._types = of, [SqlType(type.name) for type in types]
+        self._has_times = any(type.contains(*CLOCK_TYPES) for type in types)
 
     def gather(self, values: list[SqlValue]) -> Partial:
-        return msgspec.to_builtins(self._of.gather(values))
+        return self._stored(self._of.gather(values))
 
     def join(self, state: AggregateState, partial: Partial) -> AggregateState:
-        return msgspec.to_builtins(self._of.join(self._read(state), self._read(partial)))
+        return self._stored(self._of.join(self._read(state), self._read(partial)))
 
     def combined(self, partial: Partial, later: Partial) -> Partial:
-        return msgspec.to_builtins(self._of.combined(self._read(partial), self._read(later)))
+        return self._stored(self._of.combined(self._read(partial), self._read(later)))
 
     def split(self, partial: Partial) -> tuple[Partial, Partial]:
         return self._of.split(partial)
 
     def merge(self, state: AggregateState, later: AggregateState) -> AggregateState:
-        return msgspec.to_builtins(self._of.merge(self._read(state), self._read(later)))
+        return self._stored(self._of.merge(self._read(state), self._read(later)))
 
     def remove(self, state: AggregateState, partial: Partial) -> AggregateState:
-        return msgspec.to_builtins(self._of.remove(self._read(state), self._read(partial)))
+        return self._stored(self._of.remove(self._read(state), self._read(partial)))
 
     def result(self, state: AggregateState) -> SqlValue:
-        return msgspec.to_builtins(self._of.result(self._read(state)))
+        return self._stored(self._of.result(self._read(state)))
+
+    def _stored(self, state: AggregateState) -> AggregateState:
+        return msgspec.to_builtins(with_offsets([state])[0] if self._has_times else state)
 
     def _read(self, state: AggregateState) -> AggregateState:
         """Convert a stored state to typed values.
@@ -98,6 +120,6 @@ class TypedAggregate(Aggregate):
 
 
 def _value(value: SqlValue, type: SqlType) -> SqlValue:
-    if type.name == "BYTES":
-        return from_json([value], type)[0]
+    if type.name == "BYTES" or (type.name in CLOCK_TYPES and isinstance(value, str)):
+        return read_back([value], type)[0]
     return cast(value, type) if isinstance(value, str) and type.name != "STRING" else value

@@ -20,9 +20,13 @@ from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
 from streamlog.sql.functions.identity import storable
 from streamlog.sql.functions.table_accumulators import exact_total
 from streamlog.sql.functions.types import ANY, DECIMAL, SqlType, text_of, widened
+from streamlog.sql.functions.zone_marks import (
+    CLOCK_TYPES,
+    with_offsets,
+)
 from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.persistent.catalogue.keys import NULL_KEY, KeyLayout
-from streamlog.sql.persistent.common.exact_aggregates import TypedAggregate, needs_values, read_back
+from streamlog.sql.persistent.common.exact_aggregates import TypedAggregate, needs_values, read_back, restored
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
 from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Block, Column, SqlValue
@@ -126,6 +130,7 @@ class GroupStates:
         is_rounded = may_be_mixed or (types[0].name == "DOUBLE" and not self._is_standard)
         if not sums_exactly and is_rounded and self._is_table and about.name in ("SUM", "AVG"):
             note_outdated("a sum or average does not recover from a NaN, an infinity or a very large value")
+        keeps_zones = self._rows.semantics.keeps_zones and call.type.contains(*CLOCK_TYPES)
         has_floats = is_mixed or (sums_exactly and types[0].name == "DOUBLE")
         has_own_state = self._is_table and (
             is_sorted(call) or ((self._is_standard or has_floats) and about.name in ("SUM", "AVG"))
@@ -141,7 +146,7 @@ class GroupStates:
             if about.name == "STRING_AGG":
                 columns = [[None if value is None else text_of(value) for value in columns[0]]]
             elif not is_exact and not has_own_state:
-                columns = [storable(column) for column in columns]
+                columns = [storable(with_offsets(column) if keeps_zones else column) for column in columns]
             if len(columns) == 1:
                 return columns[0]
             return [None if None in row else row for row in zip(*columns, strict=True)]
@@ -194,6 +199,8 @@ class GroupStates:
         """Return the other columns among `used`, given the states."""
         results = dict(zip(self._names, self.aggregates.result_columns(states), strict=True))
         block: Block = {name: results[part] for name, part in self._stored.items() if name in used}
+        if self._rows.semantics.typed_group_values:
+            block = {name: restored(column, self._keys.types[name]) for name, column in block.items()}
         for number, call in enumerate(self._calls):
             if f"aggregate {number}" not in used:
                 continue

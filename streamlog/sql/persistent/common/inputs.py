@@ -24,10 +24,14 @@ from streamlog.sql.formats import object_keys
 from streamlog.sql.formats.column_decoders import can_be_field, plain
 from streamlog.sql.formats.event_time import EventTime
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
+from streamlog.sql.functions.zone_marks import (
+    marking_zones,
+)
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.keys import KeyLayout, stored
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.common.flows import RowFlow
+from streamlog.sql.persistent.common.json_rows import JsonRows
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
 from streamlog.sql.semantics import Semantics
 from streamlog.sql.typedefs import Block, SqlValue
@@ -276,6 +280,7 @@ def flow_of(
         frozenset(not_in_values if source.is_declared else ordered),
         is_decoded=True,
     )
+    format: Any = JsonRows(app.program, schema)
     stream: Stream[Any, Any] = source.stream(app, side.event_time)
     if side.is_table:
         app.program.table_topics.add(source.name)
@@ -291,14 +296,14 @@ def flow_of(
         side, moves = msgspec.structs.replace(side, source=source.with_keys(side.keys.as_plain())), True
     if columns or not side.has_values or side.is_table or converts or side.checks_keys:
         read = RowDecoder(side, schema, ordered, not_in_values, needs_key=side.is_table and not keeps)
-        stream = batches(stream, read, schema.type, is_by_row=True)
+        stream = batches(stream, read, format, is_by_row=True)
     if side.is_table and not keeps:
         app.program.declare_input(source.name, is_table=True)
         stream = stream.filter(
             StreamExpression("has a key", lambda rows: [row is not _NO_KEY for row in rows])
         )
     if converts:
-        stream = stream.process(key_converter(side.keys, side.keys.as_plain()), value=schema.type)
+        stream = stream.process(key_converter(side.keys, side.keys.as_plain()), value=format)
         moves = True
     if moves and partitions is not None:
         stream = stream.repartition(partitions)
@@ -381,9 +386,10 @@ class RowDecoder:
         self._kinds = {schema.type, type(None)} if side.has_values else {schema.type}
 
     def __call__(self, batch: Batch) -> list[Any]:
-        rows = self._directly(batch)
-        if rows is None:
-            rows = self._by_column(batch)
+        with marking_zones(self._side.source.semantics.keeps_zones):
+            rows = self._directly(batch)
+            if rows is None:
+                rows = self._by_column(batch)
         provenance.announce(
             provenance.BlockOrigin(lambda: self._columns(rows), lambda index: _position(batch, index))
         )

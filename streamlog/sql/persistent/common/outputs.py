@@ -43,7 +43,7 @@ def serialized(
     rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declaration, parameters: Parameters
 ) -> StreamExpression:
     """Return an expression that computes the value columns of the target and serializes them. None stays None."""
-    computes, encode = [rows.compute(column) for column in columns], target.encoder()
+    computes, encode = [rows.compute(column) for column in columns], target.encoder(rows.semantics)
 
     def select(some: list[Any]) -> list[Any]:
         found = encode([compute(some) for compute in computes], len(some))

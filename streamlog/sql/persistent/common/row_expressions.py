@@ -26,7 +26,11 @@ from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.columns.scope import Scope, ScopeColumn
 from streamlog.sql.formats.column_decoders import can_be_field, conformed, identifying
 from streamlog.sql.functions.identity import storable, unified
-from streamlog.sql.functions.types import TEMPORAL, SqlType, widened
+from streamlog.sql.functions.types import TEMPORAL, UNKNOWN, SqlType, widened
+from streamlog.sql.functions.zone_marks import (
+    CLOCK_TYPES,
+    with_offsets,
+)
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.semantics import Semantics, note_outdated
@@ -157,6 +161,20 @@ class RowExpressions:
             return written_keys(keys) if bool in types_in(parts) else keys
 
         return StreamExpression(repr(key), compute)
+
+    def may_have_zones(self, expression: syntax.Expression) -> bool:
+        """Return whether an expression can yield the marked times of `zone_marks`, whose marks a key lacks."""
+        used = [self._schema.columns.get(name, UNKNOWN) for name in self._expressions.used([expression])]
+        is_time = self._expressions.check(expression).type.contains(*CLOCK_TYPES)
+        return self.semantics.keeps_zones and is_time and any(type.contains(*CLOCK_TYPES) for type in used)
+
+    def group_value(self, expression: syntax.Expression) -> StreamExpression:
+        """Return an expression for a grouping value in the form that the group's state holds."""
+        key = self.key([expression])
+        if not self.may_have_zones(expression):
+            return key
+        compute = self.compute(expression)
+        return StreamExpression(repr(key), lambda rows: storable(with_offsets(compute(rows))))
 
     def _part_of_key(self, expression: syntax.Expression) -> Compute:
         compute, of_key = self._storable(expression), self._expressions.check(expression).type

@@ -57,9 +57,11 @@ def group(step: StepContext, flow: RowFlow, spec: GroupSpec) -> RowFlow:
 
     types = [expressions.check(key).type for key in spec.keys]
     stored = {
-        number: rows.key([key])
+        number: rows.group_value(key)
         for number, key in enumerate(spec.keys)
-        if types[number].name not in IN_KEYS or is_unsure([key])
+        if types[number].name not in IN_KEYS
+        or is_unsure([key])
+        or (rows.may_have_zones(key) and not flow.bounds.issuperset(expressions.used([key])))
     }
     calls = [(call, [expressions.check(argument).type for argument in call.arguments]) for call in spec.calls]
     states = GroupStates(

@@ -18,6 +18,10 @@ from streamlog.client.serde import Serde
 from streamlog.sql import syntax
 from streamlog.sql.formats.event_time import milliseconds
 from streamlog.sql.functions.types import ANY, NESTED
+from streamlog.sql.functions.zone_marks import (
+    has_marks,
+    with_zones,
+)
 from streamlog.sql.persistent.catalogue.keys import NULL_KEY
 from streamlog.sql.persistent.common.flows import GRACE_MS, ExpiryTime, RowFlow, StepContext
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
@@ -39,6 +43,7 @@ _FROM_STRINGS: Final[Mapping[str, Any]] = {
     "TIMESTAMP": datetime,
 }
 _IRREGULAR: Final = b"\x00"
+_ZONED: Final = b"\x01"
 _time_zone: Final = attrgetter("tzinfo")
 _pack: Final = msgspec.msgpack.Encoder().encode
 _pack_rows = getattr(speedups, "pack_rows", None)
@@ -48,7 +53,7 @@ class RowFormat(Format):
     """Rows as MessagePack arrays of their fields, which is smaller and faster than JSON.
 
     A row with other values than its column types suggest, or with nested ones, is written in a general form that
-    starts with a zero byte.
+    starts with a zero byte. Rows whose marked times are written with a zone start with the byte 1.
     """
 
     def __init__(self, schema: RowSchema) -> None:
@@ -71,13 +76,16 @@ class RowFormat(Format):
 
     def _regular(self, rows: list[tuple[Any, ...]]) -> Bytes | None:
         """Encode rows, or return None if decoding would not give the same values."""
+        is_zoned = False
         for kind, values in zip(self._kinds, zip(*rows, strict=True), strict=False):
             if not (_NATIVE if kind is None else {kind, NoneType}).issuperset(types_in(values)):
                 return None
-            if kind in (datetime, time) and any(map(_time_zone, filter(None, values))):
-                return None
+            if kind in (datetime, time):
+                if any(map(_time_zone, filter(None, values))):
+                    return None
+                is_zoned = is_zoned or has_marks(values)
         try:
-            return list(map(_pack, rows))
+            return [_ZONED + _pack(row) for row in with_zones(rows)] if is_zoned else list(map(_pack, rows))
         except (OverflowError, UnicodeError):
             return None
 
@@ -95,9 +103,15 @@ class RowFormat(Format):
             return super().decode(column)
 
     def _decode_one(self, data: bytes) -> SqlValue:
+        if data[:1] == _ZONED:
+            return self._type(*map(_marked, self._unpack(data[1:])))
         return self._type(
             *(self._general.decode_one(data[1:]) if data[:1] == _IRREGULAR else self._unpack(data))
         )
+
+
+def _marked(value: SqlValue) -> SqlValue:
+    return value.replace(tzinfo=None, fold=1) if getattr(value, "tzinfo", None) else value
 
 
 def key_of(

@@ -37,7 +37,7 @@ class GroupBy:
     def __init__(self, plan: Plan, rows: RowExpressions, target: Declaration, is_by_key: bool) -> None:
         """Set up the grouping. `is_by_key` is true if the query groups by the existing record key."""
         self._plan, self._rows, self._is_by_key = plan, rows, is_by_key
-        self._encode = target.encoder()
+        self._encode = target.encoder(rows.semantics)
         by_name = dict(zip(plan.names, plan.selected, strict=True))
         # A legacy entry selects its window bounds only once it has been migrated.
         self._values = [by_name[name].expression for name in target.value_names if name in by_name]
@@ -59,7 +59,11 @@ class GroupBy:
             types,
             [(call, [plan.rows.check(argument).type for argument in call.arguments]) for call in plan.calls],
             query.window,
-            stored={0: rows.key(plan.groups)} if len(types) == 1 and types[0].name not in IN_KEYS else {},
+            stored={
+                number: rows.group_value(group)
+                for number, group in enumerate(plan.groups)
+                if (len(types) == 1 and types[0].name not in IN_KEYS) or rows.may_have_zones(group)
+            },
             is_table=is_table,
             is_standard=is_standard,
         )

@@ -19,6 +19,7 @@ from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.persistent.catalogue.keys import contains_null, is_null
 from streamlog.sql.persistent.common.flows import GRACE_MS, RowFlow
 from streamlog.sql.persistent.common.inputs import flow_of
+from streamlog.sql.persistent.common.json_rows import JsonRows
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowSchema, StreamExpression
 from streamlog.sql.persistent.simple.join_plan import JoinOperand, JoinPlan
 from streamlog.sql.typedefs import Block, Parameters
@@ -94,7 +95,8 @@ class JoinedSources:
         kept = {name: columns[name] for name in columns if name in needed}
         called = {name: ".".join(map(str, self.named[name])) for name in kept}
         schema = RowSchema(kept, called, left.schema.unsure | right.schema.unsure, is_decoded=True)
-        options: dict[str, Any] = {"value": schema.type}
+        format = JsonRows(app.program, schema)
+        options: dict[str, Any] = {"value": format}
         if not right.is_table:
             grace_ms = GRACE_MS if join.grace_ms is None else join.grace_ms
             options |= {
@@ -110,9 +112,9 @@ class JoinedSources:
         word, is_foreign = _WORDS[step.kind], left.is_table and not first.is_key
         if is_foreign:
             name = plain_name(f"{word}-with-{side.name.lower()}")
-            of = join_foreign(of, word, other, joiner, moving[0], schema.type, name)
+            of = join_foreign(of, word, other, joiner, moving[0], format, name)
         elif left.is_table:
-            of = join_tables(of, word, other, joiner, schema.type, self._null_test(second.by))
+            of = join_tables(of, word, other, joiner, format, self._null_test(second.by))
         else:
             of = getattr(of, word)(other, joiner, **options)
         partitions = (

@@ -1,0 +1,76 @@
+"""Remember which times had a zone, so that a persistent query writes them with one.
+
+    input 12:00+02:00  -->  in the query 10:00, marked  -->  output 10:00Z
+    input 12:00        -->  in the query 12:00          -->  output 12:00
+
+SQL computes with naive times in UTC. The mark is `fold=1`, which has no meaning in UTC. Comparisons, hashes, text and
+JSON all ignore it, so a marked time has the same keys and results as any other. For the same reason, code that stores
+a time must first spell out its mark, with `with_zones` or `with_offsets`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from datetime import datetime, time, timezone
+from typing import Final
+
+from streamlog._native import speedups
+from streamlog.sql.typedefs import Column, SqlValue
+from streamlog.values.times import in_utc
+
+CLOCK_TYPES: Final = ("TIME", "TIMESTAMP")
+"""The SQL types whose values can be marked."""
+is_marking: Final = ContextVar("streamlog.sql.marks_zones", default=False)
+_has_folds = getattr(speedups, "has_folds", None)
+
+
+@contextmanager
+def marking_zones(is_enabled: bool = True) -> Iterator[None]:
+    """Mark the times with a zone that the current thread decodes. The results of a SELECT are never marked."""
+    token = is_marking.set(is_enabled)
+    try:
+        yield
+    finally:
+        is_marking.reset(token)
+
+
+def without_zone(value: SqlValue) -> SqlValue:
+    """Convert an aware `datetime` to a TIMESTAMP. Return any other value unchanged."""
+    naive = in_utc(value)
+    return naive.replace(fold=1) if naive is not value and is_marking.get() else naive
+
+
+def has_marks(column: Column) -> bool:
+    """Return whether a column has a marked time, at any depth."""
+    found: bool | None = None if _has_folds is None else _has_folds(column)
+    return any(map(_is_marked, column)) if found is None else found
+
+
+def _is_marked(value: SqlValue) -> bool:
+    if isinstance(value, (datetime, time)):
+        return bool(value.fold)
+    items = value.values() if isinstance(value, dict) else value if isinstance(value, (list, tuple)) else ()
+    return any(map(_is_marked, items))
+
+
+def with_zones(column: Column) -> Column:
+    """Make the marked times of a column aware."""
+    return _replaced(column, lambda marked: marked.replace(tzinfo=timezone.utc, fold=0))
+
+
+def with_offsets(column: Column) -> Column:
+    """Convert the marked times of a column to strings that sort by time. With Z, 10:00:00 would follow 10:00:00.5."""
+    return _replaced(column, lambda marked: f"{marked.isoformat()}+00:00")
+
+
+def _replaced(column: Column, convert: Callable[[datetime | time], SqlValue]) -> Column:
+    def replace(value: SqlValue) -> SqlValue:
+        if isinstance(value, (datetime, time)):
+            return convert(value) if value.fold and value.tzinfo is None else value
+        if isinstance(value, dict):
+            return {name: replace(item) for name, item in value.items()}
+        return list(map(replace, value)) if isinstance(value, (list, tuple)) else value
+
+    return list(map(replace, column)) if has_marks(column) else column

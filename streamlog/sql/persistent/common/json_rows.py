@@ -1,0 +1,60 @@
+"""The format of the rows that tables and simple joins keep in their stores and send through repartition topics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from streamlog.client.serde import Serde
+from streamlog.files.typed_columns import field_reader
+from streamlog.sql.functions.identity import storable
+from streamlog.sql.functions.types import ANY
+from streamlog.sql.functions.zone_marks import with_offsets, with_zones
+from streamlog.sql.persistent.common.exact_aggregates import STORED_AS_STRINGS, restored
+from streamlog.sql.persistent.common.row_expressions import RowSchema
+from streamlog.sql.typedefs import Column
+from streamlog.streams.rows.formats import Bytes, Format
+
+if TYPE_CHECKING:
+    from streamlog.streams.program import Program
+
+
+class JsonRows(Format):
+    """Rows as JSON objects, in which decimals, times and bytes are strings that the column types convert back.
+
+    Earlier releases wrote the same strings, so their records and buffers regain their types too. A row with another
+    value that JSON would alter, such as NaN, has type tags.
+    """
+
+    is_typed = True
+
+    def __init__(self, program: Program, schema: RowSchema) -> None:
+        self._json, self._schema = program.format(schema.type, "value").exact, schema
+        codec = Serde(lambda row: self.encode([row])[0], lambda data: self.decode([data])[0])
+        super().__init__(self._json.name, codec)  # The name is part of a store's signature.
+        self._converted = {name for name, type in schema.columns.items() if type.contains(*STORED_AS_STRINGS)}
+
+    def encode(self, column: list[Any]) -> Bytes:
+        return self._json.encode(self._mapped(column, self._stored))
+
+    def decode(self, column: Bytes) -> list[Any]:
+        types = self._schema.columns
+        return self._mapped(self._json.decode(column), lambda name, values: restored(values, types[name]))
+
+    def _stored(self, name: str, values: Column) -> Column:
+        type = self._schema.columns[name]
+        if type.name in STORED_AS_STRINGS and name not in self._schema.unsure:  # The row type parses these.
+            return with_zones(values)
+        return values if type.contains(ANY) else storable(with_offsets(values))
+
+    def _mapped(self, rows: list[Any], convert: Callable[[str, Column], Column]) -> list[Any]:
+        """Return copies of the rows, with a function applied to each column that JSON has no type for."""
+        if not self._converted:
+            return rows
+        present = [row for row in rows if row is not None]
+        block = {name: field_reader(field)(present) for name, field in self._schema.fields.items()}
+        columns = [
+            convert(name, values) if name in self._converted else values for name, values in block.items()
+        ]
+        copies = map(self._schema.type, *columns)
+        return [None if row is None else next(copies) for row in rows]
