@@ -68,6 +68,7 @@ nav:
       - Comparison: comparison.md
   - Core:
       - topics.md
+      - reading.md
       - Producing and consuming: guide.md
       - Job queues: queues.md
       - Transactions and exactly-once: transactions.md

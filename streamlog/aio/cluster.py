@@ -12,11 +12,12 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Generator, Iterator, Mapping
+from contextvars import copy_context
 from functools import partial
 from inspect import isawaitable
 from pathlib import Path
 from re import Pattern
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, overload
 from weakref import WeakKeyDictionary
 
 from streamlog.aio.consumer import Consumer
@@ -55,6 +56,7 @@ from streamlog.client.handles import (
     Formats,
     Handle,
     K,
+    T,
     TopicList,
     V,
     formats_of,
@@ -754,6 +756,10 @@ class Topic(TopicInfo[K, V]):
     def __iter__(self) -> Iterator[Partition]:
         return iter(self.partitions)
 
+    def __contains__(self, item: object) -> bool:
+        """Find a partition or a table's key. The operator cannot be awaited, so it blocks the loop; prefer `get`."""
+        return item in self._blocking
+
     @property
     def partitions(self) -> tuple[Partition, ...]:
         """The topic's partitions, in order."""
@@ -796,6 +802,21 @@ class Topic(TopicInfo[K, V]):
                     yield record
             elif isawaitable(result := reading.give_up(batch)):
                 await result
+
+    @overload
+    async def get(self, key: K) -> V | None: ...
+    @overload
+    async def get(self, key: K, default: T) -> V | T: ...
+    async def get(self, key: K, default: Any = None) -> Any:
+        """Return the current value of a key in a table, or `default`. See `streamlog.Topic.get`."""
+        # The task's context identifies its `process` worker.
+        return await self._workers.submit(
+            partial(copy_context().run, self._blocking.get, key, default), waits=True
+        )
+
+    async def items(self) -> list[tuple[K, V]]:
+        """Return a snapshot of a table's rows. See `streamlog.Topic.items`."""
+        return await self._workers.submit(partial(copy_context().run, self._blocking.items), waits=True)
 
     async def add_partitions(self, total: int) -> None:
         """Increase the number of partitions.

@@ -50,7 +50,7 @@ class Row:
     """One row of a SQL result.
 
     Access a value as `row.level`, `row["level"]` or `row[0]`. Column names are case-insensitive. Iterating
-    over a row yields its values.
+    over a row yields its values, and `row._asdict()` returns them by column name.
     """
 
     __slots__ = ("_columns", "_values")
@@ -179,6 +179,17 @@ class Rows(Sequence[Row]):
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         """Export the rows through the Arrow PyCapsule interface, with their declared types."""
         return self._table(is_strict=True).__arrow_c_stream__(requested_schema)
+
+    def dicts(self) -> list[dict[str, Any]]:
+        """Convert the rows to dicts, for example to return them from a web handler as JSON.
+
+        Returns:
+            For each row, a dict of its values by column name.
+
+        Raises:
+            UnsupportedOperationError: This is a push query.
+        """
+        return [dict(zip(self.columns, row, strict=True)) for row in zip(*self._by_column(), strict=True)]
 
     def arrow(self) -> Any:
         """Convert the rows to an Arrow table with the types of their values, or the declared ones where there are none.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime, time, timedelta
@@ -76,7 +77,7 @@ class Sql:
         if self._process != os.getpid() and (own := self._context.cluster.sql) is not self:
             # The queries that this object has started run only in the parent.
             return own(text, *parameters, read_only=read_only, cancellation=cancellation)
-        run = partial(self._scripts.run, text, tuple(map(_parameter, parameters)))
+        run = partial(self._run, text, tuple(map(_parameter, parameters)))
         execute = partial(self._execute, text, run, read_only)
         if cancellation is None:
             return execute()
@@ -86,6 +87,22 @@ class Sql:
         if isinstance(rows, Changes):
             on_cancel(cancellation, rows.close)
         return rows
+
+    def _run(self, text: str, parameters: Parameters) -> Rows:
+        """Run statements. If they fail with parameters in the style of `sqlite3`, add a hint to the error."""
+        try:
+            return self._scripts.run(text, parameters)
+        except SqlError as error:
+            message, newline, excerpt = str(error).partition("\n")
+            if (
+                len(parameters) == 1
+                and type(parameters[0]) in (list, dict)
+                and _ABOUT_PARAMETERS.search(message)
+            ):
+                kind = "list or tuple is one ARRAY" if type(parameters[0]) is list else "dict is one MAP"
+                hint = f"A {kind} parameter; pass one argument for each ?, as in cluster.sql(text, *values)"
+                error.args = (f"{message}. {hint}{newline}{excerpt}",)
+            raise
 
     def _execute(self, text: str, run: Callable[[], Rows], read_only: bool = False) -> Rows:
         with collecting() as nulls, collecting_warnings() as warnings, reading_only(read_only):
@@ -252,6 +269,8 @@ def _parameter(value: Any) -> Any:
     return in_utc(value)
 
 
+_ABOUT_PARAMETERS: Final = re.compile(r"ARRAY|MAP|this \?|[\[{]|character '[:@$]'")
+"""Matches the errors that mention a collection or a placeholder."""
 _READS: Final = (syntax.Show, syntax.Describe, syntax.Print, syntax.Explain, syntax.Assert)
 _CHANGES: Final = (
     syntax.Create,

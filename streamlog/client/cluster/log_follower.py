@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.derived_topics import readable_config
 from streamlog.client.cluster.internals import backend_of
-from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.retrying import retried
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import StreamlogTimeoutError
@@ -38,6 +37,8 @@ class LogFollower:
     def consumer(self) -> Consumer:
         """The consumer, which has no assignment between reads."""
         if self._consumer is None:
+            from streamlog.client.consuming.consumer import engine_of  # not needed to write a table
+
             self._consumer = self._cluster.consumer(
                 isolation_level="read_committed",
                 auto_offset_reset="earliest",
@@ -104,6 +105,13 @@ class LogFollower:
                 self._backend.runtime.waiter().wait(empty_polls**2)
                 _assign(consumer, {tp: consumer.position(tp) for tp in unread})
         consumer.unsubscribe()
+
+
+def stable_ranges(views: Sequence[ReplicaState]) -> dict[int, range]:
+    """Return the offsets of each partition that precede its first open transaction."""
+    return {
+        number: range(view.log_start_offset, view.last_stable_offset) for number, view in enumerate(views)
+    }
 
 
 def _assign(consumer: Consumer, starts: Mapping[TopicPartition, int]) -> None:

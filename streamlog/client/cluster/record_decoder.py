@@ -54,13 +54,14 @@ class RecordDecoder:
         self._value_of = record_deserializer(bound_deserializer(formats.value, "value", cluster), "value")
 
     def decoded(self, record: Record, remedy: str) -> Record:
-        """Decode one record, or raise a DeserializationError that ends with `remedy`."""
+        """Decode one record, or raise a DeserializationError that ends with `remedy`, which may contain `{key}`."""
         try:
             key = record.key if self._key_of is None else self._key_of(record)
             value = record.value if self._value_of is None else self._value_of(record)
         except DeserializationError as error:
             raise DeserializationError(
-                f"record {record.offset} of {record.topic}-{record.partition} cannot be read: {error}; {remedy}",
+                f"record {record.offset} of {record.topic}-{record.partition} cannot be read: {error}; "
+                + remedy.format(key=record.key),
                 topic=record.topic,
                 partition=record.partition,
                 offset=record.offset,
@@ -92,6 +93,10 @@ class RecordDecoder:
             message = f"{key!r:.80} cannot be a key of {self.topic!r}, whose keys are {self.formats.key.name}"
             raise SerializationError(message, topic=self.topic)
         return canonical
+
+    def identify(self, record: Record) -> bytes:
+        """Return the canonical key of a stored record, or its key as it is if that cannot be decoded."""
+        return self._canonical(record.key, record.headers) or record.key
 
     def canonical_keys(self, part: Columns) -> Sequence[bytes | None]:
         """Return the canonical form of stored keys, with None for those that cannot be decoded."""

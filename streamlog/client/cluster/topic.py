@@ -1,14 +1,14 @@
-"""The `Topic` and `Partition` classes, which cache nothing and query the cluster each time."""
+"""The `Topic` and `Partition` classes, which query the cluster each time."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast, overload
 
 from streamlog.broker.partitions.reading import corrupt_at, settled_view_of, view_of
 from streamlog.client.cluster.options import topic_overrides
-from streamlog.client.handles import DEFAULT_BYTES, DEFAULT_JSON, Formats, Handle, K, V
+from streamlog.client.handles import DEFAULT_BYTES, DEFAULT_JSON, Formats, Handle, K, T, V
 from streamlog.client.retrying import FAILING_OVER, retried, through_failover
 from streamlog.client.suggestions import check_topic_options
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC, PartitionImage, TopicImage
@@ -437,6 +437,12 @@ class Topic(TopicInfo[K, V]):
     def __iter__(self) -> Iterator[Partition]:
         return iter(self.partitions)
 
+    def __contains__(self, item: object) -> bool:
+        """Return whether `item` is one of the partitions, or a key that has a row in this table."""
+        if isinstance(item, PartitionInfo) or self._formats is None or not self._formats.is_table:
+            return item in self.partitions
+        return records_of(self).rows.contains(item)
+
     @property
     def partitions(self) -> tuple[Partition, ...]:
         """The partitions, in order of their numbers."""
@@ -499,6 +505,42 @@ class Topic(TopicInfo[K, V]):
             ConfigError: Another argument is invalid.
         """
         return records_of(self).reading(key, since, last, on_error).records()
+
+    @overload
+    def get(self, key: K) -> V | None: ...
+    @overload
+    def get(self, key: K, default: T) -> V | T: ...
+    def get(self, key: K, default: Any = None) -> Any:
+        """Return the current value of a key in a table. This method is thread-safe, and works after a fork.
+
+        The result includes what any process has committed, up to the first open transaction of each partition. In a
+        `process` handler, it also includes that worker's pending outputs. The first call loads the table into memory.
+
+        Args:
+            key: The key, of the declared type.
+            default: The result if the key has no row.
+
+        Returns:
+            A new object of the declared type, or `default`.
+
+        Raises:
+            UnsupportedOperationError: The topic was not declared with `table=True`. Use `read` instead.
+            SerializationError: The key does not have the declared type.
+            DeserializationError: The row does not have the declared type.
+        """
+        return records_of(self).rows.get(key, default)
+
+    def items(self) -> list[tuple[K, V]]:
+        """Return a snapshot of a table's rows, as `get` sees them.
+
+        Returns:
+            The key and value of each row, in no particular order.
+
+        Raises:
+            UnsupportedOperationError: The topic was not declared with `table=True`. Use `read` instead.
+            DeserializationError: A row does not have the declared type.
+        """
+        return records_of(self).rows.items()
 
     def add_partitions(self, total: int) -> None:
         """Increase the number of partitions.

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.client.cluster.duplicates import without_duplicates
 from streamlog.client.cluster.internals import check_open, runtime_of
 from streamlog.client.cluster.latest import selected_records
-from streamlog.client.cluster.log_follower import LogFollower
+from streamlog.client.cluster.log_follower import LogFollower, stable_ranges
 from streamlog.client.cluster.record_decoder import RecordDecoder, records_in
 from streamlog.columns import FIELDS, Columns
 from streamlog.config.durations import AWARE_DATETIME, parse_duration, timestamp_ms
@@ -88,10 +88,8 @@ class TopicReading:
 
     def _ranges(self, follower: LogFollower) -> dict[TopicPartition, range]:
         """Return the offsets at which each partition can have matching records."""
-        ranges = {
-            TopicPartition(self._decoder.topic, number): range(view.log_start_offset, view.last_stable_offset)
-            for number, view in enumerate(follower.views()[1])
-        }
+        stable = stable_ranges(follower.views()[1])
+        ranges = {TopicPartition(self._decoder.topic, number): offsets for number, offsets in stable.items()}
         if self._since_ms > 0:
             firsts = follower.consumer.offsets_for_times(dict.fromkeys(ranges, self._since_ms))
             return {

@@ -1,4 +1,4 @@
-"""The implementation of `Topic.write` and `Topic.read`."""
+"""The implementation of `Topic.write`, and the entry to the methods that read a topic."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from streamlog.client.cluster.appender import Appender
 from streamlog.client.cluster.internals import backend_of, check_open, component_of, is_shared
 from streamlog.client.cluster.record_decoder import RecordDecoder
 from streamlog.client.cluster.record_sizes import any_size, explained
+from streamlog.client.cluster.table_replica import replica_of
 from streamlog.client.cluster.topic_reading import TopicReading
 from streamlog.client.handles import Formats
 from streamlog.client.producing.checks import check_headers
@@ -19,7 +20,7 @@ from streamlog.client.record_serdes import (
     RecordSerializer,
 )
 from streamlog.client.transactions.queue import warn_if_in_transaction
-from streamlog.errors import RecordTooLargeError, SerializationError
+from streamlog.errors import RecordTooLargeError, SerializationError, UnsupportedOperationError
 from streamlog.format.batch import seal_columnar
 from streamlog.format.compression import CODECS, Codec
 from streamlog.record import Record, RecordMetadata
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster.table_rows import TableRows
     from streamlog.record import HeadersLike
 
 _UNDECLARED: Final = Formats(serde.BYTES, serde.BYTES, False)
@@ -100,9 +102,12 @@ class TopicRecords:
         record = self.serialized(value, key, headers)
         warn_if_in_transaction("write()", self._name)
         try:
-            return component_of(self._cluster, _Writer, _Writer).write(record, partition, timestamp)
+            written = component_of(self._cluster, _Writer, _Writer).write(record, partition, timestamp)
         except RecordTooLargeError as error:
             raise error if error.indefinite else explained(self._cluster, error) from None
+        if self._formats.is_table:
+            replica_of(self._cluster, self._name).note_write(self._decoder.identify(record), written)
+        return written
 
     def serialized(self, value: Any, key: Any, headers: HeadersLike | None) -> Record:
         """Return a record as bytes. Raise SerializationError if it does not fit the topic."""
@@ -127,6 +132,19 @@ class TopicRecords:
     @cached_property
     def _decoder(self) -> RecordDecoder:
         return RecordDecoder(self._cluster, self._name, self._formats)
+
+    @cached_property
+    def rows(self) -> TableRows:
+        """The current rows. Raises UnsupportedOperationError unless the topic was declared as a table."""
+        from streamlog.client.cluster.table_rows import TableRows
+
+        if not self._formats.is_table:
+            raise UnsupportedOperationError(
+                f"get() and items() need the result of declare_topic({self._name!r}, table=True); for the records "
+                "of any other topic, use read(), as in read(key=..., last=1)",
+                topic=self._name,
+            )
+        return TableRows(self._cluster, self._decoder)
 
     def reading(
         self, key: Any, since: object, last: int | None, on_error: str | Callable[[Record, Exception], Any]

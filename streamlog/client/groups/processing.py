@@ -232,6 +232,9 @@ class ProcessWorker(GroupWorker):
         self._by_key: dict[str, dict[bytes | None, list[Output]]] = {}
         """The same outputs by key, for the topics that the handler has read in this poll."""
         self._stored: dict[tuple[str, int, int], Record] = {}
+        self._rows: dict[str, tuple[int, dict[bytes, Record]]] = {}
+        """For each table that the handler has read in this poll, a number of outputs and the last one of each key."""
+        self.written_topics: set[str] = set()
         self._handled = Handled([], 0, 0, 0)
         self._singly = 0
         """The number of records to retry one at a time, to isolate a rejected output."""
@@ -273,6 +276,21 @@ class ProcessWorker(GroupWorker):
             self._by_key[topic] = by_key
         return by_key.get(key, [])
 
+    def pending_rows(
+        self, backend: object, topic: str, identify: Callable[[Record], bytes]
+    ) -> dict[bytes, Record]:
+        """Return each key's last output of the current poll to a cluster's table, by the result of `identify`."""
+        if backend is not self._run._backend:
+            return {}
+        count, rows = self._rows.get(topic, (0, {}))
+        outputs = self._outputs.get(topic, [])[count:]
+        for output in outputs:
+            record = output if isinstance(output, Record) else Record(topic, key=output[0], value=output[1])
+            if record.key is not None:
+                rows[identify(record)] = record
+        self._rows[topic] = count + len(outputs), rows
+        return rows
+
     async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
         letter = letters.letter(record, error, self, self._producer.config.max_request_size)
         self._outputs[letters.topic].append(letter)
@@ -307,13 +325,14 @@ class ProcessWorker(GroupWorker):
     async def _transact(self, handle: Callable[[], Awaitable[Handled]]) -> BaseException | None:
         """Call `handle`, and commit its outputs and the positions. Return the error that ends the run."""
         run, producer = self._run, self._producer
-        self._outputs, self._by_key = defaultdict(list), {}
+        self._outputs, self._by_key, self._rows = defaultdict(list), {}, {}
         self._handled = Handled([], 0, 0, 0)
         try:
             with producer.transaction(self.consumer) if run.exactly_once else nullcontext():
                 self._handled = handled = await handle()
                 # A task that the handler has left behind must not see them as both pending and stored.
-                sent, self._outputs, self._by_key = self._outputs, defaultdict(list), {}
+                sent, self._outputs, self._by_key, self._rows = self._outputs, defaultdict(list), {}, {}
+                self.written_topics.update(sent)
                 for topic, outputs in sent.items():
                     producer.send_many(topic, outputs)
                 if not run.exactly_once:

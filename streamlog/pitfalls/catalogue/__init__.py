@@ -15,6 +15,7 @@ from streamlog.pitfalls.catalogue import (
     schemas,
     sql,
     streams,
+    tables,
     testing,
     topics,
     workers,
@@ -22,6 +23,7 @@ from streamlog.pitfalls.catalogue import (
 
 AREAS: Final = {
     "Topics and clusters": topics.PITFALLS,
+    "Tables": tables.PITFALLS,
     "Retention and mirroring": retention.PITFALLS,
     "Producers": producers.PITFALLS,
     "Consumers": consumers.PITFALLS,

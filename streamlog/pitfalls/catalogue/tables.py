@@ -1,0 +1,26 @@
+"""Warnings about reading the rows of tables."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from streamlog.pitfalls.catalogue.pitfall import Pitfall
+
+PITFALLS: Final = (
+    Pitfall(
+        "write-hidden-by-transaction",
+        "A lookup stops at the first open transaction of a partition, so it misses a later write of its own process.",
+        "Read the key again after that transaction has ended, and keep the table's transactions short.",
+        "lookup",
+    ),
+    Pitfall(
+        "table-too-large",
+        "A table's rows exceed the memory limit, so each lookup reads the whole topic.",
+        "Set the environment variable STREAMLOG_TABLE_MEMORY_MB to a higher limit, or to 0 to scan on purpose.",
+    ),
+    Pitfall(
+        "table-key-stored-twice",
+        "Equal keys of a table have different bytes, such as `42` and `042`, so neither replaces the other in the log.",
+        "Delete the unwanted form with `cluster.topic(NAME).write(None, key=BYTES)`, and then write the row again.",
+    ),
+)
