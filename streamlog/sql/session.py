@@ -24,6 +24,7 @@ from streamlog.sql.execution import check_may_change, collecting_warnings, readi
 from streamlog.sql.functions.aggregates import AGGREGATES, REPLACEABLE
 from streamlog.sql.functions.registry import register
 from streamlog.sql.functions.types import TIME, cast, type_of
+from streamlog.sql.functions.zone_marks import marking_zones, without_zone
 from streamlog.sql.parsing.parser import ScriptStatement, parse_parts, parse_type
 from streamlog.sql.parsing.tree_transforms import with_counts
 from streamlog.sql.persistent.catalogue.entries import ConcurrentChangeError
@@ -33,7 +34,6 @@ from streamlog.sql.pull.prepared import PreparedQueries
 from streamlog.sql.statements import alter, assertions, definitions, inserts, queries, show, type_aliases
 from streamlog.sql.statements.scripts import Scripts
 from streamlog.sql.typedefs import Parameters
-from streamlog.values.times import in_utc
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -77,7 +77,7 @@ class Sql:
         if self._process != os.getpid() and (own := self._context.cluster.sql) is not self:
             # The queries that this object has started run only in the parent.
             return own(text, *parameters, read_only=read_only, cancellation=cancellation)
-        run = partial(self._run, text, tuple(map(_parameter, parameters)))
+        run = partial(self._run, text, _parameters(text, parameters))
         execute = partial(self._execute, text, run, read_only)
         if cancellation is None:
             return execute()
@@ -224,7 +224,7 @@ def _session_of(cluster: Cluster) -> Sql:
 def script_results(cluster: Cluster, text: str, parameters: Parameters = ()) -> Iterator[Rows]:
     """Execute the statements of a script one at a time, and yield each result with its own warnings."""
     session, end = _session_of(cluster), Rows([], [])
-    results = session._scripts.results(text, tuple(map(_parameter, parameters)))
+    results = session._scripts.results(text, _parameters(text, parameters))
     while (rows := session._execute(text, lambda: next(results, end))) is not end:
         yield rows
 
@@ -235,10 +235,18 @@ def batch_results(cluster: Cluster, text: str, batch: Iterable[Parameters]) -> I
     statement = parts[0].statement if len(parts) == 1 and not parts[0].unknown_types else None
     if isinstance(statement, syntax.InsertValues):
         check_may_change(text)
-        values = (tuple(map(_parameter, parameters)) for parameters in batch)
+        values = (_parameters(text, parameters) for parameters in batch)
         yield session._execute(text, partial(inserts.insert_batch, session._context, text, statement, values))
     else:
         yield from (session(text, *parameters) for parameters in batch)
+
+
+def _parameters(text: str, values: Parameters) -> tuple[Any, ...]:
+    """Convert the parameters of a script. An INSERT into a declared topic must know which times had a zone."""
+    if "INSERT" not in text.upper():
+        return tuple(map(_parameter, values))
+    with marking_zones():
+        return tuple(map(_parameter, values))
 
 
 def _parameter(value: Any) -> Any:
@@ -266,7 +274,7 @@ def _parameter(value: Any) -> Any:
     elif type(value).__module__ == "numpy" and getattr(value, "shape", None) == ():
         kind = value.dtype.kind  # Python has no nanoseconds, so `item` would return those as an integer.
         value = (value.astype(f"{kind}8[us]") if kind in "mM" and "ns" in value.dtype.str else value).item()
-    return in_utc(value)
+    return without_zone(value)
 
 
 _ABOUT_PARAMETERS: Final = re.compile(r"ARRAY|MAP|this \?|[\[{]|character '[:@$]'")

@@ -410,9 +410,9 @@ class Planner:
 
     def _target(self, entry: CatalogueEntry) -> Declaration:
         """Return the stream or table that a query writes to."""
-        target = entry if entry.into is None else self._catalogue.find(entry.into)
+        target = entry.target(self._catalogue.find)
         assert target is not None
-        return target.declared
+        return replace(target.declared, target_class=entry.target_class)
 
     def _topic_of(self, name: str) -> str:
         """Return the topic that a source name refers to."""

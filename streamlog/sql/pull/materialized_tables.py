@@ -31,6 +31,7 @@ from streamlog.sql.parsing.tree_transforms import conditions_of
 from streamlog.sql.persistent.common.volatility import is_deterministic
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.typedefs import Block, Parameters
+from streamlog.values.described_values import BINARY_FORMATS
 from streamlog.values.keys import written_key
 
 if TYPE_CHECKING:
@@ -244,6 +245,8 @@ class MaterializedTables:
             return None
         declared = entry.declared
         if declared.keys.needs_conversion or declared.event_time is not None:
+            return None
+        if declared.target_class is not None and declared.target_class.format in BINARY_FORMATS:
             return None
         persistent.application(context.cluster, entry.name, declared)
         topic = context.planner.topic(declared.topic, declared)

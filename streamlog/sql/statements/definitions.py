@@ -20,6 +20,7 @@ from streamlog.sql.functions.types import DIGITS_MAX, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of
+from streamlog.sql.persistent.catalogue.class_records import FITTED_FORMATS
 from streamlog.sql.persistent.catalogue.declaration_checks import check_options, event_time_error
 from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
@@ -34,6 +35,7 @@ from streamlog.sql.persistent.workers.dropped_fields import selects_all, warn_of
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.pull.row_history import RowHistory
 from streamlog.sql.semantics import SEMANTICS
+from streamlog.sql.statements.declared_targets import DeclaredTarget, declared_target
 from streamlog.sql.statements.schema_columns import (
     exact_columns,
     register_schemas,
@@ -131,16 +133,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         refuse_loop(context, text, made, topic, persistent)
     if before is None:
         _check_leftovers(context, text, made, topic, persistent.topics)
-    columns = _as_before(persistent.columns, {} if before is None else before.declared.columns or {})
-    if options.get("format") == "JSON":  # The query writes the keys, so there are no foreign ones to read.
-        options["value_format"] = options.pop("format")
-    keys = _declare_keys(context, text, made, persistent, options)
-    columns = exact_columns(columns, keys, options)
-    selected = [column for column in columns if column in keys]
-    if selected != keys:
-        options["key_order"] = ",".join(str(selected.index(key) + 1) for key in keys)
-    written = create_text(made.kind, name, columns, keys, topic, **options)
-    known = declared_in(written, persistent.semantics)
+    written, known = _result(context, text, made, before, persistent, topic, options)
     check_options(text, replace(made, options=others), known)
     persistent.application(context.cluster, name, known)  # Validate the query before storing it.
     query_text = expanded(made.text, persistent.expansions)
@@ -154,6 +147,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         respelled=persistent.respelled,
         rules=persistent.rules,
         skip_idle_partitions=before.skip_idle_partitions if before and skips_idle is None else skips_idle,
+        target_class=known.target_class,
     )
     context.set_policy(text, made, entry, policy)
     replacement = None if before is None else Replacement(context, text, made, (before, entry), decision)
@@ -162,6 +156,39 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
     _check_history(context, text, made, entry)
     return _start(context, made, entry, persistent, replacement)
+
+
+def _result(
+    context: Context,
+    text: str,
+    made: syntax.CreateAs,
+    before: CatalogueEntry | None,
+    persistent: Continuous,
+    topic: str,
+    options: dict[str, Any],
+) -> tuple[str, Declaration]:
+    """Return the CREATE statement for the result of a query, and its declaration."""
+    # A query that is older than the declaration of its topic keeps its layout.
+    target = declared_target(context, text, made, topic) if before is None or before.target_class else None
+    columns = _as_before(persistent.columns, {} if before is None else before.declared.columns or {})
+    if options.get("format") == "JSON":  # The query writes the keys, so there are no foreign ones to read.
+        options["value_format"] = options.pop("format")
+    keys = _declare_keys(context, text, made, persistent, options, target)
+    columns = exact_columns(columns, keys, options)
+    selected = [column for column in columns if column in keys]
+    if selected != keys:
+        options["key_order"] = ",".join(str(selected.index(key) + 1) for key in keys)
+    if target is not None:
+        options = target.options(list(columns), keys) | options
+    written = create_text(
+        made.kind, made.name if before is None else before.name, columns, keys, topic, **options
+    )
+    known = declared_in(written, persistent.semantics)
+    if target is not None:
+        known = replace(known, target_class=target.target_class(known))
+        if before is None or before.create != written:
+            target.check(known, columns)
+    return written, known
 
 
 def _check_history(context: Context, text: str, made: syntax.CreateAs, entry: CatalogueEntry) -> None:
@@ -261,7 +288,7 @@ def warn_of_deleted_input(context: Context, entry: CatalogueEntry) -> None:
 
 def warn_of_repeated_rows(context: Context, entry: CatalogueEntry) -> None:
     """Warn if a new query is about to write rows to a stream that an earlier query has written from the same input."""
-    target = entry if entry.into is None else context.catalogue.find(entry.into)
+    target = entry.target(context.catalogue.find)
     if target is None or target.declared.kind != "STREAM":
         return
     topic, earlier = target.declared.topic, context.earlier_inputs(target.declared.topic)
@@ -271,7 +298,9 @@ def warn_of_repeated_rows(context: Context, entry: CatalogueEntry) -> None:
     if is_repeated and has_rows and context.catalogue.find(entry.name) is None:
         message = f"its topic {topic!r} already has rows, and query {entry.name} starts from the beginning of its input"
         remedy = None
-        if entry.into is not None:
+        if entry.create_target is not None:
+            remedy = f"To have each row once, TERMINATE {entry.name}, delete and declare the topic, and INSERT again"
+        elif entry.into is not None:
             remedy = (
                 f"To have each row once, TERMINATE {entry.name}, DROP STREAM {target.name} DELETE TOPIC, and create "
                 "both again, from the input that remains"
@@ -300,7 +329,12 @@ def _check_kind(text: str, made: syntax.CreateAs, persistent: Continuous) -> Non
 
 
 def _declare_keys(
-    context: Context, text: str, made: syntax.CreateAs, persistent: Continuous, options: dict[str, Any]
+    context: Context,
+    text: str,
+    made: syntax.CreateAs,
+    persistent: Continuous,
+    options: dict[str, Any],
+    target: DeclaredTarget | None,
 ) -> list[str]:
     """Return the key columns of a query's result, and add the options that describe its keys."""
     is_strict = options.get("key_in_value") is False
@@ -316,7 +350,8 @@ def _declare_keys(
     if "null_keys" in options:
         message = "null_keys is not supported in a nested query or with semantics='standard'; use WHERE"
         raise error_at(text, made.at, made.width, message)
-    keys, in_value = persistent.key_layout(made.kind == "TABLE", is_strict or "key_format" in options)
+    has_format = "key_format" in options or (target is not None and target.key.format in FITTED_FORMATS)
+    keys, in_value = persistent.key_layout(made.kind == "TABLE", is_strict or has_format)
     if in_value is not None:
         options["key"] = in_value
     return keys

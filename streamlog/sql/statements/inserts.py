@@ -2,32 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import product
 from math import isnan
 from typing import TYPE_CHECKING, Any
 
 import msgspec
+from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.client.cluster.record_sizes import any_size, check_fits, explaining_sizes
 from streamlog.client.rows import Rows
+from streamlog.errors import SerializationError
 from streamlog.sql import syntax
 from streamlog.sql.columns.compiler import value_of
 from streamlog.sql.conversions import CHANGED, report_nulls
 from streamlog.sql.formats.column_decoders import from_number
 from streamlog.sql.functions.timestamps import to_ms
 from streamlog.sql.functions.types import ANY, TIMESTAMP, cast, changes_values, loses_values
+from streamlog.sql.functions.zone_marks import marking_zones, with_zones
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.parsing.tree_transforms import fingerprint
-from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+from streamlog.sql.persistent.catalogue.class_records import ClassRecords
+from streamlog.sql.persistent.catalogue.declarations import Declaration
+from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, declared_in
 from streamlog.sql.persistent.catalogue.options import split_skip_idle
 from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded
-from streamlog.sql.persistent.planner import parsed_query, query_of, spelled
+from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.workers.error_policy import split_policy
+from streamlog.sql.statements.declared_targets import declared_target, implicit_target
 from streamlog.sql.statements.definitions import (
     done,
     find_written,
@@ -37,7 +43,7 @@ from streamlog.sql.statements.definitions import (
     warn_of_repeated_rows,
 )
 from streamlog.sql.statements.queries import insert_query_name
-from streamlog.sql.typedefs import Parameters, SqlValue
+from streamlog.sql.typedefs import Column, Parameters, SqlValue
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -58,7 +64,15 @@ def insert_values(context: Context, text: str, part: ScriptStatement, parameters
 
 def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: Iterable[Parameters]) -> Rows:
     """Insert the rows of a statement for each set of parameters. If any row is invalid, write none."""
-    target = find_written(context, text, made, made.name)
+    if (declared := implicit_target(context, text, made)) is not None:
+        target = declared_in(declared.for_values(made))
+    else:
+        target = find_written(context, text, made, made.name)
+        declared = declared_target(context, text, made, target.topic)
+    fitted = None
+    if declared is not None:
+        target = replace(target, target_class=declared.target_class(target))
+        fitted = ClassRecords(context.cluster, target.topic, target.types, is_strict=True)
     entry = context.catalogue.find(made.name)
     if target.kind == "TABLE" and entry is not None and entry.query:
         message = f"{made.name} is maintained by a query: INSERT INTO the query's source instead"
@@ -79,43 +93,65 @@ def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: 
     encode, keys = target.encoder(), target.keys.names
     records = []
     for parameters, row in product(batch, made.rows):
-        if len(row) != len(names):
-            raise error_at(text, row[0].at, row[0].width, f"{len(row)} values for {len(names)} columns")
-        values: dict[str, Any] = {}
-        timestamp = None
-        for name, value in zip(names, row, strict=True):
-            assert name is not None
-            type = types.get(name, TIMESTAMP)
-            found = value_of(text, value, parameters, type)
-            is_nan = isinstance(value, syntax.Parameter) and isinstance(found, float) and isnan(found)
-            if is_nan and type.name not in (
-                "DOUBLE",
-                ANY,
-            ):  # pandas uses NaN for a missing value of any type.
-                found = None
-            values[name] = cast(from_number(found, type), type) if name in types else _time_ms(found)
-            if name == "rowtime":  # This sets the record's timestamp, even if it is also a column.
-                timestamp = _time_ms(found)
-                values[name] = timestamp if type.name in ("BIGINT", ANY) else values[name]
-            if loses_values(found, values[name]):
-                raise error_at(
-                    text,
-                    value.at,
-                    value.width,
-                    f"{name} is {type}, and this value cannot be cast to it: {found!r:.80}",
-                )
-            if name != "rowtime" and changes_values(found, values[name]):
-                report_nulls(f"{CHANGED}column {name} {type} of {target.topic}", 1, found)
+        with marking_zones(declared is not None):
+            values, timestamp = _row(text, target, names, row, parameters)
         (key,) = target.keys.write([[values.get(name)] for name in keys]) if keys else [None]
         if key is None and target.kind == "TABLE":
             raise error_at(text, row[0].at, row[0].width, "the primary key of a table cannot be NULL")
-        (data,) = encode([[values.get(name)] for name in target.value_names], 1)
+        cells: Column = [values.get(name) for name in target.value_names]
+        if declared is not None and not target.writes_numbers:
+            cells = with_zones(cells)
+        (data,) = encode([[cell] for cell in cells], 1)
+        if fitted is not None:
+            try:
+                key, data = key and fitted.key(key), data and fitted.value(data)
+            except SerializationError as error:
+                raise error_at(text, row[0].at, row[0].width, str(error)) from None
         check_fits(context.cluster, target.topic, len(key or b"") + len(data or b""))
         records.append((key, data, timestamp))
     with explaining_sizes(context.cluster), context.cluster.producer(**any_size(context.cluster)) as producer:
         for key, data, timestamp in records:
             producer.send(target.topic, data, key=key, timestamp=timestamp)
     return Inserted(len(records))
+
+
+def _row(
+    text: str,
+    target: Declaration,
+    names: Sequence[str | None],
+    row: Sequence[syntax.Expression],
+    parameters: Parameters,
+) -> tuple[dict[str, Any], int | None]:
+    """Return the values of a literal row in the types of their columns, and its timestamp if it has one."""
+    types = target.types
+    if len(row) != len(names):
+        raise error_at(text, row[0].at, row[0].width, f"{len(row)} values for {len(names)} columns")
+    values: dict[str, Any] = {}
+    timestamp = None
+    for name, value in zip(names, row, strict=True):
+        assert name is not None
+        type = types.get(name, TIMESTAMP)
+        found = value_of(text, value, parameters, type)
+        is_nan = isinstance(value, syntax.Parameter) and isinstance(found, float) and isnan(found)
+        if is_nan and type.name not in (
+            "DOUBLE",
+            ANY,
+        ):  # pandas uses NaN for a missing value of any type.
+            found = None
+        values[name] = cast(from_number(found, type), type) if name in types else _time_ms(found)
+        if name == "rowtime":  # This sets the record's timestamp, even if it is also a column.
+            timestamp = _time_ms(found)
+            values[name] = timestamp if type.name in ("BIGINT", ANY) else values[name]
+        if loses_values(found, values[name]):
+            raise error_at(
+                text,
+                value.at,
+                value.width,
+                f"{name} is {type}, and this value cannot be cast to it: {found!r:.80}",
+            )
+        if name != "rowtime" and changes_values(found, values[name]):
+            report_nulls(f"{CHANGED}column {name} {type} of {target.topic}", 1, found)
+    return values, timestamp
 
 
 def _time_ms(value: SqlValue) -> int | None:
@@ -128,7 +164,12 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     """Execute INSERT INTO ... SELECT, starting a persistent query that fills an existing stream or table."""
     made = part.statement
     assert isinstance(made, syntax.InsertQuery)
-    target = find_written(context, text, made, made.name)
+    implicit, create_target = implicit_target(context, text, made), None
+    if implicit is None:
+        target = find_written(context, text, made, made.name)
+    else:
+        name = made.name if context.catalogue.find(made.name) else implicit.topic
+        target = Declaration("TABLE" if implicit.is_table else "STREAM", name, implicit.topic)
     query_id = dict(made.options).get("query_id")
     named = context.catalogue.find(query_id) if made.if_not_exists and isinstance(query_id, str) else None
     if named is not None and (named.into or "").upper() == target.name.upper():
@@ -137,10 +178,67 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     (query,) = parse(made.text)
     assert isinstance(query, syntax.Query)
     rules, options = split_rules(text, made, made.options)
-    persistent = context.planner.persistent_query(made.text, query, values, kind=target.kind, rules=rules)
+    fills_table = implicit is not None and implicit.is_table
+    persistent = context.planner.persistent_query(
+        made.text, query, values, kind=target.kind, rules=rules, fills_table=fills_table
+    )
+    if implicit is not None:
+        is_table = fills_table and persistent.is_table  # The records of a stream replace rows by their keys.
+        keys = (
+            persistent.keys(context.cluster)
+            if isinstance(persistent, SimpleQuery)
+            else persistent.key_columns
+        )
+        create_target = implicit.for_query(persistent.columns, is_table, keys if is_table else ())
+        target = replace(declared_in(create_target), name=target.name)
+    _check_result(context, text, made, persistent, target)
+    refuse_loop(context, text, made, target.topic, persistent)
+    persistent.application(context.cluster, "check", target, inserts=True)
+    policy, options = split_policy(text, made, options)
+    skips_idle, options = split_skip_idle(text, made, options)
+    name = insert_query_name(context, text, made, options)
+    query_text = expanded(made.text, persistent.expansions)
+    if (same := _same_query(context, target.name, query_text, values)) is not None and query_id is None:
+        if made.if_not_exists:
+            return _existing(context, same)
+        pitfalls.warn("insert-query-repeated", f"query {name}", f"it is a copy of {same.name}", count=0)
+    if (declared := implicit or declared_target(context, text, made, target.topic)) is not None:
+        target = replace(target, target_class=declared.target_class(target))
+        declared.check(target, dict(zip(target.order, persistent.columns.values(), strict=True)))
+    entry = CatalogueEntry(
+        None,
+        query_text,
+        values,
+        persistent.found,
+        into=target.name,
+        name=name,
+        semantics_version=persistent.semantics.version,
+        respelled=persistent.respelled,
+        rules=persistent.rules,
+        skip_idle_partitions=skips_idle,
+        target_class=target.target_class,
+        create_target=create_target,
+    )
+    context.set_policy(text, made, entry, policy)
+    warn_of_deleted_input(context, entry)
+    warn_of_repeated_rows(context, entry)
+    context.catch_up_queries.note_history(entry)
+    context.catalogue.put(name, entry)
+    context.workers.start([entry])
+    return done(f"created query {name}, which fills {target.name}")
+
+
+def _check_result(
+    context: Context, text: str, made: syntax.InsertQuery, persistent: Continuous, target: Declaration
+) -> None:
+    """Raise SqlError unless the rows of a query have the number of columns, the kind and the key of its target."""
+    query = persistent.query
     wanted = len(target.order)
     is_grouped = isinstance(persistent, SimpleQuery) and persistent.plan.is_grouped
-    if len(persistent.columns) != wanted or is_grouped:
+    if is_grouped and len(persistent.columns) == wanted:
+        message = f"{made.name} takes {wanted} columns from a query without GROUP BY; use CREATE TABLE ... AS SELECT"
+        raise error_at(text, made.at, made.width, message)
+    if len(persistent.columns) != wanted:
         message = (
             f"{made.name} takes {wanted} columns from a query without GROUP BY, not {len(persistent.columns)}"
         )
@@ -157,35 +255,6 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
         by = query.partition_by[0]
         message = f"PARTITION BY has no effect here: the key of {made.name} is {', '.join(target.keys.names)}"
         raise error_at(made.text, by.at, by.width, message)
-    refuse_loop(context, text, made, target.topic, persistent)
-    persistent.application(context.cluster, "check", target, inserts=True)
-    policy, options = split_policy(text, made, options)
-    skips_idle, options = split_skip_idle(text, made, options)
-    name = insert_query_name(context, text, made, options)
-    query_text = expanded(made.text, persistent.expansions)
-    if (same := _same_query(context, target.name, query_text, values)) is not None and query_id is None:
-        if made.if_not_exists:
-            return _existing(context, same)
-        pitfalls.warn("insert-query-repeated", f"query {name}", f"it is a copy of {same.name}", count=0)
-    entry = CatalogueEntry(
-        None,
-        query_text,
-        values,
-        persistent.found,
-        into=target.name,
-        name=name,
-        semantics_version=persistent.semantics.version,
-        respelled=persistent.respelled,
-        rules=persistent.rules,
-        skip_idle_partitions=skips_idle,
-    )
-    context.set_policy(text, made, entry, policy)
-    warn_of_deleted_input(context, entry)
-    warn_of_repeated_rows(context, entry)
-    context.catch_up_queries.note_history(entry)
-    context.catalogue.put(name, entry)
-    context.workers.start([entry])
-    return done(f"created query {name}, which fills {target.name}")
 
 
 def _same_query(context: Context, into: str, query: str, parameters: list[Any]) -> CatalogueEntry | None:

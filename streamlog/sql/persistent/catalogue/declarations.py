@@ -30,6 +30,8 @@ from streamlog.sql.formats.value_formats import (
 )
 from streamlog.sql.functions.types import SqlType, type_of
 from streamlog.sql.lexer import error_at
+from streamlog.sql.persistent.catalogue.class_records import TargetClass
+from streamlog.sql.persistent.catalogue.described import BinaryValues
 from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout, stored
 from streamlog.sql.persistent.catalogue.options import (
     SCHEMA_TYPES,
@@ -47,6 +49,7 @@ from streamlog.sql.persistent.catalogue.row_encoding import (
 )
 from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import OptionValues
+from streamlog.values.described_values import BINARY_FORMATS
 from streamlog.values.descriptions import TABLE, Description, Encoding
 from streamlog.values.shapes import TypeShape
 
@@ -94,6 +97,8 @@ class Declaration(msgspec.Struct, frozen=True):
     """Whether a query fills it."""
     versions: dict[str, int] = {}
     """See `CatalogueEntry.versions`."""
+    target_class: TargetClass | None = None
+    """See `CatalogueEntry.target_class`."""
     cluster: Any = None
     """The cluster whose registry the formats use; see `bound`."""
 
@@ -139,7 +144,8 @@ class Declaration(msgspec.Struct, frozen=True):
     @property
     def value_names(self) -> list[str]:
         """The columns that are written to the record value, in order."""
-        return list(self.types if self.key_in_value else self.columns or ())
+        in_value = {*(self.columns or ()), *(self.target_class.key_fields if self.target_class else ())}
+        return [name for name in self.types if self.key_in_value or name in in_value]
 
     @property
     def topic_config(self) -> dict[str, str]:
@@ -188,6 +194,8 @@ class Declaration(msgspec.Struct, frozen=True):
                 version=self.versions.get("value"),
             )
         values.is_result = self.is_result
+        if self.value_format == "JSON" and self.target_class and self.target_class.format in BINARY_FORMATS:
+            values = BinaryValues(values, Encoding(self.target_class.format))
         windows = (
             [] if self.keys.window_ms is None else [name for name in WINDOW_COLUMNS if name not in self.order]
         )
@@ -195,7 +203,7 @@ class Declaration(msgspec.Struct, frozen=True):
             values, self.keys, self.kind == "TABLE", [*self.order, *windows], self.headers, self.name
         )
 
-    def encoder(self, semantics: Semantics = SEMANTICS) -> Encode:
+    def encoder(self, keeps_zones: bool = False) -> Encode:
         """Return a function that serializes the columns in `value_names` to record values."""
         types = self.types
         columns = {name: types[name] for name in self.value_names}
@@ -212,7 +220,7 @@ class Declaration(msgspec.Struct, frozen=True):
             encode = delimited_encoder(columns, self.writes_numbers, self.delimiter)
         else:
             encode = json_encoder(columns, self.writes_numbers, self.is_wrapped)
-        return zoned_encoder(encode, columns) if semantics.keeps_zones and not self.writes_numbers else encode
+        return zoned_encoder(encode, columns) if keeps_zones and not self.writes_numbers else encode
 
 
 def declared(text: str, create: syntax.Create, semantics: Semantics = SEMANTICS) -> Declaration:

@@ -16,7 +16,7 @@ from streamlog.sql.formats.value_formats import JsonValues, UnwrappedValues, Val
 from streamlog.sql.functions.types import STRING, TEMPORAL, UNKNOWN, SqlType
 from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout
 from streamlog.sql.typedefs import Column
-from streamlog.values.described_values import BINARY_FORMATS, UNDECODABLE, decoder_of
+from streamlog.values.described_values import BINARY_FORMATS, UNDECODABLE, decoder_of, readable
 from streamlog.values.descriptions import Description, Encoding
 from streamlog.values.shapes import TypeShape, to_json, with_defaults
 
@@ -131,6 +131,18 @@ class ScalarValues(ValueDecoder):
 
     def entire(self, values: list[bytes | None], report: Report) -> Column:
         return self._decoder.read(Columns("", 0, range(len(values)), values=values), ["value"], report)[0]
+
+
+class BinaryValues(ValueDecoder):
+    """A decoder for the results of a query whose topic was declared with a binary format."""
+
+    def __init__(self, of_json: ValueDecoder, encoding: Encoding) -> None:
+        super().__init__(of_json.columns)
+        self._of_json, self._encoding, self.is_result = of_json, encoding, of_json.is_result
+
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
+        values = [readable(value, self._encoding) for value in part.values or ()]
+        return self._of_json.read(replace(part, values=values), names, report)
 
 
 class ClassValues(JsonValues):

@@ -8,7 +8,7 @@ Keys that start with `status:` hold the status of a query instead (see `status`)
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import date, datetime, time, timedelta
@@ -24,6 +24,7 @@ from streamlog.sql.formats.inference import WHOLE, Found
 from streamlog.sql.functions.types import ANY_DECIMAL, BIGINT, UNKNOWN, SqlType, type_of
 from streamlog.sql.parsing.parser import parse, parse_type
 from streamlog.sql.persistent.catalogue import log as catalogue_log
+from streamlog.sql.persistent.catalogue.class_records import TargetClass
 from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
 from streamlog.sql.persistent.catalogue.log import CatalogueLog, Snapshot
 from streamlog.sql.semantics import RELEASED, SEMANTICS, Semantics
@@ -74,6 +75,10 @@ class CatalogueEntry(msgspec.Struct):
     """For "key" and "value", the latest version of the subject when the columns were declared."""
     skip_idle_partitions: bool | None = None
     """The query's value for that option of `Streams`."""
+    target_class: TargetClass | None = None
+    """The class that the query writes. A query without one rejects no row, even if its topic is declared."""
+    create_target: str | None = None
+    """The CREATE statement that an INSERT query implies, if its target is a declared topic."""
 
     @property
     def semantics(self) -> Semantics:
@@ -98,13 +103,24 @@ class CatalogueEntry(msgspec.Struct):
         """
         assert self.create is not None
         known = msgspec.structs.replace(
-            declared_in(self.create, self.semantics), is_result=bool(self.query), versions=self.versions
+            declared_in(self.create, self.semantics),
+            is_result=bool(self.query),
+            versions=self.versions,
+            target_class=self.target_class,
         )
         if (
             self.query and known.kind == "TABLE" and known.keys.format == "KAFKA"
         ):  # Stored entries may specify KAFKA keys, but the query writes PLAIN keys.
             return msgspec.structs.replace(known, keys=msgspec.structs.replace(known.keys, format="PLAIN"))
         return known
+
+    def target(self, find: Callable[[str], CatalogueEntry | None]) -> CatalogueEntry | None:
+        """Return the stream or table that the query writes. `find` looks up an entry by its uppercase name."""
+        if self.into is None:
+            return self
+        if self.create_target is None:
+            return find(self.into.upper())
+        return CatalogueEntry(self.create_target, name=self.into, semantics_version=self.semantics_version)
 
     @property
     def grace_ms(self) -> int | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from copy import copy
 from decimal import Decimal
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -17,19 +18,22 @@ from streamlog.sql.columns.topic_source import NO_PARTITION, TopicSource
 from streamlog.sql.formats.column_decoders import json_value
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.parsing.sql_text import written
+from streamlog.sql.persistent.catalogue.class_records import ClassRecords
 from streamlog.sql.persistent.catalogue.keys import EITHER
 from streamlog.sql.persistent.common.inputs import key_converter
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.copies import read_only
-from streamlog.streams.rows.topology import ALL, Node
+from streamlog.streams.rows.topology import ALL, VALUES, Node
 from streamlog.streams.rows.typedefs import AnyStream
+from streamlog.streams.steps.sink import converted
 
 if TYPE_CHECKING:
     from streamlog.sql.formats.event_time import EventTime
     from streamlog.sql.persistent.catalogue.declarations import Declaration
     from streamlog.streams.steps.processor import Batch
+    from streamlog.streams.tasks.task import Task
 
 
 def for_type(expression: syntax.Expression, type: SqlType) -> syntax.Expression:
@@ -43,7 +47,10 @@ def serialized(
     rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declaration, parameters: Parameters
 ) -> StreamExpression:
     """Return an expression that computes the value columns of the target and serializes them. None stays None."""
-    computes, encode = [rows.compute(column) for column in columns], target.encoder(rows.semantics)
+    computes, encode = (
+        [rows.compute(column) for column in columns],
+        target.encoder(rows.semantics.keeps_zones),
+    )
 
     def select(some: list[Any]) -> list[Any]:
         found = encode([compute(some) for compute in computes], len(some))
@@ -126,7 +133,31 @@ def write_results(results: AnyStream, target: Declaration, has_final_keys: bool,
     decimals = frozenset(name for name, type in target.types.items() if type.name == "DECIMAL")
     if decimals and target.value_format == "JSON":
         results = _without_spellings(results, decimals)
-    results.to(target.topic)
+    records = ClassRecords(
+        results.program.cluster, target.topic, target.types, target.target_class is not None
+    )
+    (_as_declared(results, records) if records.declarations else results).to(target.topic)
+
+
+def _as_declared(results: AnyStream, records: ClassRecords) -> AnyStream:
+    """Convert results for a declared topic. Those that do not fit follow the error policy."""
+
+    def operate(task: Task, rows: RowBatch) -> RowBatch:
+        (values,), rows = converted(task, records.value, rows.shown, rows, node)
+        (keys, values), rows = converted(task, records.key, rows.keys, rows, node, values)
+        return rows.with_keys(keys).with_values(values)
+
+    node = Node(
+        "as_declared",
+        [results.node],
+        lambda task: partial(operate, task),
+        asks=[VALUES],
+        passes=ALL,
+        is_by_row=True,
+    )
+    results = copy(results)
+    results.node = results.program.add(node)
+    return results
 
 
 def _without_spellings(results: AnyStream, names: frozenset[str]) -> AnyStream:

@@ -37,7 +37,7 @@ class GroupBy:
     def __init__(self, plan: Plan, rows: RowExpressions, target: Declaration, is_by_key: bool) -> None:
         """Set up the grouping. `is_by_key` is true if the query groups by the existing record key."""
         self._plan, self._rows, self._is_by_key = plan, rows, is_by_key
-        self._encode = target.encoder(rows.semantics)
+        self._encode = target.encoder(rows.semantics.keeps_zones)
         by_name = dict(zip(plan.names, plan.selected, strict=True))
         # A legacy entry selects its window bounds only once it has been migrated.
         self._values = [by_name[name].expression for name in target.value_names if name in by_name]

@@ -381,7 +381,7 @@ class SimpleQuery:
         if not self._exploded.cubes:
             return serialized(rows, columns, target, self._parameters)
         computes = [rows.compute(column) for column in columns]
-        encode = target.encoder(self.semantics)
+        encode = target.encoder(self.semantics.keeps_zones)
 
         def explode(some: list[Any]) -> list[Any]:
             """Return a list of results for each input row."""

@@ -131,7 +131,7 @@ class CatchUp:
     def _check_clock(self, entry: CatalogueEntry) -> None:
         """Warn if a table keeps rows that a condition on the current time would no longer select."""
         if (call := _clock_in_condition(entry.query or "")) is not None:
-            target = entry if entry.into is None else self.catalogue.find(entry.into)
+            target = entry.target(self.catalogue.find)
             if target is not None and target.declared.kind == "TABLE":
                 warn([ResultWarning(f"query {entry.name}: {never_expires(call)}", 0)])
 
@@ -190,7 +190,7 @@ class CatchUp:
         name, revision = entry.name, self.catalogue.revision(entry.name)
         if name not in self._outdated or self._outdated[name][0] != revision:
             self._outdated[name] = revision, self._planner.outdated_rules(entry)
-        target = entry if entry.into is None else self.catalogue.find(entry.into)
+        target = entry.target(self.catalogue.find)
         if target is not None and (effects := self._outdated[name][1]):
             drop = f"DROP {target.declared.kind} {target.name} DELETE TOPIC"
             advice = (

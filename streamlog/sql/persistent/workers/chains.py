@@ -244,7 +244,7 @@ def _described(
     entry: CatalogueEntry, entries: Mapping[str, CatalogueEntry], topics: list[str]
 ) -> _Query | None:
     """Describe a query, or return None if its target has been dropped."""
-    query, target = query_of(entry), entry if entry.into is None else entries.get(entry.into.upper())
+    query, target = query_of(entry), entry.target(entries.get)
     if target is None or target.create is None:
         return None
     sources: dict[str, _Source] = {}

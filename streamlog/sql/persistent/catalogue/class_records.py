@@ -1,0 +1,116 @@
+"""Convert the records that SQL writes to a topic of `declare_topic`, so that its classes can read them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from streamlog import pitfalls
+from streamlog.client.cluster.descriptions import declarations_of
+from streamlog.errors import SerializationError
+from streamlog.sql.formats.column_decoders import INVALID, json_or_string, json_value, plain
+from streamlog.sql.functions.types import BIGINT, DOUBLE, SqlType, cast
+from streamlog.values.described_values import BINARY_FORMATS, readable
+from streamlog.values.descriptions import TEXT
+from streamlog.values.fitting import Fitted, RowFitter
+from streamlog.values.keys import text_of
+from streamlog.values.shapes import Misfit
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+FITTED_FORMATS: Final = ("json", *BINARY_FORMATS)
+_REMEDY: Final = "To have the query write the topic's class, DROP or TERMINATE it and create it again."
+
+
+class TargetClass(msgspec.Struct, frozen=True):
+    """The facts that a query stores about the class of its topic, if that was declared before the query."""
+
+    format: str
+    """The format of the values."""
+    key_fields: tuple[str, ...] = ()
+    """The key columns that are also fields of the class."""
+
+
+class ClassRecords:
+    """The conversion of serialized keys and values to those of one topic's declarations."""
+
+    def __init__(self, cluster: Cluster, topic: str, types: Mapping[str, SqlType], is_strict: bool) -> None:
+        """Read the declarations. Unless `is_strict`, a record that does not fit is written with a warning."""
+        self._cluster, self._topic, self._types, self._is_strict = cluster, topic, types, is_strict
+        self._load()
+
+    def _load(self) -> None:
+        self.declarations = declarations_of(self._cluster, self._topic)
+        self._keys = RowFitter(self._topic, [one.key for one in self.declarations], is_key=True, is_sql=True)
+        self._values = RowFitter(self._topic, [one.value for one in self.declarations], is_sql=True)
+        self._floats = [
+            name
+            for name, type in self._types.items()
+            if type == DOUBLE and "double" in self._values.kinds_at([name])
+        ]
+
+    def key(self, key: bytes) -> bytes:
+        """Return a key as the topic's format spells it. Raises `SerializationError`."""
+        return self._checked(self._fitted_key, key)
+
+    def value(self, value: bytes) -> bytes:
+        """Return a value as the topic's class reads it. Raises `SerializationError`."""
+        return self._checked(self._fitted_value, value)
+
+    def _checked(self, fit: Callable[[bytes], Fitted], data: bytes) -> bytes:
+        known, remedy = self.declarations, None
+        try:
+            fitted = fit(data) if known else Fitted(data)
+        except Misfit as error:
+            if self._is_strict:
+                self._load()  # A wider class may have been declared since the query started.
+                if self.declarations != known:
+                    return self._checked(fit, data)
+                raise SerializationError(str(error)) from None
+            fitted, remedy = Fitted(data, str(error)), _REMEDY
+        if fitted.doubt is not None:
+            pitfalls.warn("row-may-not-fit", f"topic {self._topic!r}", fitted.doubt, remedy=remedy)
+        return fitted.data
+
+    def _fitted_key(self, key: bytes) -> Fitted:
+        """Fit a key that the query has computed as text, or has passed on in the format of its input."""
+        encoding = self.declarations[-1].key
+        if encoding is None or encoding.format not in ("text", *FITTED_FORMATS):
+            return Fitted(key)
+        if encoding.shape.kind == "long" and len(key) == 8 and key[0] in b"\0\xff":
+            (given,) = plain([key], BIGINT, is_binary=True)
+        elif encoding.format == "text":
+            try:
+                given = (key if encoding.outline() == TEXT else text_of(key)).decode()
+            except UnicodeDecodeError:
+                raise Misfit(
+                    f"topic {self._topic!r} cannot hold this key: expected text, got {key!r:.60}"
+                ) from None
+        else:
+            given = json_or_string(key if key.lstrip(b"-").isdigit() else readable(key, encoding))
+        fitted = self._keys.fit(given)
+        if fitted.data != key and not self._is_strict:
+            raise Misfit(
+                f"the query writes the key {key!r:.60}, which the topic's format spells {fitted.data!r:.60}"
+            )
+        return fitted
+
+    def _fitted_value(self, value: bytes) -> Fitted:
+        encoding = self.declarations[-1].value
+        if encoding is None or encoding.format not in FITTED_FORMATS:
+            return Fitted(value)
+        if encoding.format == "json" and not self._values.is_typed:
+            return Fitted(value)
+        if encoding.format in BINARY_FORMATS:
+            if json_value(value) is INVALID and readable(value, encoding) is not value:
+                return Fitted(value)  # It has that format already, as with value_format='KAFKA'.
+            if not self._is_strict:
+                raise Misfit(f"the query writes JSON, but the topic's values are {encoding}")
+        row = json_or_string(value, is_exact=True)
+        for name in self._floats if isinstance(row, dict) else ():
+            if isinstance(row.get(name), str):  # The average of decimals has more digits than a DOUBLE.
+                row[name] = cast(row[name], DOUBLE)
+        return self._values.fit(row)
