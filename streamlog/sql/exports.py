@@ -96,7 +96,9 @@ class Export:
     def _queries(self) -> list[CatalogueEntry]:
         try:
             entries = self._context.catalogue.entries().values()
-            inserted = [entry.into for entry in entries if entry.create_target and entry.into in self._topics]
+            inserted = [
+                str(entry.into) for entry in entries if entry.create_target and entry.into in self._topics
+            ]
             return self._context.planner.feeding([*(known.name for known in self._declarations()), *inserted])
         except _UNREADABLE:
             return []

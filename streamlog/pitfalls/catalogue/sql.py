@@ -54,6 +54,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Once the column has a wider type, repeat the query with `CREATE OR REPLACE` and `WITH (on_change='rebuild')`.",
     ),
     Pitfall(
+        "query-drops-zones",
+        "A query of an earlier release writes aware times to a declared topic as naive times in UTC.",
+        "DROP the result with DELETE TOPIC, declare the topic, and create the query again.",
+    ),
+    Pitfall(
         "star-omits-field",
         "The input of a persistent `SELECT *` has gained a field, which its results lack.",
         "To include it in later results, repeat the statement with CREATE OR REPLACE. To leave it out, list "

@@ -20,6 +20,7 @@ from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.rare_fields import find_fractions, find_other_spellings, with_rare_fields
 from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.sql.columns.untyped_fields import check_untyped_fields
 from streamlog.sql.formats.inference import SAMPLE_RECORDS
 from streamlog.sql.functions.registry import user_defined
 from streamlog.sql.lexer import error_at
@@ -75,6 +76,7 @@ class _Use(msgspec.Struct, frozen=True):
     """Whether the query comes from a statement rather than from the catalogue."""
     has_default_rules: bool = False
     """Whether that statement lacks the property `semantics`."""
+    is_pull: bool = False
 
 
 class Planner:
@@ -104,7 +106,7 @@ class Planner:
         self, text: str, source: syntax.TableReference, pull_query: syntax.Query | None = None
     ) -> tuple[TopicSource, bool]:
         """Resolve a source name like `source`, and also return whether it is a table."""
-        known, topic = self._resolve(text, source, _Use(pull_query, wants_rows=True))
+        known, topic = self._resolve(text, source, _Use(pull_query, wants_rows=True, is_pull=True))
         return topic, topic.is_table or (known is not None and known.kind == "TABLE")
 
     def topic(
@@ -176,6 +178,8 @@ class Planner:
         topic.keeps_copies = (
             COPY_PREFIX in statements
         )  # A query that names their headers handles them itself.
+        if use.query is not None:
+            check_untyped_fields(self._cluster, topic, source.alias or source.name, use.query, use.is_pull)
         return known, topic
 
     def _unknown(self, text: str, source: syntax.TableReference) -> SqlError:

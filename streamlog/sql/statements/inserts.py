@@ -72,6 +72,7 @@ def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: 
     fitted = None
     if declared is not None:
         target = replace(target, target_class=declared.target_class(target))
+        declared.check(target, target.types)
         fitted = ClassRecords(context.cluster, target.topic, target.types, is_strict=True)
     entry = context.catalogue.find(made.name)
     if target.kind == "TABLE" and entry is not None and entry.query:
@@ -104,7 +105,8 @@ def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: 
         (data,) = encode([[cell] for cell in cells], 1)
         if fitted is not None:
             try:
-                key, data = key and fitted.key(key), data and fitted.value(data)
+                key = None if key is None else fitted.key(key)
+                data = None if data is None else fitted.value(data)
             except SerializationError as error:
                 raise error_at(text, row[0].at, row[0].width, str(error)) from None
         check_fits(context.cluster, target.topic, len(key or b"") + len(data or b""))

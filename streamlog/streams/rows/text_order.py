@@ -1,18 +1,28 @@
-"""Warn when numbers or dates that are stored as strings are ordered as text."""
+"""Warn when numbers, durations or dates that are stored as strings are ordered as text."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from datetime import timedelta
 from itertools import pairwise
 from typing import Final
+
+import msgspec
 
 from streamlog import pitfalls
 from streamlog.values.times import parse_timestamp
 
 SAMPLE_VALUES: Final = 32
+DURATION_REMEDY: Final = (
+    "Order them by `msgspec.convert(text, timedelta).total_seconds()`. "
+    "In SQL, call that in a user-defined function."
+)
 _DATE_ORDERS: Final = ("dmy", "mdy")
 _is_number: Final = re.compile(r"-?\d+(\.\d+)?").fullmatch
+_is_duration: Final = re.compile(
+    r"-?P(?=.)(\d{1,8}D)?(T(?=.)(\d{1,8}H)?(\d{1,8}M)?(\d{1,8}(\.\d+)?S)?)?", re.ASCII
+).fullmatch
 _may_be_date: Final = re.compile(
     r"\d\d?([-/]\d|\. ?\d\d?\. ?\d{4})|\d{4}[/.]"
     r"|(\d\d?[-/ ])?(jan|feb|ma[ry]|apr|ju[nl]|aug|sep|oct|nov|dec|mon|tue|wed|thu|fri|sat|sun)[a-z]*[-/., ]+\d",
@@ -27,7 +37,7 @@ def is_non_iso_date(value: str) -> bool:
 
 
 def check_text_order(subject: object, *columns: Sequence[object]) -> None:
-    """Warn if the columns start with strings of numbers or dates, and their order as text is wrong."""
+    """Warn if the columns start with strings of numbers, durations or dates, and their order as text is wrong."""
     strings: list[str] = []
     for column in columns:
         for value in column[:SAMPLE_VALUES]:
@@ -36,11 +46,25 @@ def check_text_order(subject: object, *columns: Sequence[object]) -> None:
             elif value is not None:
                 if type(value) is str and _may_be_date(value):
                     _check_dates(subject, columns)
+                elif type(value) is str and _is_duration(value):
+                    _check_durations(subject, columns)
                 return
     for lower, higher in pairwise(sorted(strings)):
         if float(lower) > float(higher):
             message = f"it orders numbers that are stored as strings, so {higher!r} is greater than {lower!r}"
             pitfalls.warn("numbers-ordered-as-text", str(subject), message, count=0)
+            return
+
+
+def _check_durations(subject: object, columns: Sequence[Sequence[object]]) -> None:
+    """Warn if ISO 8601 durations, as JSON stores a `timedelta`, are out of order as text."""
+    sample = {value for column in columns for value in column[:SAMPLE_VALUES] if type(value) is str}
+    for lower, higher in pairwise(sorted(filter(_is_duration, sample))):
+        if msgspec.convert(lower, timedelta) > msgspec.convert(higher, timedelta):
+            message = (
+                f"it orders durations that are stored as strings, so {higher!r} is greater than {lower!r}"
+            )
+            pitfalls.warn("numbers-ordered-as-text", str(subject), message, count=0, remedy=DURATION_REMEDY)
             return
 
 

@@ -29,6 +29,7 @@ from streamlog.sql.persistent.nested.relations import (
     Filter,
     Group,
     Project,
+    Relation,
     Scan,
     names_in,
     relations_in,
@@ -36,6 +37,7 @@ from streamlog.sql.persistent.nested.relations import (
     signature,
 )
 from streamlog.sql.persistent.nested.translator import QueryTranslator
+from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Fingerprint, Parameters
 from streamlog.streams.app import HookedStreams, Streams
 from streamlog.streams.hooks import Hooks
@@ -94,6 +96,8 @@ class NestedQuery:
             if self._partition_by:
                 raise step.error(query.partition_by[0], "PARTITION BY needs EXPLODE to be in a subquery")
             top = renamed(top, {name: name for name in top.columns})
+        if not self.semantics.typed_group_values:
+            _decimal_strings(top)
         self._relation = top.inputs[0]
         self.names = list(rows.shown)
         self.columns: dict[str, SqlType] = {name: top.columns[rows.names[name]] for name in self.names}
@@ -187,3 +191,20 @@ class NestedQuery:
         results = stream.map(serialized(rows, selected, target, parameters), value="bytes")
         write_results(results, target, encodes_keys, sets_time=not inserts)
         return app
+
+
+def _decimal_strings(relation: Relation) -> set[str]:
+    """Return the columns that are strings without the rule `typed_group_values`, and note any computation on them."""
+    strings = {name for child in relation.inputs for name in _decimal_strings(child)}
+    if strings & names_in(
+        *(one for one in relation.expressions if not isinstance(one, (syntax.Name, syntax.Cast)))
+    ):
+        note_outdated("a DECIMAL grouping value is a string in later expressions")
+    if isinstance(relation, Project):
+        return {name for name, original in relation.copies.items() if original in strings}
+    if not isinstance(relation, Group):
+        return strings
+    is_inferred = any(
+        isinstance(one, Scan) and not one.side.source.is_declared for one in relations_in(relation)
+    )
+    return {name for name in relation.keys if is_inferred and relation.columns[name].name == "DECIMAL"}

@@ -22,6 +22,7 @@ from streamlog.runtime import ERROR, Logger, new_lock
 from streamlog.sql.conversions import collecting
 from streamlog.sql.persistent.catalogue.status import HEALTHY, QueryStatus
 from streamlog.sql.persistent.workers.dropped_fields import DroppedFields
+from streamlog.sql.persistent.workers.dropped_zones import DroppedZones
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.missing_columns import MissingColumns
 from streamlog.sql.persistent.workers.query_group import polling
@@ -113,6 +114,7 @@ class QueryWorker(QueryHooks):
         self._cluster, self._catalogue, self._statuses = context.cluster, context.catalogue, context.statuses
         self._runtime = runtime_of(context.cluster)
         self.app = app = context.planner.application(entry, hooks=self)
+        self._dropped_zones = DroppedZones(context, entry)
         self.failure: BaseException | None = None
         self.has_exited = self.is_inline = self.is_complete = self.owns_all = self._is_stopping = False
         self.assignments = 0
@@ -149,6 +151,7 @@ class QueryWorker(QueryHooks):
 
     def on_read(self, columns: Columns) -> None:
         self._dropped_fields.check(columns)
+        self._dropped_zones.check(columns)
         self._missing_columns.check(columns)
 
     def on_retry(self, error: str | None) -> None:
