@@ -335,7 +335,7 @@ def record_deserializer(spec: object, option: str) -> Callable[[Record], Any] | 
             return None
         try:
             if record.headers and declared is not None:
-                data = declared.readable(data, record.headers)
+                return declared.imported.decode(data, record.headers)
             return function(data)
         except Exception as error:
             if not is_fault_of_record(error):

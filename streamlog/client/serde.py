@@ -62,6 +62,7 @@ if TYPE_CHECKING:
 
     from streamlog.client.cluster.schemas import HasSchemas
     from streamlog.client.schema_registry import References
+    from streamlog.files.imported_rows import ImportedRows
     from streamlog.record import Headers
 
 T = TypeVar("T", default=Any)
@@ -118,14 +119,13 @@ class TypedSerde(Serde[T], frozen=True, kw_only=True):
 class DeclaredSerde(TypedSerde[T], frozen=True, kw_only=True):
     """The serde of one topic's class, which knows of the topic's other writers; see `declared_reading`."""
 
-    readable: Callable[[bytes, Headers], bytes]
-    """Converts an imported row, which its headers identify, to data for `deserialize`. Other data is unchanged."""
+    imported: ImportedRows
 
 
 def decoder_for(codec: Serde[T], headers: Headers) -> Callable[[bytes], T]:
     """Return the function that decodes the value of a record with these headers."""
     if headers and isinstance(codec, DeclaredSerde):
-        return lambda data: codec.deserialize(codec.readable(data, headers))
+        return lambda data: codec.imported.decode(data, headers)
     return codec.deserialize
 
 

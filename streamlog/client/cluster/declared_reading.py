@@ -10,16 +10,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Literal, get_args, get_origin
 
 import msgspec
 
 from streamlog.client import serde
-from streamlog.client.cluster.descriptions import description_of
+from streamlog.client.cluster.descriptions import descriptions_of
 from streamlog.client.cluster.internals import runtime_of, without_handle
 from streamlog.client.declared_formats import encoding_of
-from streamlog.errors import ClosedError, StreamlogError
+from streamlog.errors import ClosedError, StreamlogError, UnknownTopicOrPartitionError
+from streamlog.files.imported_rows import ImportedRows
 from streamlog.values.dataclass_unions import TAG
+from streamlog.values.descriptions import Description, merged
 from streamlog.values.foreign_types import union_members
 from streamlog.values.instances import fields_of_class, has_fields
 
@@ -50,26 +53,47 @@ def bound_formats(cluster: Cluster, topic: str, formats: Formats, stored: Encodi
         codec = serde.rebuilt(codec, untagged=stored.dataclass)
     if not isinstance(codec, serde.TypedSerde) or codec.of_type is None:
         return formats
-    members = _Members(without_handle(cluster), topic, codec, stored)
-    own = {"deserialize": members.guarded_decoder(), "readable": lambda data, headers: data}
+    cluster, encoding = without_handle(cluster), encoding_of(codec)
+    decode = _Members(cluster, topic, codec, encoding, stored).guarded_decoder()
+    has_import = cache(lambda: any(description.location for description in _descriptions(cluster, topic)))
+    own = {"deserialize": decode, "imported": ImportedRows(topic, encoding, decode, has_import)}
     return formats._replace(value=serde.DeclaredSerde(**(msgspec.structs.asdict(codec) | own)))
+
+
+def _descriptions(cluster: Cluster, topic: str) -> list[Description]:
+    """Read a topic's descriptions while one of its records is being decoded."""
+    try:
+        return descriptions_of(cluster, topic)
+    except (
+        ClosedError,
+        UnknownTopicOrPartitionError,
+    ):  # the handle is used with another cluster, as in a test
+        return []
+    except StreamlogError as error:
+        error.facts["is_state"] = True  # the record is not at fault, so no error policy may skip it
+        raise
 
 
 class _Members:
     """The members of a topic's stored union, which may be declared long after this reader has started."""
 
     def __init__(
-        self, cluster: Cluster, topic: str, codec: serde.TypedSerde[Any], stored: Encoding | None
+        self,
+        cluster: Cluster,
+        topic: str,
+        codec: serde.TypedSerde[Any],
+        encoding: Encoding,
+        stored: Encoding | None,
     ) -> None:
         self._cluster, self._topic, self._codec, self._stored = cluster, topic, codec, stored
         self._clock = runtime_of(cluster).clock
-        self._tags = _own_tags(codec)
+        self._encoding, self._tags = encoding, _own_tags(codec, encoding)
         self._unknown: set[tuple[str, str]] = set()
         self._expiry_ms = 0
 
     def guarded_decoder(self) -> Callable[[bytes], Any]:
         """Return the serde's decoder, which raises `OtherMemberError` for a record of another member."""
-        decode, check, encoding = self._codec.deserialize, self._check, encoding_of(self._codec)
+        decode, check, encoding = self._codec.deserialize, self._check, self._encoding
         mark = getattr(msgspec, self._codec.format).encode(TAG)
         # A class that has the tag among its fields rejects the other members by itself.
         ignores_tag = TAG in self._tags and all(field.name != TAG for field in encoding.shape.fields)
@@ -103,26 +127,19 @@ class _Members:
             if (now_ms := self._clock.monotonic_ms()) >= self._expiry_ms:
                 self._unknown, self._expiry_ms = set(), now_ms + REFRESH_MS
             if (field, tag) not in self._unknown and len(self._unknown) < UNKNOWN_TAGS_MAX:
-                self._refresh()
+                if descriptions := _descriptions(self._cluster, self._topic):
+                    self._stored = merged(
+                        [one for one in descriptions if one.is_declared] or descriptions
+                    ).value
                 self._unknown.add((field, tag))
         stored = self._stored
         members = stored.members if stored is not None and stored.tag == field else {}
         return tag in members and any(own in members for own in self._tags[field])
 
-    def _refresh(self) -> None:
-        try:
-            description = description_of(self._cluster, self._topic)
-        except ClosedError:  # the handle is used with another cluster, as in a test
-            return
-        except StreamlogError as error:
-            error.facts["is_state"] = True  # the record is not at fault, so no error policy may skip it
-            raise
-        self._stored = self._stored if description is None else description.value
 
-
-def _own_tags(codec: serde.TypedSerde[Any]) -> dict[str, list[str]]:
+def _own_tags(codec: serde.TypedSerde[Any], encoding: Encoding) -> dict[str, list[str]]:
     """Return the fields that a union could identify a serde's classes by, with their values for these classes."""
-    encoding, classes = encoding_of(codec), union_members(codec.of_type)
+    classes = union_members(codec.of_type)
     if encoding.tag:
         return {encoding.tag: list(encoding.members)}
     if len(classes) != 1 or not has_fields(classes[0]):

@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 LOGGER: Final = "streamlog.topics"
 REPLICAS_WITHOUT_INPUTS: Final = 3
 MESSAGE_BYTES_DEFAULT: Final = 1_048_588
-AHEAD_MS_DEFAULT: Final = "3600000"
 MESSAGE_BYTES: Final = "max.message.bytes"
 MIN_ISR: Final = "min.insync.replicas"
 UNLIMITED_MS: Final = str(2**63 - 1)
@@ -64,19 +63,6 @@ def readable_broker_config(cluster: Cluster) -> dict[str, str]:
         return cluster.config
     except AuthorizationError:
         return {}
-
-
-def lift_timestamp_limit(cluster: Cluster, name: str) -> None:
-    """Let a topic take event times in the future, unless the user has set a limit for it or for the brokers."""
-    option, topic = TIMESTAMP_LIMITS[1], cluster.topic(name)
-    if (
-        readable_config(cluster, name).get(option) == AHEAD_MS_DEFAULT
-        and option not in topic.config_overrides
-    ):
-        try:
-            topic.alter_config({option: UNLIMITED_MS})
-        except (AuthorizationError, PolicyViolationError, ConfigError) as error:
-            Logger(LOGGER).log(INFO, "the timestamp limit of topic %r could not be lifted: %s", name, error)
 
 
 def missing_brokers(cluster: Cluster, topic: str, prefix: str) -> str:

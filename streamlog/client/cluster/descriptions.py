@@ -149,9 +149,9 @@ class _Stored:
         pitfalls.warn("description-unavailable", f"topic {self._topic!r}", message, count=0, remedy=remedy)
 
 
-def descriptions_of(cluster: Cluster, topic: str) -> list[Description]:
+def descriptions_of(cluster: Cluster, topic: str, *, warns: bool = True) -> list[Description]:
     """Return the description of each writer of an existing topic, oldest first."""
-    return _Stored(cluster, topic).descriptions()
+    return _Stored(cluster, topic, warns=warns).descriptions()
 
 
 def declarations_of(cluster: Cluster, topic: str) -> list[Description]:

@@ -16,6 +16,7 @@ from streamlog.values.instances import has_fields
 from streamlog.values.keys import value_of, written_key
 
 if TYPE_CHECKING:
+    from streamlog.streams.rows.topology import Node
     from streamlog.streams.rows.windows import Windows
 
 _NAMES: Final = ("bytes", "str", "int64", "json", "msgpack")
@@ -39,6 +40,18 @@ def _argument(codec: serde.Serde[Any]) -> object:
     if isinstance(codec, serde.TypedSerde) and codec.format == "json" and has_fields(codec.of_type):
         return codec.of_type
     return codec
+
+
+def declared_inputs(nodes: list[Node]) -> dict[str, Format]:
+    """Return the format of each input that is decoded, and only as its declared class. Imported rows are converted."""
+    sources = [(node.topic, node.format, node) for node in nodes if node.topic and node.format]
+    return {
+        topic: format
+        for topic, format, node in sources
+        if isinstance(format.codec, serde.DeclaredSerde)
+        and (node.wanted or node.takes_values or node.store)
+        and all(other.name == format.name for name, other, _ in sources if name == topic)
+    }
 
 
 def declared_key_converter(read: Format, codec: serde.Serde[Any]) -> Callable[[bytes], bytes | None] | None:

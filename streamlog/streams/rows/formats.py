@@ -146,7 +146,11 @@ class Format:
 
     def self_contained(self, columns: Columns) -> Columns:
         """Return records whose values can be decoded without their headers."""
-        return columns
+        values, headers = columns.values, columns.headers
+        if not (isinstance(self.codec, serde.DeclaredSerde) and values and headers and any(headers)):
+            return columns
+        values, headers = map(list, zip(*map(self.codec.imported.converted, values, headers), strict=True))
+        return msgspec.structs.replace(columns, values=values, headers=headers)
 
     def decodable(self, rows: RowBatch) -> Bytes:
         """Return the keys of rows in the form that `decode` takes."""
@@ -386,6 +390,13 @@ class _Exact(Format):
         super().__init__(base.name, serde.Serde(self._encode_one, self._decode_one))
         self.is_typed = base.is_typed
         self._base, self._tagger = base, Tagger(declared)
+
+    def self_contained(self, columns: Columns) -> Columns:
+        return (
+            self._base.self_contained(columns)
+            if isinstance(self._base.codec, serde.DeclaredSerde)
+            else columns
+        )
 
     def _lossless(self, column: list[Value]) -> Bytes | None:
         """Return a column in the base format. Return None, or raise, if that would alter any value."""

@@ -9,15 +9,17 @@ from streamlog.client.cluster.derived_topics import (
     MESSAGE_BYTES,
     TIMESTAMP_LIMITS,
     UNLIMITED_MS,
-    lift_timestamp_limit,
     readable_config,
 )
-from streamlog.client.cluster.descriptions import declaration_of
+from streamlog.client.cluster.descriptions import descriptions_of
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
 from streamlog.errors import (
+    AuthorizationError,
+    ConfigError,
     InvalidRecordError,
     InvalidTimestampError,
+    PolicyViolationError,
     RecordTooLargeError,
     UnknownTopicOrPartitionError,
 )
@@ -27,14 +29,21 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.tasks.task import OutputRecords
 
-BATCH_OVERHEAD_BYTES: Final = 128
+AHEAD_MS_DEFAULT: Final = "3600000"
+BATCH_OVERHEAD_BYTES: Final = 100
 """An allowance for the header of a batch, which counts towards a topic's size limit."""
 
 
 def accept_event_times(cluster: Cluster, topic: str) -> None:
-    """Let a declared output take any event time, as one that the application creates does."""
-    if declaration_of(cluster, topic) is not None:
-        lift_timestamp_limit(cluster, topic)
+    """Let a declared output take times in the future, unless the user has set a limit for it or for the brokers."""
+    option = TIMESTAMP_LIMITS[1]
+    if (
+        readable_config(cluster, topic).get(option) == AHEAD_MS_DEFAULT
+        and option not in cluster.topic(topic).config_overrides
+        and any(description.is_declared for description in descriptions_of(cluster, topic, warns=False))
+    ):
+        with suppress(AuthorizationError, PolicyViolationError, ConfigError):  # the error policy then applies
+            cluster.topic(topic).alter_config({option: UNLIMITED_MS})
 
 
 class OutputLimits:

@@ -17,6 +17,7 @@ from streamlog.client.groups.resent_copies import Failure, columns_for, failures
 from streamlog.columns import Columns
 from streamlog.format.batch_columnar import HAS_VALUE
 from streamlog.record import TopicPartition
+from streamlog.streams.rows.declared import declared_inputs
 from streamlog.streams.rows.topology import reads_values
 from streamlog.streams.running.batch_size import ReadAhead
 from streamlog.streams.running.input_checks import InputChecks
@@ -85,6 +86,7 @@ class InputReader:
         self._fields: tuple[str, ...] = ("key", "value", "timestamp", "headers")
         if not reads_values(program.topology.nodes):
             self._fields = ("key", HAS_VALUE, "timestamp", "headers")
+        self._declared = declared_inputs(program.topology.nodes) if "value" in self._fields else {}
         self.has_skipped = False
         """Whether the positions may have passed records that no batch will commit."""
         self.buffers: dict[TopicPartition, PartitionBuffer] = {}
@@ -230,6 +232,11 @@ class InputReader:
         if HAS_VALUE in self._fields:  # no step uses the headers
             own = [replace(columns, headers=None) for columns in own]
         parts = [columns for columns in own if columns]
+        if declared := self._declared:
+            parts = [
+                declared[part.topic].self_contained(part) if part.topic in declared else part
+                for part in parts
+            ]
         if id_headers := program.id_headers:
             from streamlog.schemas.frames import self_contained
 
