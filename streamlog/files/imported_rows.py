@@ -72,7 +72,9 @@ class ImportedRows:
 
     def _fitted(self, data: bytes, headers: Headers) -> tuple[bytes, Any]:
         cells = msgspec.json.decode(data, type=dict).values()
-        has_cells = "__op" not in dict(headers) and all(isinstance(cell, (str, type(None))) for cell in cells)
+        has_cells = dict(headers).keys().isdisjoint(("__op", NATIVE_HEADER)) and all(
+            isinstance(cell, (str, type(None))) for cell in cells
+        )
         fitted = self._inputs[has_cells or HEADER in dict(headers)].fit(data, headers).data
         return fitted, self._decode(fitted)
 

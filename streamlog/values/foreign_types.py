@@ -82,7 +82,7 @@ def python_scalar(value: Any) -> Any:
         return value
     if value is sys.modules["pandas"].NA or value is sys.modules["pandas"].NaT:
         return None
-    if hasattr(value, "nanosecond") and isinstance(value, datetime) and not value.nanosecond:
+    if isinstance(value, datetime) and not getattr(value, "nanosecond", 0):
         return datetime.combine(value.date(), value.timetz())
     return timedelta(value.days, value.seconds, value.microseconds) if isinstance(value, timedelta) else value
 

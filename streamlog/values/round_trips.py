@@ -71,7 +71,8 @@ def _is_changed(written: Any, read: Any, annotation: Any) -> bool:
         return _may_hold(annotation, type(written))
     if isinstance(written, datetime) and isinstance(read, datetime):
         return bool(written - read) if (written.tzinfo is None) == (read.tzinfo is None) else True
-    is_comparable = isinstance(written, type(read)) and type(read).__eq__ is not object.__eq__
+    cls: Any = type(read)
+    is_comparable = isinstance(written, cls) and cls.__eq__ is not object.__eq__
     return written is None or (is_comparable and (written != read) is True and written == written)
 
 

@@ -49,6 +49,15 @@ def test_future_time_is_written_unless_the_user_has_set_a_limit(cluster, options
     )
 
 
+def test_future_time_in_a_partial_aggregate_loses_no_result(cluster, caplog):
+    output = cluster.declare_topic("out", key=int, value=int, message_timestamp_after_max_ms=1000)
+    app, times = Streams(cluster, "app", dead_letters="dead"), [1, FUTURE_MS, 2]
+    stream = app.stream(filled(cluster, int, zip("abc", times, strict=True)), timestamp=col)
+    stream.group_by(col).count("n").to(output)
+    app.run(stop_at_end=True)
+    assert rows(output) == dict.fromkeys(times, 1) and "results get the current time" in caplog.text
+
+
 @pytest.mark.parametrize("key, size", [(None, 1), ("b", 5000)])
 def test_output_without_a_key_or_too_large_follows_the_policy(cluster, key, size):
     output = cluster.declare_topic("out", key=str, table=True, max_message_bytes=2000)
@@ -56,6 +65,17 @@ def test_output_without_a_key_or_too_large_follows_the_policy(cluster, key, size
     app.stream(filled(cluster, bytes, [("a", b"1"), (key, wrong), ("c", b"2")])).to(output)
     app.run(stop_at_end=True)
     assert (rows(output), list(rows(cluster.topic("dead")).values())) == ({"a": b"1", "c": b"2"}, [wrong])
+
+
+def test_rejected_aggregate_names_a_record_of_its_own_key(cluster):
+    app, output = (
+        Streams(cluster, "app", dead_letters="dead"),
+        cluster.declare_topic("out", key=str, value=int),
+    )
+    stream = app.stream(filled(cluster, "json", [("a", 1), ("b", 0.5), ("c", 2)]))
+    stream.group_by_key().aggregate("sum", streamlog.sum_(col)).to(output)
+    app.run(stop_at_end=True)
+    assert (rows(output), rows(cluster.topic("dead"))) == ({"a": 1, "c": 2}, {b"b": b"0.5"})
 
 
 def test_copied_bytes_are_checked(cluster):
@@ -84,6 +104,8 @@ def test_function_that_gets_a_key_as_text_warns_until_it_has_a_format(cluster, k
         app, seen = Streams(cluster, "app"), []
         counts = app.stream(filled(cluster, type(key), [("a", key)])).group_by(col, format).count("n")
         counts.to_stream().peek(lambda *pair: seen.append(pair), with_key=True)
+        if isinstance(format, type):
+            app.accept("n")
         app.run(stop_at_end=True)
         return seen, pitfalls.take()
 

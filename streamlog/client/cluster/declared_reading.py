@@ -56,7 +56,10 @@ def bound_formats(cluster: Cluster, topic: str, formats: Formats, stored: Encodi
     cluster, encoding = without_handle(cluster), encoding_of(codec)
     decode = _Members(cluster, topic, codec, encoding, stored).guarded_decoder()
     has_import = cache(lambda: any(description.location for description in _descriptions(cluster, topic)))
-    own = {"deserialize": decode, "imported": ImportedRows(topic, encoding, decode, has_import)}
+    own: dict[str, Any] = {
+        "deserialize": decode,
+        "imported": ImportedRows(topic, encoding, decode, has_import),
+    }
     return formats._replace(value=serde.DeclaredSerde(**(msgspec.structs.asdict(codec) | own)))
 
 

@@ -20,6 +20,7 @@ from streamlog.client.record_serdes import (
 )
 from streamlog.errors import DeserializationError, SerializationError
 from streamlog.files.column_types import HEADER, NATIVE_HEADER
+from streamlog.files.imported_rows import IMPORT_HEADERS
 from streamlog.record import Headers, Record
 from streamlog.values.identity import identity
 
@@ -126,6 +127,11 @@ class RecordDecoder:
 def decoding_headers(headers: Headers) -> Headers:
     """Return the headers that describe how a record is encoded."""
     return tuple(header for header in headers if header[0] in _DECODING_HEADERS)
+
+
+def kept_headers(headers: Headers) -> Headers:
+    """Return the decoding headers, or else the bare names of those that mark an imported row."""
+    return decoding_headers(headers) or tuple((name, None) for name, _ in headers if name in IMPORT_HEADERS)
 
 
 def _decoded(codec: serde.Serde[Any], column: Any) -> list[Any]:

@@ -11,7 +11,7 @@ from itertools import islice
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
-from streamlog.client.cluster.record_decoder import decoding_headers
+from streamlog.client.cluster.record_decoder import kept_headers
 from streamlog.columns import Columns
 from streamlog.record import Headers, Record
 
@@ -66,7 +66,7 @@ class StoredRows:
                 first_offset, growth = offset, growth + len(key) + ROW_BYTES - _PREFIX.size
             else:
                 first_offset, growth = unpack(old)[0], growth - len(old)
-            number = self._number_of(decoding_headers(headers)) if headers else 0
+            number = self._number_of(kept_headers(headers)) if headers else 0
             row = rows[key] = pack(first_offset, offset, timestamp, number, value is None) + (value or b"")
             growth += len(row)
         self.size_bytes += growth

@@ -77,7 +77,7 @@ class KeyNumbers:
         if isinstance(key, (UUID, date, time, Number, Enum)) and not isinstance(key, str):
             name = type(key).__name__
             message = f"a function gets its {name} keys as text, such as {written_key(key).decode()!r}"
-            remedy = f"Pass format={name} to group_by or rekey, or format='str' to keep this text"
+            remedy = f"Pass format={name} to group_by or rekey, and accept() existing stores. format='str' keeps text"
             pitfalls.warn("computed-key-as-text", self._subject, message, count=0, remedy=remedy)
 
     def _check_fields(self, keys: Sequence[Any]) -> None:

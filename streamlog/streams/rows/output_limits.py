@@ -79,19 +79,23 @@ class OutputLimits:
         config = self._configs[topic] if topic in self._configs else self.refresh(topic)
         if "compact" in config.get("cleanup.policy", "") and has_none(records.keys):
             raise InvalidRecordError(f"topic {topic!r} is compacted, so each record needs a key", topic=topic)
-        if config.get("message.timestamp.type") == "CreateTime" and records.values:
-            self._check_times(records, config)
+        self.check_times(
+            topic, [records.timestamps] if isinstance(records.timestamps, int) else records.timestamps
+        )
         if topic in self._sized and MESSAGE_BYTES in config:
             _check_sizes(records, int(config[MESSAGE_BYTES]))
 
-    def _check_times(self, records: OutputRecords, config: dict[str, str]) -> None:
-        times = [records.timestamps] if isinstance(records.timestamps, int) else records.timestamps
+    def check_times(self, topic: str, times: list[int]) -> None:
+        """Raise InvalidTimestampError if a topic whose options have been read would reject one of some timestamps."""
+        config = self._configs[topic]
+        if config.get("message.timestamp.type") != "CreateTime" or not times:
+            return
         for option, extreme, sign in zip(TIMESTAMP_LIMITS, (min, max), (-1, 1), strict=True):
             limit_ms = config.get(option, UNLIMITED_MS)
             if limit_ms != UNLIMITED_MS and sign * (extreme(times) - self._clock.wall_ms()) > int(limit_ms):
                 raise InvalidTimestampError(
-                    f"topic {records.topic!r} rejects the timestamp {extreme(times)}, because it has {option}={limit_ms}",
-                    topic=records.topic,
+                    f"topic {topic!r} rejects the timestamp {extreme(times)}, because it has {option}={limit_ms}",
+                    topic=topic,
                     timestamp=extreme(times),
                 )
 

@@ -22,6 +22,7 @@ from streamlog.client.cluster.internals import backend_of, processing_producer, 
 from streamlog.client.cluster.record_sizes import any_size, explaining_sizes
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import (
+    InvalidTimestampError,
     RecordTooLargeError,
     SerializationError,
     SqlError,
@@ -83,7 +84,7 @@ BUFFER_BYTES: Final = 2 * 1024 * 1024
 A background thread that is running a broker's turn also writes all that is waiting, and the C allocator then
 keeps the memory for that with each such thread.
 """
-_RECORD_ERRORS: Final = (SerializationError, SqlError)
+_RECORD_ERRORS: Final = (SerializationError, SqlError, InvalidTimestampError)
 """The library's own errors that a record can cause, and to which the error policy therefore applies."""
 
 

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 from streamlog.client import serde
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.write_check import WriteCheck
-from streamlog.errors import SerializationError
+from streamlog.errors import InvalidTimestampError, SerializationError
+from streamlog.streams.rows.topology import VALUES, upstream_of
 from streamlog.streams.steps.evaluation import filled, kept
 from streamlog.streams.tasks.task import OutputRecords
 
@@ -27,6 +28,7 @@ class OutputCheck:
         self, program: Program, topic: str | Handle, *, checks_keys: bool, checks_values: bool
     ) -> None:
         self.topic, formats = str(name_of(topic)), formats_of(topic)
+        self._topology = program.topology
         self._keys: WriteCheck | None = None
         self._values: WriteCheck | None = None
         self._registered: Any = None
@@ -62,6 +64,9 @@ class OutputCheck:
             task.sends.append(records)
             return
         task.faults.limits.refresh(self.topic)
+        if any(node.is_table and node.parents for node in upstream_of([step])):
+            rows = task.origin.attributed(self._without_future_times(task, rows))
+        values = rows.values if VALUES in step.asks else values
         headers = list(records.headers or [()] * len(rows))
 
         def checked(index: int) -> bytes | None:
@@ -81,6 +86,19 @@ class OutputCheck:
         if column:
             own_headers = headers if records.headers else None
             task.sends.append(OutputRecords(self.topic, keys, column, passed.timestamps, headers=own_headers))
+
+    def _without_future_times(self, task: Task, rows: RowBatch) -> RowBatch:
+        """Keep one record from the future from failing all updates of a table, which have its batch's newest time."""
+        try:
+            task.faults.limits.check_times(self.topic, [max(task.wall_ms, *rows.timestamps)])
+        except InvalidTimestampError as error:
+            is_in_batch = task.committed_ms < rows.newest_ms <= task.stream_ms
+            if is_in_batch and all(topic in self._topology.inputs for topic in task.plan.sources):
+                raise  # the engine retries with fewer records, and applies the policy to that one
+            # The record is already part of the state, or of a partial aggregate, so the results are valid.
+            task.faults.log.warn("future results", "results get the current time instead: %s", error)
+            return rows.with_timestamps([min(time_ms, task.wall_ms) for time_ms in rows.timestamps])
+        return rows
 
     def _checked_value(self, value: Any, data: bytes | None, headers: Headers) -> bytes | None:
         check = self._values

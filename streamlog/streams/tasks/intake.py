@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from streamlog.columns import Columns, joined
 from streamlog.record import TopicPartition
-from streamlog.streams.rows.batch import running_max
+from streamlog.streams.rows.batch import RowBatch, running_max
 from streamlog.streams.tasks.progress import TimeProgress
 
 if TYPE_CHECKING:
@@ -59,6 +59,21 @@ class BatchOrigin:
                 columns = part.columns
                 return TopicPartition(columns.topic, columns.partition), columns.offsets[index]
         raise AssertionError(f"no record has position {place}")
+
+    def attributed(self, rows: RowBatch) -> RowBatch:
+        """Give each result of a whole batch the position of its key's last record, so that an error names that one.
+
+        The positions are then out of order, so only a last step can use the rows.
+        """
+        last: dict[bytes | None, int] = {}
+        for part in self._parts:
+            last.update(zip(part.columns.keys or (), part.order, strict=False))
+        end = max(last.values(), default=-1)
+        order = [
+            last.get(key, last.get(key.rpartition(b"@")[0], place)) if key and place == end else place
+            for key, place in zip(rows.keys, rows.order, strict=True)
+        ]
+        return RowBatch(rows.keys, rows.values, rows.encoded, rows.timestamps, order, headers=rows.headers)
 
     def lowest_offsets(self) -> list[int]:
         """Return the position of the record with the lowest offset in each partition."""

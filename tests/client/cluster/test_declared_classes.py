@@ -262,7 +262,7 @@ def test_assert_records_allows_for_the_tag(cluster):
         ("csv", "id;x\na;1.234\nb;2.000,50\n", Decimal, [1234, Decimal("2000.50")]),
         ("csv", "id,x\na,13.01.2026\nb,01.02.2026\n", date, [date(2026, 1, 13), date(2026, 2, 1)]),
         ("csv", "id,x\na,[1]\nb,[]\n", list[int], [[1], []]),
-        ("csv", "id,x\na,1.50\nb,\n", str | None, ["1.50", ""]),
+        ("csv", "id,x\na,1.50\nb,\n", str | None, ["1.50", None]),
         ("json", '{"id":"a","x":3.0}\n{"id":"b","x":4}\n', int, [3, 4]),
     ],
 )
