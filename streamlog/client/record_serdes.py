@@ -149,9 +149,9 @@ class RecordSerializer:
         self._given, self._cluster = (key, value), cluster
         self._declared, self._keeps_classes = declared, keeps_classes
         self._sides: list[_Side] = []
-        self._plain_key, self._key = self._functions(key, options[0])
-        self._plain_value, self._value = self._functions(value, options[1])
-        self.converts = self._plain_key is not None or self._plain_value is not None
+        self.plain_key, self._key = self._functions(key, options[0])
+        self.plain_value, self._value = self._functions(value, options[1])
+        self.converts = self.plain_key is not None or self.plain_value is not None
         """Whether there is any serializer."""
         self.adds_headers = any(side.adds_headers for side in self._sides)
         """Whether a serializer may add a header, so that `columns` cannot be used."""
@@ -191,10 +191,10 @@ class RecordSerializer:
     def serialize(self, topic: str, key: Any, value: Any, headers: Any) -> tuple[Any, Any, Any]:
         """Serialize a record, and return its key, value and headers."""
         if not self._sides:
-            if self._plain_key is not None:
-                key = self._plain_key(key)
-            if self._plain_value is not None:
-                value = self._plain_value(value)
+            if self.plain_key is not None:
+                key = self.plain_key(key)
+            if self.plain_value is not None:
+                value = self.plain_value(value)
             return key, value, headers
         if headers:  # a forwarded record's schema ids describe bytes that are being replaced
             headers = self._without_ids(headers)
@@ -213,8 +213,8 @@ class RecordSerializer:
         """Serialize the keys and values of records that have no headers."""
         if not self._sides:
             return (
-                keys if self._plain_key is None else list(map(self._plain_key, keys)),
-                values if self._plain_value is None else list(map(self._plain_value, values)),
+                keys if self.plain_key is None else list(map(self.plain_key, keys)),
+                values if self.plain_value is None else list(map(self.plain_value, values)),
             )
         key, value = self._key, self._value
         return [key(topic, item, None) for item in keys], [value(topic, item, None) for item in values]

@@ -55,14 +55,13 @@ from streamlog.values.foreign_types import (
     storing_defaults,
     union_members,
 )
-from streamlog.values.pydantic_models import decode_hook, is_table_model, model_decoder
+from streamlog.values.pydantic_models import decode_hook, is_complete, is_table_model, model_decoder
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
     from streamlog.client.cluster.schemas import HasSchemas
     from streamlog.client.schema_registry import References
-    from streamlog.files.imported_rows import ImportedRows
     from streamlog.record import Headers
 
 T = TypeVar("T", default=Any)
@@ -119,7 +118,8 @@ class TypedSerde(Serde[T], frozen=True, kw_only=True):
 class DeclaredSerde(TypedSerde[T], frozen=True, kw_only=True):
     """The serde of one topic's class, which knows of the topic's other writers; see `declared_reading`."""
 
-    imported: ImportedRows
+    imported: Any
+    """The topic's `ImportedRows`, whose module is loaded only when a class is declared."""
 
 
 def decoder_for(codec: Serde[T], headers: Headers) -> Callable[[bytes], T]:
@@ -461,6 +461,11 @@ def _msgspec_serde(codec: str, of_type: Any, untagged: str = "", hook: Any = enc
     direct = Serde(checked(encode), decode, name, checked(encode_key))
     if adapter is None:
         direct = Serde(encode, decoder(of_type, dec_hook=decode_hook).decode, name, encode_key)
+    elif is_complete(adapter) and not has_tables:
+        dump = adapter.serializer.to_python
+        direct = Serde(
+            lambda value: encode(dump(value, mode="json", by_alias=True)), decode, name, checked(encode_key)
+        )
     return TypedSerde(checked(encode), decode, name, checked(encode_key), of_type=of_type, direct=direct)
 
 

@@ -49,12 +49,14 @@ class WriteCheck:
         if not isinstance(codec, serde.TypedSerde) or codec.direct is None or self._keeps_classes:
             return general
         cls, encode, decode = codec.of_type, self._encoder_of(codec.direct), codec.direct.deserialize
+        is_model = hasattr(cls, "model_fields")  # pydantic's own comparison takes as long as its validation
 
         def serialize(value: object) -> bytes | None:
             if type(value) is cls:
                 try:
                     data: bytes = encode(value)
-                    if (read := decode(data)) == value:
+                    read = decode(data)
+                    if read.__dict__ == value.__dict__ if is_model else read == value:
                         return data
                 except Exception:
                     pass  # the general function converts the value, or explains the error

@@ -656,7 +656,9 @@ class Stream(SuggestsNames, Generic[K, V]):
             if own not in ("bytes", declared.value.name) and wanted != "bytes":
                 value = wanted
             convert_key = (
-                None if uses_registry(key) else declared_key_converter(self.key_format, declared.key)
+                None
+                if uses_registry(key)
+                else declared_key_converter(self.key_format, declared.key, str(name_of(topic)))
             )
         topic = name_of(topic)
         format = self.value_format if value is None else self.program.format(value, "value")

@@ -35,7 +35,9 @@ def model_decoder(of_type: Any, format: str) -> Callable[[bytes], Any]:
     """Return the function that decodes "json" or "msgpack" to a model, or to a union of models."""
     adapter, is_asymmetric = pydantic_adapter(of_type), _is_asymmetric(of_type, set())
     if format == "json" and not is_asymmetric:
-        validate: Callable[[bytes], Any] = adapter.validate_json
+        validate: Callable[[bytes], Any] = (
+            adapter.validator if is_complete(adapter) else adapter
+        ).validate_json
         return validate
 
     def decode(data: bytes) -> Any:
@@ -60,6 +62,11 @@ def decode_hook(of_type: Any, value: Any) -> Any:
         # Strict models accept an ISO string for a datetime only if they parse the JSON themselves.
         return _cached_decoder(of_type, "json")(msgspec.json.encode(value))
     return value  # msgspec raises ValidationError unless it is an instance of the type
+
+
+def is_complete(adapter: Any) -> bool:
+    """Return whether an adapter's validator and serializer are built. They are faster than its own methods."""
+    return bool(getattr(adapter, "pydantic_complete", False))
 
 
 def is_table_model(cls: Any) -> bool:

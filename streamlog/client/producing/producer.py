@@ -190,8 +190,9 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             topic, declared = serializer.for_topic(topic)
             if declared.is_plain_handle and headers is None and partition is None and timestamp is None:
                 # With a name and bytes, the C extension does the rest.
-                key, value, _ = declared.serialize(topic, key, value, None)
-                return _send(self, topic, value, key)
+                key_of, value_of = declared.plain_key, declared.plain_value
+                key = key if key_of is None else key_of(key)
+                return _send(self, topic, value if value_of is None else value_of(value), key)
             serializer = declared
         try:
             buffer = self._topics[topic]

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from streamlog.client import serde
 from streamlog.client.declared_formats import encoding_of, key_parser
 from streamlog.client.handles import formats_of
+from streamlog.client.write_check import WriteCheck
 from streamlog.streams.rows.formats import Format
 from streamlog.values.descriptions import Encoding
 from streamlog.values.instances import has_fields
@@ -54,16 +55,20 @@ def declared_inputs(nodes: list[Node]) -> dict[str, Format]:
     }
 
 
-def declared_key_converter(read: Format, codec: serde.Serde[Any]) -> Callable[[bytes], bytes | None] | None:
+def declared_key_converter(
+    read: Format, codec: serde.Serde[Any], topic: str
+) -> Callable[[bytes], bytes | None] | None:
     """Return the function that writes a stream's keys as a declared topic has them, or None if they already are."""
     if codec is serde.BYTES or read.name == "bytes" or (read.name == codec.name and not read.is_computed):
         return None
     encode, parse = codec.serialize_key or codec.serialize, key_parser(codec)
 
     def convert(key: bytes) -> bytes | None:
-        if read.is_computed:
-            return encode(parse(key))
-        return encode(read.decode_one(key) if parse is value_of else parse(written_key(read.decode_one(key))))
+        value = key if read.is_computed else read.decode_one(key)
+        try:
+            return encode(value if parse is value_of and not read.is_computed else parse(written_key(value)))
+        except (ValueError, TypeError) as error:
+            raise WriteCheck(codec, topic, "key").rejection(value, error) from error
 
     return convert
 

@@ -345,6 +345,8 @@ def _with_or_without_quotes(decode: Callable[[bytes], Value], key: bytes) -> Val
 
 def key_argument(given: object) -> object:
     """Return the format for the `format` argument of a step that computes keys, which may be a built-in type."""
+    if hasattr(given, "__supertype__"):  # a NewType
+        return key_argument(given.__supertype__)
     if given is str:
         return serde.Serde(serde.STR.serialize, lambda key: unquoted(key).decode(), "str")
     return (
