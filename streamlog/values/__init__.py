@@ -14,6 +14,8 @@
 | `identity` | the equality of values within an aggregate's state |
 | `accepted_types`, `class_types` | the data that a class can read |
 | `fitting`, `scalar_fitting` | converting a row for a declared topic without its class |
+| `written_shapes`, `pydantic_serializers` | the data that a class really writes |
+| `class_changes` | the changes to a class that affect old records |
 | `defaults` | the defaults that a description stores |
 | `foreign_types`, `pydantic_models` | pydantic models, and NumPy and pandas values |
 | `round_trips` | the differences between a value and what is read back |

@@ -66,7 +66,9 @@ class Accepted(msgspec.Struct, frozen=True, omit_defaults=True):
     has_validator: bool = False
     """Whether the class's own code gets the data before the type is checked, and so may accept anything."""
     written: Accepted | None = None
-    """The result type of a custom serializer."""
+    """The result of a custom serializer. A timestamp may be `seconds` or `milliseconds`, and a number `digits`."""
+    checks: tuple[str, ...] = ()
+    """The names of the class's validators, so that a class with a new one is a new declaration."""
 
 
 Types = Sequence[Accepted]
@@ -84,7 +86,9 @@ def alternatives(accepted: Accepted, types: Types) -> Iterator[Accepted]:
         return
     for part in accepted.parts or [types[accepted.index]]:
         for member in alternatives(part, types):
-            yield msgspec.structs.replace(member, has_validator=True) if accepted.has_validator else member
+            if accepted.has_validator:
+                member = msgspec.structs.replace(member, has_validator=True)
+            yield msgspec.structs.replace(member, written=accepted.written) if accepted.written else member
 
 
 def kinds_at(types: Types, path: Iterable[str]) -> set[str]:

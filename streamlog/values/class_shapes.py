@@ -1,13 +1,21 @@
-"""Derive the shape of the JSON that a Python type is written as. A type whose JSON is unknown has the shape `any`."""
+"""Derive the shape of the JSON that a Python type is written as. A type whose JSON is unknown has the shape `any`.
+
+Every release must derive the same shape from a class, or their declarations would conflict. Corrections therefore
+belong in `written_shapes`.
+"""
 
 from __future__ import annotations
 
 from collections import abc, deque
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
-from typing import Any, Final, Literal, get_args, get_origin
+from functools import lru_cache
+from itertools import count
+from math import inf
+from typing import Any, Final, Literal, NamedTuple, get_args, get_origin
 from uuid import UUID
 
 import msgspec
@@ -34,40 +42,76 @@ _OF_PYDANTIC: Final = {
 }
 _ARRAYS: Final = (list, set, frozenset, deque, tuple, abc.Sequence, abc.Set, abc.MutableSequence)
 _MAPS: Final = (dict, abc.Mapping, abc.MutableMapping)
+STORED_BYTES_MAX: Final = 2**20 - 512
+"""The size of a description that still fits in a record."""
+FIELDS_MAX: Final = 15_000
+"""A number of nested fields that is well beyond that size."""
+SHORTENED_FIELDS_MAX: Final = 1_000
+"""The number of nested fields that are described if the whole shape is too large."""
+
+
+class _TooLarge(Exception):
+    """A shape has more fields than its limit allows."""
+
+
+class _Path(NamedTuple):
+    """The classes that enclose a type, and the limits of the whole shape."""
+
+    classes: tuple[type, ...]
+    depth_max: float
+    fields_max: float
+    counter: Iterator[int]
 
 
 def encoding_of_type(format: str, annotation: Any) -> Encoding:
     """Return the description of keys or values of a type that are written in a format."""
     encoding = Encoding(format)
-    with suppress(
-        NameError, TypeError
-    ):  # only pydantic may be able to resolve the annotations of a nested class
-        encoding = _encoding(format, annotation)
-    if annotation is not Any:
-        with suppress(
-            NameError, TypeError, RuntimeError
-        ):  # a model may refer to a class that is not defined yet
-            encoding = replace(encoding, accepted=accepted_by(annotation))
+    # Only pydantic may be able to resolve the annotations of a nested class.
+    with suppress(NameError, TypeError):
+        encoding = _bounded_encoding(format, annotation)
+    # A model may refer to a class that is not defined yet, or build a schema of its own.
+    with suppress(NameError, TypeError, RuntimeError, LookupError, ValueError):
+        if (
+            annotation is not Any
+            and len(msgspec.json.encode(accepted := accepted_by(annotation))) < STORED_BYTES_MAX // 2
+        ):
+            encoding = replace(encoding, accepted=accepted)
     return encoding
 
 
-def _encoding(format: str, annotation: Any) -> Encoding:
+def _bounded_encoding(format: str, annotation: Any) -> Encoding:
+    """Describe a type. A shape repeats a class for each path to it, so the deeper levels may have to be untyped."""
+    with suppress(_TooLarge):
+        encoding = _encoding(format, annotation, _Path((), inf, FIELDS_MAX, count()))
+        if len(msgspec.json.encode(encoding)) <= STORED_BYTES_MAX:
+            return encoding
+    for depth in 4, 3, 2:
+        with suppress(_TooLarge):
+            return _encoding(format, annotation, _Path((), depth, SHORTENED_FIELDS_MAX, count()))
+    return _encoding(format, annotation, _Path((), 1, inf, count()))
+
+
+def _encoding(format: str, annotation: Any, top: _Path) -> Encoding:
     classes = union_members(annotation)
     tag, names = _tags(classes)
     if not tag:
         is_dataclass = isinstance(annotation, type) and hasattr(annotation, "__dataclass_fields__")
-        return Encoding(format, _shape(annotation, ()), dataclass=annotation.__name__ if is_dataclass else "")
+        return Encoding(
+            format, _shape(annotation, top), dataclass=annotation.__name__ if is_dataclass else ""
+        )
     members = {}
     for name, cls in zip(names, classes, strict=True):
-        fields = [field for field in _shape(cls, ()).fields if field.name != tag]
-        tag_field = Field(tag, _shape(type(name), ()), is_required=True)
+        fields = [field for field in _shape(cls, top).fields if field.name != tag]
+        tag_field = Field(tag, _shape(type(name), top), is_required=True)
         members[str(name)] = TypeShape("record", fields=(tag_field, *fields))
     return Encoding(format, _union(list(members.values())), tag, members)
 
 
 def _tags(classes: tuple[Any, ...]) -> tuple[str, list[Any]]:
     """Return the field that distinguishes the classes of a union, and its value in each. It is "" if there is none."""
-    if len(classes) < 2 or not all(_shape(cls, ()).kind == "record" for cls in classes):
+    if len(classes) < 2 or not all(
+        _shape(cls, _Path((), 1, inf, count())).kind == "record" for cls in classes
+    ):
         return "", []
     if tags := tags_of(classes):
         return TAG, list(tags.values())
@@ -93,7 +137,7 @@ def _union(shapes: list[TypeShape]) -> TypeShape:
     )
 
 
-def _shape(annotation: Any, outer: tuple[type, ...]) -> TypeShape:
+def _shape(annotation: Any, outer: _Path) -> TypeShape:
     """Return the shape of an annotation within the classes `outer`."""
     members = union_members(annotation)
     if len(members) != 1:
@@ -109,11 +153,11 @@ def _shape(annotation: Any, outer: tuple[type, ...]) -> TypeShape:
         return TypeShape("array", elements[0] if len(elements) == 1 else _union(elements))
     if origin in _MAPS and arguments:
         return TypeShape("map", _shape(arguments[1], outer))
-    if origin is not None or not isinstance(annotation, type) or annotation in outer:
+    if origin is not None or not isinstance(annotation, type) or annotation in outer.classes:
         return ANY
     if issubclass(annotation, Enum):
         return _union([_shape(type(member.value), outer) for member in annotation])
-    if annotation is bytes and any(map(is_pydantic, outer)):
+    if annotation is bytes and any(map(is_pydantic, outer.classes)):
         return TypeShape("string")  # pydantic writes bytes as UTF-8, not as base64
     if has_fields(annotation):
         return _record(annotation, outer)
@@ -122,21 +166,24 @@ def _shape(annotation: Any, outer: tuple[type, ...]) -> TypeShape:
     return TypeShape(next((kind for cls, kind in _KINDS.items() if issubclass(annotation, cls)), "any"))
 
 
-def _record(cls: Any, outer: tuple[type, ...]) -> TypeShape:
+def _record(cls: Any, outer: _Path) -> TypeShape:
     is_array = issubclass(cls, tuple) or getattr(getattr(cls, "__struct_config__", None), "array_like", False)
-    if is_array or getattr(cls, "__pydantic_root_model__", False):
+    if is_array or getattr(cls, "__pydantic_root_model__", False) or len(outer.classes) >= outer.depth_max:
         return ANY
+    if any(next(outer.counter) > outer.fields_max for _ in fields_of_class(cls)):
+        raise _TooLarge
+    inner = outer._replace(classes=(*outer.classes, cls))
     fields = [
         Field(
             field.name,
-            _shape(field.annotation, (*outer, cls)),
+            _shape(field.annotation, inner),
             json_form(field.default),
             is_required=_is_required(cls, field),
         )
         for field in fields_of_class(cls)
     ]
     fields += [
-        Field(info.alias or name, _shape(info.return_type, (*outer, cls)))
+        Field(info.alias or name, _shape(info.return_type, inner))
         for name, info in getattr(cls, "model_computed_fields", {}).items()
     ]
     return TypeShape("record", fields=tuple(fields))
@@ -149,5 +196,10 @@ def _is_required(cls: Any, field: ClassField) -> bool:
     if is_pydantic(cls):
         infos = cls.model_fields if hasattr(cls, "model_fields") else cls.__pydantic_fields__
         return bool(infos[field.attribute].is_required())
+    return field.attribute in _required_attributes(cls)
+
+
+@lru_cache(1024)
+def _required_attributes(cls: Any) -> set[str]:
     info: Any = msgspec.inspect.type_info(cls)
-    return any(own.required for own in info.fields if own.name == field.attribute)
+    return {field.name for field in info.fields if field.required}

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable
 from enum import Enum, Flag
-from typing import Any, Final
+from typing import Any, Final, get_origin
 
 import msgspec
 from msgspec.structs import replace
 
-from streamlog.values.accepted_types import ANYTHING, NULL, STRING, Accepted, AcceptedField
+from streamlog.values.accepted_types import ANYTHING, NULL, STRING, Accepted, AcceptedField, alternatives
 from streamlog.values.dataclass_unions import TAG, tags_of
 from streamlog.values.defaults import json_form, stable_default
 from streamlog.values.foreign_types import is_pydantic, pydantic_adapter, union_members
-
-Schema = Mapping[str, Any]
-"""A core schema of pydantic, or its configuration."""
+from streamlog.values.pydantic_serializers import Schema, serialized, written_type
 
 _KINDS: Final = {
     "none": "null", "bool": "boolean", "int": "long", "float": "double", "str": "string", "bytes": "bytes",
@@ -29,7 +27,8 @@ _LIMITS: Final = (
 )  # fmt: skip
 _WRAPPED: Final = {"json-or-python": "json_schema", "lax-or-strict": "strict_schema"}
 """The part of each such schema that states the type of the JSON."""
-_NUMERIC_FORMS: Final = ("float", "seconds", "milliseconds")
+_TEMPORAL: Final = ("datetime", "date", "time", "timedelta")
+_TEMPORAL_OPTIONS: Final = {"ser_json_temporal", "ser_json_timedelta"}
 
 
 def accepted_by(annotation: Any) -> tuple[Accepted, ...]:
@@ -71,11 +70,17 @@ def _enum(cls: Any) -> Accepted:
     return Accepted("enum", values=tuple(map(json_form, cls)), has_validator=has_fallback)
 
 
-def _field(name: str, accepted: Accepted, is_required: bool, default: Any, factory: Any) -> AcceptedField:
-    if not callable(factory):
-        return AcceptedField(name, accepted, is_required, json_form(default))
-    default = stable_default(factory)
-    return AcceptedField(name, accepted, False, json_form(default), default is msgspec.NODEFAULT)
+def _field(
+    name: str,
+    accepted: Accepted,
+    is_required: bool,
+    default: Any,
+    factory: Any,
+    encode: Callable[[Any], Any] = json_form,
+) -> AcceptedField:
+    if callable(factory) and (default := stable_default(factory)) is msgspec.NODEFAULT:
+        return AcceptedField(name, accepted, default_varies=True)
+    return AcceptedField(name, accepted, is_required, None if default is None else encode(default))
 
 
 # -- msgspec ---------------------------------------------------------------------------------------------
@@ -132,6 +137,7 @@ def _record(info: Any, classes: _Classes) -> Accepted:
         "record",
         fields=tuple(fields),
         forbids_extra=getattr(info, "forbid_unknown_fields", False),
+        checks=("__post_init__",) if hasattr(get_origin(info.cls) or info.cls, "__post_init__") else (),
         keeps_order=not isinstance(info, msgspec.inspect.TypedDictType),
     )
 
@@ -150,11 +156,12 @@ class _Pydantic:
         """Return the type of a part of the schema, within a model that has this configuration."""
         config = schema.get("config", config)
         accepted, serializer = self._read(schema, config), schema.get("serialization", {})
-        if "function" not in serializer or _is_built_in(serializer["function"]):
+        is_custom = "function" in serializer and not _is_built_in(serializer["function"])
+        if not is_custom and not (schema["type"] in _TEMPORAL and config.keys() & _TEMPORAL_OPTIONS):
             return accepted
-        return replace(
-            accepted, written=self.type_of(serializer.get("return_schema", {"type": "any"}), config)
-        )
+        kind = next(alternatives(accepted, self._classes.types)).kind
+        annotated = self.type_of(serializer.get("return_schema", {"type": "any"}), {})
+        return replace(accepted, written=written_type(kind, schema, config, annotated))
 
     def _read(self, schema: Schema, config: Schema) -> Accepted:
         name, limits = schema["type"], _limits(schema.get)
@@ -193,6 +200,8 @@ class _Pydantic:
         if name in ("model-fields", "typed-dict", "dataclass-args"):
             return self._record(schema, config)
         [inner] = each(schema["steps"][0] if name == "chain" else schema.get(_WRAPPED.get(name, "schema")))
+        if name.startswith("function-") and not _is_built_in(function := schema["function"]["function"]):
+            inner = replace(inner, checks=(*inner.checks, getattr(function, "__name__", "")))
         return replace(inner, has_validator=True) if _runs_code_first(schema) else inner
 
     def _record(self, schema: Schema, config: Schema) -> Accepted:
@@ -218,12 +227,19 @@ class _Pydantic:
         is_required = field.get("required", inner["type"] != "default") and max(map(len, paths)) == 1
         names = tuple(dict.fromkeys(path[0] for path in paths if len(path) == 1))
         accepted = self.type_of(inner, config)
-        found = _field(name, accepted, is_required, inner.get("default"), inner.get("default_factory"))
+
+        def encode(default: Any) -> Any:
+            plain = None if accepted.written else json_form(default)
+            return serialized(default, inner, config) if plain is None else plain
+
+        found = _field(
+            name, accepted, is_required, inner.get("default"), inner.get("default_factory"), encode
+        )
         return found if names == (name,) else replace(found, aliases=names)
 
 
 def _scalar(schema: Schema, config: Schema) -> Accepted:
-    kind, limits, written = _KINDS[schema["type"]], _limits(schema.get), None
+    kind, limits = _KINDS[schema["type"]], _limits(schema.get)
     if kind == "bytes":  # pydantic writes bytes as UTF-8, not as base64
         return STRING
     if "max_digits" in limits and "decimal_places" in limits:
@@ -235,12 +251,9 @@ def _scalar(schema: Schema, config: Schema) -> Accepted:
         limits["pattern"] = rf"(?i)^\s*({schemes}):"
     if kind == "string" and limits and schema.get("strip_whitespace", config.get("str_strip_whitespace")):
         limits["strip_whitespace"] = True
-    if kind in ("timestamp", "date", "time", "duration"):
-        form = config.get("ser_json_temporal", kind == "duration" and config.get("ser_json_timedelta"))
-        written = Accepted("double") if form in _NUMERIC_FORMS else None
     # Even in strict mode, pydantic reads times and decimals in its own way.
     is_strict = kind in ("long", "double") and schema.get("strict", config.get("strict"))
-    return Accepted(kind, limits=limits, coerces=not is_strict, written=written)
+    return Accepted(kind, limits=limits, coerces=not is_strict)
 
 
 def _runs_code_first(schema: Schema) -> bool:

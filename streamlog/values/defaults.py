@@ -1,12 +1,43 @@
-"""The defaults of fields, as a topic's description stores them."""
+"""The defaults of fields, as a topic's description stores them.
+
+Calling a factory twice does not show whether it is stable: `date.today` would pass, and a counter would lose two
+numbers. So a factory is called only if its code refers to nothing but data and known constructors.
+"""
 
 from __future__ import annotations
 
-from typing import Any
+import builtins
+import dis
+from collections import deque
+from collections.abc import Iterator
+from contextlib import suppress
+from copy import copy, deepcopy
+from datetime import date, time, timedelta, tzinfo
+from decimal import Decimal
+from enum import Enum
+from functools import partial
+from inspect import getattr_static
+from pathlib import PurePath
+from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from typing import Any, Final, get_origin
+from uuid import UUID
 
 import msgspec
 
-from streamlog.values.foreign_types import encode_hook
+from streamlog.values.foreign_types import encode_hook, is_pydantic
+from streamlog.values.instances import has_fields
+
+_COLLECTIONS: Final = (list, tuple, set, frozenset, deque, dict)
+_DATA: Final = (
+    *_COLLECTIONS, type(None), int, float, str, bytes, bytearray, range, Decimal, UUID, date, time, timedelta, tzinfo,
+    Enum, PurePath, SimpleNamespace,
+)  # fmt: skip
+_PURE_FUNCTIONS: Final = (copy, deepcopy, sorted, min, max, sum, round, abs, zip, enumerate, isinstance)
+_IMPURE_METHODS: Final = frozenset(
+    {"now", "utcnow", "today", "cwd", "home", "read_text", "pop", "popleft", "popitem", "append", "add"}
+)
+"""The methods of `_DATA` that read the environment or change their object."""
+_EFFECTS: Final = ("STORE_GLOBAL", "STORE_DEREF", "STORE_ATTR", "STORE_SUBSCR", "IMPORT_NAME")
 
 
 def json_form(default: Any) -> Any:
@@ -19,4 +50,64 @@ def json_form(default: Any) -> Any:
 
 def stable_default(factory: Any) -> Any:
     """Return the result of a default factory, or `NODEFAULT` if it may vary."""
-    return factory() if factory in (list, dict, set, frozenset, tuple) else msgspec.NODEFAULT
+    with suppress(Exception):  # a factory may need the other fields, or raise anything
+        if _is_pure(factory, frozenset(), {}) and json_form(default := factory()) == json_form(factory()):
+            return default
+    return msgspec.NODEFAULT
+
+
+def _is_pure(used: Any, attributes: frozenset[str], seen: dict[object, object]) -> bool:
+    """Return whether code that uses an object, and perhaps these attributes of it, always gets the same result."""
+    used = get_origin(used) or used
+    if (id(used), attributes) in seen or any(used is function for function in _PURE_FUNCTIONS):
+        return True
+    seen[id(used), attributes] = used  # keeps the ID from being reused
+    cls = used if isinstance(used, type) else type(used)
+    parts: list[Any]
+    if isinstance(used, FunctionType):
+        steps = list(_instructions(used.__code__))
+        attributes = frozenset(step.argval for step in steps if step.opname in ("LOAD_ATTR", "LOAD_METHOD"))
+        if attributes & _IMPURE_METHODS or any(step.opname in _EFFECTS for step in steps):
+            return False
+        scope = vars(builtins) | used.__globals__
+        parts = [scope[step.argval] for step in steps if step.opname == "LOAD_GLOBAL"]
+        parts += [
+            *(cell.cell_contents for cell in used.__closure__ or ()),
+            used.__defaults__,
+            used.__kwdefaults__,
+        ]
+    elif isinstance(used, partial):
+        parts = [used.func, used.args, used.keywords]
+    elif isinstance(used, (MethodType, classmethod, staticmethod)):
+        parts = [used.__func__, getattr(used, "__self__", None)]
+    elif isinstance(used, _COLLECTIONS):
+        parts = list(used.values() if isinstance(used, dict) else used)
+    elif issubclass(cls, _DATA):
+        return True
+    elif isinstance(used, ModuleType):
+        parts = [vars(used)[name] for name in attributes & vars(used).keys()]
+    elif has_fields(cls) or hasattr(cls, "__attrs_attrs__"):
+        parts = [getattr_static(used, name, None) for name in attributes]
+        parts += _factories_of(cls) if used is cls else []
+    else:
+        return getattr(used, "__name__", "") == "copy" and isinstance(used.__self__, _COLLECTIONS)
+    return all(_is_pure(part, attributes, seen) for part in parts)
+
+
+def _instructions(code: CodeType) -> Iterator[dis.Instruction]:
+    """Yield the instructions of a function, including those of its comprehensions."""
+    yield from dis.get_instructions(code)
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _instructions(constant)
+
+
+def _factories_of(cls: Any) -> list[Any]:
+    """Return the default factories of a class."""
+    info: Any = msgspec.inspect.type_info(cls)
+    fields = (
+        (getattr(cls, "model_fields", None) or cls.__pydantic_fields__).values()
+        if is_pydantic(cls)
+        else info.fields
+    )
+    return [field.default_factory for field in fields if callable(field.default_factory)]

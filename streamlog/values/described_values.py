@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from copy import deepcopy
+from datetime import timedelta
+from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
@@ -13,7 +15,8 @@ import msgspec
 from streamlog.values.descriptions import Encoding
 from streamlog.values.keys import KEY_ENCODER, text_of, value_of
 from streamlog.values.numbers import DECODER
-from streamlog.values.shapes import Convert, from_json, to_json, with_defaults
+from streamlog.values.shapes import Convert, TypeShape, each_item, from_json, to_json
+from streamlog.values.times import EPOCH
 
 BINARY_FORMATS: Final = ("int64", "msgpack")
 UNDECODABLE: Final = (ValueError, msgspec.DecodeError, RecursionError)
@@ -88,8 +91,8 @@ def split_window(key: bytes, encoding: Encoding) -> tuple[bytes, int, int]:
 
 def defaults_of(encoding: Encoding) -> Convert | None:
     """Return the function that adds missing fields to decoded JSON, or None if no field has a default."""
-    by_member = {name: fill for name, shape in encoding.members.items() if (fill := with_defaults(shape))}
-    untagged = with_defaults(encoding.shape)
+    by_member = {name: fill for name, shape in encoding.members.items() if (fill := completion(shape))}
+    untagged = completion(encoding.shape)
     was_single = encoding.dataclass in encoding.members
 
     def complete(value: Any) -> Any:
@@ -102,6 +105,51 @@ def defaults_of(encoding: Encoding) -> Convert | None:
         return deepcopy(filled)  # `from_json` converts objects in place, and the defaults are shared
 
     return complete if by_member or untagged or was_single else None
+
+
+def completion(shape: TypeShape) -> Convert | None:
+    """Return the function that reads decoded JSON as its class does, or None if there is nothing to do.
+
+    It applies aliases and defaults, and restores the numbers and times that a serializer has spelled differently.
+    """
+    if shape.written:
+        return completion(shape.written) if shape.kind == "any" else _RESTORERS.get(shape.written.kind)
+    if shape.element is not None:
+        return each_item(shape.kind, completion(shape.element))
+    aliases = [(field.name, alias) for field in shape.fields for alias in reversed(field.aliases)]
+    defaults = {field.name: field.default for field in shape.fields if field.default is not None}
+    nested = [(field.name, fill) for field in shape.fields if (fill := completion(field.shape))]
+
+    def record(value: Any) -> Any:
+        if isinstance(value, dict):
+            absent = (
+                defaults | {name: value[alias] for name, alias in aliases if alias in value}
+                if aliases
+                else defaults
+            )
+            value = value | {name: item for name, item in absent.items() if name not in value}
+            value.update({name: fill(value[name]) for name, fill in nested if name in value})
+        return value
+
+    return record if aliases or defaults or nested else None
+
+
+def _since_epoch(unit: str, value: Any) -> Any:
+    with suppress(ValueError, TypeError, OverflowError):
+        return (EPOCH + timedelta(**{unit: float(value)})).isoformat()
+    return value
+
+
+def _of_digits(value: Any) -> Any:
+    with suppress(TypeError, *UNDECODABLE):
+        return DECODER.decode(value)
+    return value
+
+
+_RESTORERS: Final[dict[str, Convert]] = {
+    "digits": _of_digits,
+    **{unit: partial(_since_epoch, unit) for unit in ("seconds", "milliseconds")},
+}
 
 
 def _int64(data: bytes) -> int:

@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from streamlog.values.accepted_types import Accepted
 from streamlog.values.calendars import Calendar
 from streamlog.values.shapes import ANY, Field, TypeShape
+from streamlog.values.written_shapes import WrittenShapes
 
 TABLE: Final = "table"
 """The kind of a topic in which a record replaces the earlier one with its key."""
@@ -62,6 +63,14 @@ class Encoding(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return the part that all releases derive from a class in the same way."""
         return replace(self, accepted=())
 
+    def as_written(self) -> Encoding:
+        """Return the outline with the shapes that the class really writes."""
+        if not self.accepted or self.format == "text":
+            return self.outline()
+        shapes = WrittenShapes(self.accepted)
+        members = {name: shapes.of_member(shape, self.tag, name) for name, shape in self.members.items()}
+        return replace(self.outline(), shape=shapes.of_topic(self.shape), members=members)
+
 
 TEXT: Final = Encoding("text", TypeShape("string"))
 
@@ -81,6 +90,8 @@ class Description(msgspec.Struct, frozen=True, omit_defaults=True):
     """The fields of the values from which an import takes its keys."""
     location: tuple[str, str] | None = None
     """The current place of an imported table: a database file's path or a digest of an address, and its name."""
+    has_row_keys: bool = False
+    """Whether an import's keys seem to identify its rows, although the topic is not described as a table."""
 
     @property
     def columns(self) -> tuple[Field, ...]:
@@ -121,16 +132,16 @@ def merged(descriptions: Sequence[Description]) -> Description:
 
 
 def _common_encoding(given: Iterable[Encoding | None]) -> Encoding | None:
-    encodings = [encoding for encoding in given if encoding is not None]
+    encodings = [encoding.as_written() for encoding in given if encoding is not None]
     if len({(encoding.format, encoding.window_ms, encoding.calendar) for encoding in encodings}) != 1:
         return None
-    typed = [encoding for encoding in encodings if encoding.shape != ANY] or encodings
+    typed = [encoding for encoding in encodings if encoding.shape.kind != "any"] or encodings
     versions: dict[str, list[TypeShape]] = {}
     for encoding in typed:
         for name, shape in encoding.members.items():
             versions.setdefault(name, []).append(shape)
     return replace(
-        typed[0].outline(),
+        typed[0],
         dataclass=next((encoding.dataclass for encoding in reversed(typed) if encoding.dataclass), ""),
         shape=common_shape([encoding.shape for encoding in typed]),
         tag=max(encoding.tag for encoding in typed),
@@ -144,7 +155,8 @@ def common_shape(shapes: Sequence[TypeShape]) -> TypeShape:
     if kind in ("array", "map"):
         return TypeShape(kind, common_shape([shape.element or ANY for shape in shapes]))
     if kind != "record":
-        return TypeShape(kind)
+        written = [shape.written for shape in shapes if shape.written]
+        return TypeShape(kind, written=common_shape(written)) if written else TypeShape(kind)
     versions: dict[str, list[Field]] = {}
     for shape in shapes:
         for field in shape.fields:
@@ -154,6 +166,7 @@ def common_shape(shapes: Sequence[TypeShape]) -> TypeShape:
             name,
             common_shape([field.shape for field in same]),
             next((field.default for field in reversed(same) if not field.is_required), None),
+            aliases=tuple(dict.fromkeys(alias for field in same for alias in field.aliases)),
             is_required=len(same) == len(shapes) and all(field.is_required for field in same),
         )
         for name, same in versions.items()
@@ -190,17 +203,6 @@ def contradiction(earlier: Description, later: Description) -> str | None:
 def _signature(shape: TypeShape) -> str:
     names = ", ".join(sorted(field.name for field in shape.fields))
     return f"({names})" if names else type_name(shape)
-
-
-def missing_fields(earlier: Encoding, later: Encoding) -> list[str]:
-    """Return the fields that the later class requires, and that the records of the earlier one lack."""
-    return [
-        ".".join((*path, field.name))
-        for path, old, new in _counterparts(earlier, later)
-        if old.kind == "record"
-        for field in new.fields
-        if field.is_required and all(field.name != known.name for known in old.fields)
-    ]
 
 
 def _counterparts(

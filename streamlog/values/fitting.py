@@ -36,6 +36,10 @@ from streamlog.values.times import in_utc
 _CONTAINERS: Final[dict[str, Any]] = {"array": list, "tuple": list, "map": dict, "record": dict}
 _PLAIN: Final[dict[str, type]] = {"string": str, "long": int, "boolean": bool, "null": type(None)}
 _JSON_CLASSES: Final = frozenset({*_PLAIN.values(), *NUMBERS, list, dict})
+_WRITTEN_CLASSES: Final[dict[str, tuple[type, ...]]] = {
+    **{kind: (cls,) for kind, cls in (_PLAIN | _CONTAINERS).items()},
+    **dict.fromkeys(("double", "seconds", "milliseconds"), NUMBERS),
+}
 _FROM_NUMBER: Final = {"long", "double", "decimal", "boolean", "string", "enum"}
 _TARGETS: Final = {
     **dict.fromkeys(("int", "long", "ulong", "double", "decimal"), _FROM_NUMBER),
@@ -153,7 +157,7 @@ class _Declaration:
         given = value
         if type(value) not in _JSON_CLASSES and type(value) not in (_Column, _Cells):
             value = list(value) if isinstance(value, tuple) else msgspec.to_builtins(value)
-        if accepted.has_validator and accepted.written:  # the class has a format of its own
+        if accepted.written and self._has_own_format(value, accepted):
             return given
         try:
             fitted = self._converted(value, accepted, doubts)
@@ -174,6 +178,13 @@ class _Declaration:
             doubts.append(unexpected(f"a value such as {fitted!r:.60}", value))
             return given
         return fitted
+
+    def _has_own_format(self, value: Any, accepted: Accepted) -> bool:
+        """Return whether a value has the form that a custom serializer writes, which its class must read."""
+        assert accepted.written is not None
+        return type(value) in _WRITTEN_CLASSES.get(accepted.written.kind, ()) and any(
+            one.has_validator or may_coerce(value, one.kind) for one in alternatives(accepted, self.types)
+        )
 
     def _converted(self, value: Any, accepted: Accepted, doubts: list[Misfit]) -> Any:
         kind = accepted.kind
@@ -307,6 +318,14 @@ class _Declaration:
                 value = row[name]
                 if has_cells and value in (None, ""):
                     value = self._empty_cell(value, field)
+                elif (
+                    self._is_sql
+                    and value is None
+                    and field.default is None
+                    and not field.default_varies
+                    and not field.is_required
+                ):
+                    value = self._empty_cell(None, field)  # SQL reads an absent field as NULL
                 if value is msgspec.NODEFAULT:
                     del row[name]
                     continue

@@ -86,6 +86,14 @@ class TypeShape(msgspec.Struct, frozen=True, dict=True):
     """The unit of the integer as which Avro stores a time or timestamp."""
     symbols: tuple[tuple[int, str], ...] = ()
     """The numbers and names of a Protobuf enum, whose kind is `string`."""
+    written: TypeShape | msgspec.UnsetType = msgspec.UNSET
+    """The type that a class writes, if that is not the column's own; see `written_shapes`. Unless it is set, it is
+    not encoded, because the digest of a stored shape must not change."""
+
+    @property
+    def actual(self) -> TypeShape:
+        """The type that a class gives an untyped part, if that is known, and otherwise this shape."""
+        return self.written if self.kind == "any" and self.written else self
 
     def mapped(self, change: Callable[[TypeShape], TypeShape]) -> TypeShape:
         """Apply a function to each nested shape, and then to this one."""
@@ -308,7 +316,7 @@ def conversion(source: TypeShape, target: TypeShape) -> Convert | None:
         single = conversion(source, target.element or ANY)
         return lambda value: [value if single is None else single(value)]
     if source.kind == target.kind and source.element is not None and target.element is not None:
-        return _each(source.kind, conversion(source.element, target.element))
+        return each_item(source.kind, conversion(source.element, target.element))
     convert = _PROMOTIONS.get((source.kind, target.kind))
     if source.kind in ("int", "long") and target.kind in _TIMES and target.per_second:
         convert = _of_integer(target.kind, source.per_second or target.per_second)
@@ -403,7 +411,7 @@ def field_column(record: TypeShape, wanted: Field, values: list[Any]) -> list[An
     return [value.get(name, default) for value in values]
 
 
-def _each(kind: str, convert: Convert | None) -> Convert | None:
+def each_item(kind: str, convert: Convert | None) -> Convert | None:
     """Extend a function to the elements of an array or map."""
     if convert is None:
         return None
@@ -440,7 +448,7 @@ def from_json(shape: TypeShape, is_lenient: bool = False) -> Convert | None:
     mismatches to the format's encoder.
     """
     if shape.element is not None:
-        return _each(shape.kind, from_json(shape.element, is_lenient))
+        return each_item(shape.kind, from_json(shape.element, is_lenient))
     if shape.kind != "record":
         found = _FROM_JSON.get(shape.kind)
         return _lenient(found) if found and is_lenient else found
@@ -465,7 +473,7 @@ def with_defaults(shape: TypeShape) -> Convert | None:
     if isinstance(shape, Deferred):
         return _DeferredConversion(shape, shape)
     if shape.element is not None:
-        return _each(shape.kind, with_defaults(shape.element))
+        return each_item(shape.kind, with_defaults(shape.element))
     defaults = {field.name: field.default for field in shape.fields if field.default is not None}
     nested = [(field.name, fill) for field in shape.fields if (fill := with_defaults(field.shape))]
 

@@ -4,7 +4,7 @@ import dataclasses
 import enum
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from typing import Annotated, Literal
+from typing import Annotated, Literal, TypedDict
 from uuid import UUID
 
 import msgspec
@@ -120,6 +120,12 @@ def test_empty_cell_is_the_default_or_null_or_empty_text(kind):
     assert read(kind(Line), {"x": '{"price": 1, "note": null}'}, has_cells=True).x.note is None
     with pytest.raises(Misfit):
         read(kind(int), {"x": ""}, has_cells=True)
+
+
+def test_null_of_sql_omits_a_field_that_may_be_absent():
+    assert read(TypedDict("Item", {"x": int}, total=False), {"x": None}, is_sql=True) == {}
+    with pytest.raises(Misfit):
+        read(dataclass_of(int, 7), {"x": None}, is_sql=True)
 
 
 def test_error_names_topic_field_and_value():

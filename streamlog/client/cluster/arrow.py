@@ -128,7 +128,7 @@ class TopicView:
         """Use a handle's formats where the caller has given none. Other versions of its class add columns."""
         chosen = {"key": self._key, "value": self._value}
         for side in [side for side, given in chosen.items() if isinstance(given, UnlessDeclared)]:
-            own, merged = encoding_of(getattr(formats, side)), getattr(stored, side)
+            own, merged = encoding_of(getattr(formats, side)).as_written(), getattr(stored, side)
             if decoder_of(own) is not None:
                 self._declared[side] = DeclaredColumn(
                     self._arrow, merged if merged and merged.format == own.format else own

@@ -17,7 +17,7 @@ from streamlog.values.described_values import UNDECODABLE, decoder_of
 from streamlog.values.descriptions import Encoding
 from streamlog.values.json_classes import check_json
 from streamlog.values.numbers import digits_of
-from streamlog.values.shapes import ANY, TypeShape, from_json
+from streamlog.values.shapes import TypeShape, from_json
 from streamlog.values.times import timestamp_of
 
 _DECIMAL128_DIGITS: Final = 38
@@ -30,7 +30,7 @@ class DeclaredColumn:
         self._arrow, self._decode = arrow, decoder_of(encoding)
         shape = TypeShape("long") if encoding.format == "int64" else encoding.shape
         self._shape = shape.mapped(lambda part: TypeShape("local") if part.kind == "timestamp" else part)
-        self.is_typed = shape != ANY
+        self.is_typed = shape.kind != "any"
         self.needs_records = self._shape.contains("decimal", "local")
 
     def decoded(self, column: list[bytes | None]) -> list[Any]:

@@ -48,6 +48,8 @@ def applied(convert: Convert | None, values: list[Any]) -> list[Any]:
 
 def with_json_text(shape: TypeShape) -> Convert | None:
     """Return the function that replaces the parts of a value whose kind is `any` with their JSON."""
+    if shape.kind == "any" and shape.actual.kind in ("string", "duration"):  # such as a URL
+        return lambda value: value if isinstance(value, str) else to_json(value).decode()
     if shape.kind == "any":
         return lambda value: to_json(value).decode()
     if shape.element is not None and (convert := with_json_text(shape.element)) is not None:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
+from streamlog.client.cluster.declaration_checks import DeclarationCheck
 from streamlog.client.cluster.declared_reading import bound_formats
 from streamlog.client.cluster.derived_topics import readable_config
 from streamlog.client.cluster.descriptions import declare
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 RETENTION: Final = "retention.ms"
+LIMITS: Final = (RETENTION, "retention.bytes")
 POLICY: Final = "cleanup.policy"
 WEEK_MS: Final = "604800000"
 
@@ -47,28 +49,50 @@ def declare_topic(
     description = Description(
         encoding_of(formats.key), encoding_of(formats.value), TABLE if table else EVENTS, True
     )
-    if validate_topic_name(name) not in backend_of(cluster).topics:
+    existed = validate_topic_name(name) in backend_of(cluster).topics
+    if not existed:
         with suppress(TopicAlreadyExistsError):
             cluster.create_topic(name, partitions, replication_factor, _with_defaults(overrides, table))
     # The defaults are not compared, because the program has not asked for them.
     cluster.create_topic(name, partitions, replication_factor, overrides, exist_ok=True)
-    values = declare(cluster, name, description, replace=replace).value
+    declared = declare(cluster, name, description, replace=replace)
+    values = declared.merged.value
     formats = bound_formats(cluster, name, formats, values)
     for codec, is_key in (formats.key, True), (formats.value, False):
         if isinstance(codec, SchemaSerde) and codec.model is not None and codec.auto_register:
             with suppress(ReadOnlyError):  # the schema is the description of such a topic
                 codec.bind(cluster, name, key=is_key).prepare()
+    if existed:
+        DeclarationCheck(cluster, name, formats, description, declared).run()
     if RETENTION not in overrides and has_default_expiry(cluster, name):
         message = "it already existed, and deletes its records after the default of seven days"
         pitfalls.warn("declared-topic-expires", f"topic {name!r}", message, count=0)
+    elif table and existed and declared.is_new and not (declared.earlier or declared.is_upgrade):
+        _warn_of_expiring_rows(cluster, name, overrides)
     return formats
+
+
+def _warn_of_expiring_rows(cluster: Cluster, topic: str, overrides: Mapping[str, str]) -> None:
+    """Warn if a topic that has become a table has a retention that the declaration does not state."""
+    config = readable_config(cluster, topic)
+    limits = [
+        f"{option}={config[option]}"
+        for option in LIMITS
+        if config.get(option, "-1") != "-1" and option not in overrides
+    ]
+    if limits and "delete" in config.get(POLICY, ""):
+        message = (
+            f"it is declared as a table, but {' and '.join(limits)} deletes the rows that are not updated"
+        )
+        remedy = 'Keep them with `alter_config(cleanup_policy="compact")`, or pass that retention to `declare_topic`'
+        pitfalls.warn("table-topic-expires", f"topic {topic!r}", message, count=0, remedy=remedy)
 
 
 def _with_defaults(overrides: Mapping[str, str], is_table: bool) -> dict[str, str]:
     """Return the options of a new topic."""
     defaults = {RETENTION: "-1"}
     if is_table:  # compaction alone would ignore a retention that the program has given
-        is_limited = any(overrides.get(option, "-1") != "-1" for option in (RETENTION, "retention.bytes"))
+        is_limited = any(overrides.get(option, "-1") != "-1" for option in LIMITS)
         defaults[POLICY] = "compact,delete" if is_limited else "compact"
     return {**defaults, **overrides}
 

@@ -13,10 +13,10 @@ has a new ID, and so no description.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -34,7 +34,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.values.accepted_types import Accepted
-from streamlog.values.descriptions import Description, contradiction, merged, missing_fields
+from streamlog.values.descriptions import Description, contradiction, merged
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -104,6 +104,9 @@ class _Stored:
         records = {b"%s:%s" % (key, _digest(details)): details} if any(accepted) else {}
         return records | {key: msgspec.json.encode(description.outline())}
 
+    def has(self, description: Description) -> bool:
+        return self.records_of(description).keys() <= {*self.by_key, *self._details}
+
     def descriptions(self) -> list[Description]:
         """Return the descriptions with their accepted types, oldest first."""
         found = []
@@ -157,7 +160,11 @@ def descriptions_of(cluster: Cluster, topic: str, *, warns: bool = True) -> list
 def declarations_of(cluster: Cluster, topic: str) -> list[Description]:
     """Return each declaration of a topic, oldest first. A topic that does not exist has none."""
     try:
-        return [description for description in descriptions_of(cluster, topic) if description.is_declared]
+        return [
+            description
+            for description in _Stored(cluster, topic, warns=False).descriptions()
+            if description.is_declared
+        ]
     except (UnknownTopicOrPartitionError, AuthorizationError):
         return []
 
@@ -206,8 +213,20 @@ def describe_output(cluster: Cluster, topic: str, description: Description, *, i
         describe(cluster, topic, description, replaces_own=True)
 
 
-def declare(cluster: Cluster, topic: str, declaration: Description, *, replace: bool) -> Description:
-    """Store the description of `declare_topic`, and return it merged with the topic's other declarations.
+class Declared(NamedTuple):
+    """The place of a declaration among the others of its topic."""
+
+    merged: Description
+    earlier: Sequence[Description] = ()
+    """The declarations that were stored before it."""
+    is_new: bool = False
+    """Whether it has just been added to them."""
+    is_upgrade: bool = False
+    """Whether only its outline was stored, by an earlier release."""
+
+
+def declare(cluster: Cluster, topic: str, declaration: Description, *, replace: bool) -> Declared:
+    """Store the description of `declare_topic`.
 
     Raises:
         TopicAlreadyExistsError: It contradicts an earlier one.
@@ -215,22 +234,20 @@ def declare(cluster: Cluster, topic: str, declaration: Description, *, replace: 
     stored = _Stored(cluster, topic)
     if replace:
         stored.write([declaration], stored.by_key)
-        return declaration
+        return Declared(declaration)
+    known = [other for other in stored.descriptions() if other.is_declared]
+    is_new = not stored.has(declaration)
+    is_upgrade = is_new and declaration.outline() in known
     _check(stored, topic, declaration)
     if stored.write([declaration]):
         # Another process may have declared the topic meanwhile. The order of the log decides between them.
         stored = _Stored(cluster, topic)
         _check(stored, topic, declaration)
-    missing = {
-        repr(name)
-        for earlier in stored.declarations_before(declaration)
-        if earlier.value and declaration.value
-        for name in missing_fields(earlier.value, declaration.value)
-    }
-    if missing:
-        message = f"the class requires {', '.join(sorted(missing))}, so it cannot read the records of an earlier class"
-        pitfalls.warn("new-field-without-default", f"topic {topic!r}", message, count=0)
-    return merged([*(other for other in stored.by_key.values() if other.is_declared), declaration])
+    outlines = [other for other in stored.by_key.values() if other.is_declared]
+    # A class that has changed may have the outline of any earlier one.
+    before = outlines if is_new and not is_upgrade else stored.declarations_before(declaration)
+    earlier = [other for other in known if other.outline() in before]
+    return Declared(merged([*outlines, declaration.outline()]), earlier, is_new, is_upgrade)
 
 
 def _check(stored: _Stored, topic: str, declaration: Description) -> None:

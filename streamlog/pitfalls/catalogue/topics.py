@@ -51,9 +51,20 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "new-field-without-default",
-        "The class of a declared topic requires a field that the records of an earlier class lack.",
+        "The class of a declared topic has no constant default for a field that old records lack.",
         "Give a new field a default, or keep the old name of a renamed one. "
         "If no such records remain to be read, declare the topic once with `replace=True`.",
+    ),
+    Pitfall(
+        "class-cannot-read-topic",
+        "A topic is declared with a class that rejects some of its records, or values that an earlier class wrote.",
+        "Let the class accept the old values. "
+        "If no such records remain to be read, declare the topic once with `replace=True`.",
+    ),
+    Pitfall(
+        "declared-keys-differ",
+        "The stored keys of a topic do not have the declared format, so one key can become two rows.",
+        'Declare the format or type that they have, such as `key="json"` or `key="int64"`, once with `replace=True`.',
     ),
     Pitfall(
         "row-may-not-fit",
