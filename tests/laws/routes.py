@@ -105,7 +105,7 @@ def driver(scene):
     app = Streams(scene.cluster, "app")
     target = scene.cluster.declare_topic("copies", **scene.declarations["items"])
     app.stream(scene.source).map(lambda item: item).to(target)
-    with testing.TopologyDriver(app) as running:
+    with testing.TopologyDriver(app, {scene.source: 2}) as running:
         for key, item in scene.written:
             running.send(scene.source, item, key=key)
         return records_of(running.read(target))
@@ -162,7 +162,7 @@ async def aio_get(scene):
 
 @in_asyncio
 async def aio_items(scene):
-    return records_of([pair async for pair in scene.source.items()])
+    return records_of(await scene.source.items())
 
 
 TABLE_READERS = by_name(table_store, aio_get, aio_items) | {

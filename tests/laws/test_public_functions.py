@@ -52,6 +52,7 @@ ON_AN_AXIS = {
     "Producer.send_many": "send_many",
     "ShareGroup.run": "queue",
     "ShareGroup.schedule": "schedule",
+    "Stream.split": "stream_split",
     "Stream.to": "stream",
     "Streams.__init__": "stream",
     "Streams.global_table": "stream_global_join",
@@ -67,6 +68,7 @@ ON_AN_AXIS = {
     "connectors.dead_letters": "resent",
     "connectors.resend": "resent",
     "mirror": "mirror",
+    "testing.TopologyDriver.__init__": "driver",
     "testing.TopologyDriver.read": "driver",
     "testing.TopologyDriver.send": "driver",
     "testing.assert_records": "assert_records",
@@ -82,7 +84,8 @@ EXEMPT = {
     "It takes bytes, and applies no serializer": "Producer.send_columns",
     "It reads only the positions and headers of dead letters": "connectors.pending_letters connectors.resent_filter",
     "It writes log messages in a layout of its own": "connectors.LogHandler.__init__",
-    "It returns Arrow's types, which tests/client/cluster/test_declared_arrow.py covers": "Topic.to_arrow",
+    "It returns Arrow's types, which test_declared_arrow.py covers": "Topic.to_arrow Topic.arrow_batches",
+    "It uses the topic's name as a registry subject": "serde.SchemaSerde.bind",
     "It shares its code with a function on an axis": """
         ShareGroup.__init__ connectors.mirror testing.TopologyDriver.records testing.benchmark_pipeline
         testing.aio.assert_records testing.aio.read_records testing.aio.wait_for_records""",

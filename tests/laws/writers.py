@@ -89,6 +89,16 @@ def stream(scene, pairs, **policy):
     scene.run_app(build, **policy)
 
 
+def stream_split(scene, pairs, **policy):
+    def build(app):
+        keyed_stream(app, scene, pairs).map(lambda index: pairs[index][1]).split(
+            {scene.target: lambda _: True}
+        )
+
+    numbered(scene, pairs)
+    scene.run_app(build, **policy)
+
+
 def stream_process(scene, pairs, **policy):
     def build(app):
         app.stream(scene.source).process(lambda record: pairs[record.value]).to(scene.target)
@@ -254,7 +264,7 @@ def import_poll(scene, pairs, **policy):
 
 PIPELINES = by_name(
     *(process, process_at_least_once, aio_process, source_function),
-    *(stream, stream_process, stream_table, aio_stream),
+    *(stream, stream_split, stream_process, stream_table, aio_stream),
 )
 WITH_CLASS = PIPELINES | by_name(
     *(write, send, send_many, transaction, schedule, event_store),

@@ -10,14 +10,19 @@ from __future__ import annotations
 import json
 import math
 import random
+import re
+from dataclasses import dataclass
 from datetime import date, datetime
 from decimal import Decimal
+from enum import Enum
+from uuid import NAMESPACE_URL, UUID, uuid5
 
 import pytest
 
 import streamlog
 from streamlog.sql.columns import scan
 from streamlog.sql.pull import group_by, hash_join
+from tests.laws.random_values import seeds, zoned
 from tests.sql.random_sql import COLUMNS, FIRST_MS, KEYS, STREAMS, TABLES, Generator, random_row
 
 QUERIES = 30
@@ -29,6 +34,23 @@ UNDECLARED = """WITH events AS (
     FROM raw_events
 ) """
 """A prefix that makes a query read the same records with inferred columns."""
+Code = Enum("Code", {code: code for code in COLUMNS["u"][1]})
+
+
+@dataclass
+class Row:
+    """The columns as the class of a declared topic."""
+
+    id: int
+    i: int | None
+    n: int | None
+    x: float | None
+    m: Decimal | None
+    s: UUID | None
+    u: Code | None
+    b: bool | None
+    d: date | None
+    t: datetime | None
 
 
 def literal(value):
@@ -51,11 +73,22 @@ class Databases:
 
     def __init__(self, cluster, duck, rng):
         self.cluster, self.duck, self._rng, self._rows = cluster, duck, rng, 0
+        self._topics = {}
         for name in STREAMS + TABLES:
-            kind, key = ("STREAM", "KEY") if name in STREAMS else ("TABLE", "PRIMARY KEY")
-            options = f"kafka_topic='raw_{name}', partitions=2"
-            cluster.sql(f"CREATE {kind} {name} (k STRING {key}, id BIGINT, {DECLARED}) WITH ({options})")
+            self._topics[name] = self._create(name)
             duck.execute(f"CREATE TABLE {name} (k VARCHAR, id BIGINT, {DECLARED}, {POSITIONS})")
+
+    def _create(self, name):
+        kind, key = ("STREAM", "KEY") if name in STREAMS else ("TABLE", "PRIMARY KEY")
+        options = f"kafka_topic='raw_{name}', partitions=2"
+        self.cluster.sql(f"CREATE {kind} {name} (k STRING {key}, id BIGINT, {DECLARED}) WITH ({options})")
+        return f"raw_{name}"
+
+    def _row(self):
+        return {"id": self._rows, **random_row(self._rng)}
+
+    def _record(self, key, row):
+        return {"key": key.encode(), "value": row and encoded(row, self._rng)}
 
     def write(self, name, times_ms):
         """Write a random record for each timestamp. In a table, some are tombstones."""
@@ -63,10 +96,10 @@ class Databases:
         with self.cluster.producer() as producer:
             for time_ms in times_ms:
                 self._rows += 1
-                key, row = rng.choice(KEYS), {"id": self._rows, **random_row(rng)}
-                value = None if name in TABLES and rng.random() < 0.15 else encoded(row, rng)
-                future = producer.send(f"raw_{name}", value, key=key.encode(), timestamp=time_ms)
-                sent.append((key, value and row, time_ms, future))
+                key, row = rng.choice(KEYS), self._row()
+                row = None if name in TABLES and rng.random() < 0.15 else row
+                future = producer.send(self._topics[name], **self._record(key, row), timestamp=time_ms)
+                sent.append((key, row, time_ms, future))
         if name in TABLES:
             sent = list({record[0]: record for record in sent}.values())
             self.duck.execute(
@@ -86,6 +119,32 @@ class Databases:
         for name in STREAMS:
             self.write(name, [start_ms + self._rng.randrange(60) * 500 for _ in range(20)])
         self.write("users", range(start_ms, start_ms + 8))
+
+
+class DatabasesWithClasses(Databases):
+    """The same with declared topics, in which `s` is a UUID, `u` is an enum and `t` has a zone."""
+
+    def _create(self, name):
+        return self.cluster.declare_topic(name, key=str, value=Row, partitions=2, table=name in TABLES)
+
+    def _row(self):
+        row = super()._row()
+        return row | {"s": None if row["s"] is None else uuid5(NAMESPACE_URL, row["s"])}
+
+    def _record(self, key, row):
+        value = row and Row(**row | {"u": row["u"] and Code(row["u"]), "t": zoned(row["t"], self._rng)})
+        return {"key": key, "value": value}
+
+
+def for_classes(query):
+    """Adapt a query to declared topics. Their key is `key`, and a position would read a table as its changes."""
+    text = re.sub(r"\.k\b", ".key", query.streamlog)
+    if re.search("row(time|offset|partition)", text):
+        tables = "|".join(TABLES)
+        return query._replace(
+            streamlog=re.sub(tables, "views", text), duckdb=re.sub(tables, "views", query.duckdb)
+        )
+    return query._replace(streamlog=text)
 
 
 def normalized(value):
@@ -123,7 +182,8 @@ def check(databases, query, name):
     expected = databases.duck.execute(query.duckdb).fetchall()
     pulled = databases.cluster.sql(query.streamlog)
     assert_same_rows(pulled, expected, query, "pull")
-    if "events" in query.streamlog and "SELECT *" not in query.streamlog:
+    has_raw_events = not isinstance(databases, DatabasesWithClasses)
+    if has_raw_events and "events" in query.streamlog and "SELECT *" not in query.streamlog:
         assert_same_rows(databases.cluster.sql(UNDECLARED + query.streamlog), expected, query, "schemaless")
     if query.creates:
         if query.key_columns == 1:
@@ -132,10 +192,8 @@ def check(databases, query, name):
         assert_same_rows(stored, expected, query, "persistent")
 
 
-@pytest.mark.parametrize(
-    "seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 60))]
-)
-def test_pull_and_persistent_queries_agree_with_duckdb(seed, monkeypatch):
+@seeds(quick=3, total=60)
+def test_pull_and_persistent_queries_agree_with_duckdb(seed, has_classes, monkeypatch):
     duckdb = pytest.importorskip("duckdb")
     if seed % 2:  # Small blocks make these few records take the paths of large topics.
         monkeypatch.setattr(scan, "BLOCK_RECORDS", 7)
@@ -146,11 +204,13 @@ def test_pull_and_persistent_queries_agree_with_duckdb(seed, monkeypatch):
     rng = random.Random(seed)
     generator = Generator(rng)
     queries = {f"result_{number}": generator.query() for number in range(QUERIES)}
+    if has_classes:
+        queries = {name: for_classes(query) for name, query in queries.items()}
     with (
         streamlog.open(":memory:", sync="off", config={"log.retention.ms": -1}) as cluster,
         duckdb.connect(config={"threads": 1}) as duck,
     ):
-        databases = Databases(cluster, duck, rng)
+        databases = (DatabasesWithClasses if has_classes else Databases)(cluster, duck, rng)
         databases.write("places", range(1, 9))
         databases.write_half_minute(FIRST_MS)
         for name, query in queries.items():

@@ -4,12 +4,15 @@ Each program has a chain of stateless steps, an optional join and an optional ag
 processes one record at a time and never evicts state.
 
 The second kind of program uses one stream in several branches, with functions that change their arguments.
+
+Both kinds also run on declared topics, whose values have a decimal, a UUID, an enum and a time with a zone.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from copy import deepcopy
+from typing import TypedDict
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -17,6 +20,7 @@ from hypothesis import strategies as st
 import streamlog
 from streamlog.streams import Streams, aggregate_with, col, max_, session, sum_, tumbling
 from streamlog.testing.topology import TopologyDriver
+from tests.laws.random_values import Token
 from tests.streams.driving import WAYS, drive, last_values
 
 STEPS = {
@@ -36,26 +40,44 @@ def pair(left, right):
     return left * 100 + (right or 0)
 
 
-def build(app, steps, join, aggregate):
+def on_tokens(function):
+    """Make a function of integers take and return tokens."""
+
+    def wrapped(result):
+        if isinstance(result, list):
+            return list(map(wrapped, result))
+        return Token.of(result) if type(result) is int else result
+
+    return lambda *tokens: wrapped(function(*(token and int(token) for token in tokens)))
+
+
+def declared(app, name, value):
+    return app.cluster.declare_topic(name, key=str, value=value, table=name == "t")
+
+
+def build(app, steps, join, aggregate, has_classes):
     """Build the program with the public API."""
-    stream = app.stream("a", key="str", value="json")
+    a, b, t, out = (declared(app, name, Token) if has_classes else name for name in ("a", "b", "t", "out"))
+    formats = {} if has_classes else {"value": "json"}
+    adapted = on_tokens if has_classes else lambda function: function
+    stream = app.stream(a) if has_classes else app.stream(a, key="str", value="json")
     for kind in steps:
-        stream = getattr(stream, kind)(STEPS[kind][0])
+        stream = getattr(stream, kind)(adapted(STEPS[kind][0]))
     if join is not None:
         kind, other = join
         if other == "table":
-            stream = getattr(stream, kind)(app.table("t", value="json"), pair)
+            stream = getattr(stream, kind)(app.table(t, **formats), adapted(pair))
         else:
-            stream = getattr(stream, kind)(app.stream("b", value="json"), pair, within=f"{WITHIN_MS}ms")
+            stream = getattr(stream, kind)(app.stream(b, **formats), adapted(pair), within=f"{WITHIN_MS}ms")
     if aggregate is None:
-        stream.to("out")
+        stream.to(out)
         return
     group = stream.group_by_key()
     if aggregate == "windows":
         group = group.window(tumbling(size_ms=SIZE_MS))
     elif aggregate == "sessions":
         group = group.window(session(gap_ms=GAP_MS, grace_ms=1000))
-    group.reduce(lambda one, other: one + other, "sums").to("out")
+    group.reduce(adapted(lambda one, other: one + other), "sums").to(out)
 
 
 class Naive:
@@ -132,7 +154,7 @@ records = st.lists(
 )
 
 
-@settings(max_examples=60)
+@settings(max_examples=80)
 @given(
     records=records,
     steps=st.lists(st.sampled_from(sorted(STEPS)), max_size=3),
@@ -140,26 +162,39 @@ records = st.lists(
     aggregate=st.sampled_from([None, "all", "windows", "sessions"]),
     cuts=st.sets(st.integers(0, 25), max_size=6),
     restarts=st.booleans(),
+    has_classes=st.booleans(),
 )
-def test_random_program_matches_the_naive_interpreter(records, steps, join, aggregate, cuts, restarts):
+def test_random_program_matches_the_naive_interpreter(
+    records, steps, join, aggregate, cuts, restarts, has_classes
+):
     if join == ("left_join", "stream") and aggregate == "windows":
         # An unmatched record is emitted when its join window closes, which is too late for another window.
         aggregate = "all"
     naive, time = Naive(steps, join, aggregate), 0
     with streamlog.open(":memory:", sync="off") as cluster:
         app = Streams(cluster, "app")
-        build(app, steps, join, aggregate)
+        build(app, steps, join, aggregate, has_classes)
         topics = {node.topic for node in app.program.topology.nodes if node.topic}
-        with TopologyDriver(app) as driver:
+        # Unmatched records depend on stream time, of which the interpreter has one and each partition its own.
+        partitions = 2 if has_classes and join != ("left_join", "stream") else 1
+        with TopologyDriver(app, dict.fromkeys(topics & set("abt"), partitions)) as driver:
             for index, (topic, key, value, forward) in enumerate(records):
                 time += forward
                 if topic in topics:
                     naive.process(topic, key, value, time)
-                    driver.send(topic, value, key=key, timestamp=time, run=index in cuts)
+                    driver.send(
+                        topic,
+                        Token.of(value) if has_classes else value,
+                        key=key,
+                        timestamp=time,
+                        run=index in cuts,
+                    )
                     if restarts and index in cuts:
                         driver.restart()
             driver.run()
-            written = driver.read("out")
+            written = driver.read(declared(app, "out", Token) if has_classes else "out")
+    if has_classes:
+        written = [(key, token and int(token)) for key, token in written]
     if aggregate is None:
         assert Counter(written) == naive.result()
     else:
@@ -170,14 +205,21 @@ def test_random_program_matches_the_naive_interpreter(records, steps, join, aggr
 # ---------------------------------------------------------------- programs that use a stream several times
 
 
+class Visit(TypedDict):
+    n: int
+    path: list[int]
+    token: Token
+
+
 def bump(value):
+    assert "token" not in value or int(value["token"]) > 0
     value["n"] += 1
     value["path"].append(value["n"])
     return value
 
 
 def bump_both(left, right):
-    return {"n": bump(left)["n"] * 100 + (bump(right)["n"] if right else 0), "path": left["path"]}
+    return left | {"n": bump(left)["n"] * 100 + (bump(right)["n"] if right else 0)}
 
 
 def add_bumped(total, value):
@@ -195,8 +237,8 @@ BRANCH_STEPS = {
 ENDINGS = ("records", "aggregate", "lookup", "stream self-join", "table self-join", "foreign-key self-join")
 
 
-def build_branch(stream, table, name, steps, ending):
-    """Add a branch that writes to the topic `name`. Return its stream before the ending."""
+def build_branch(stream, table, name, steps, ending, output):
+    """Add a branch that writes to the topic `output`. Return its stream before the ending."""
     for step in steps:
         kind, function = BRANCH_STEPS[step]
         stream = getattr(stream, kind)(function)
@@ -215,7 +257,7 @@ def build_branch(stream, table, name, steps, ending):
         result = (
             rows.left_join(rows, bump_both, on=on).group_by(col.n % 2).aggregate(f"{name}-sums", sum_(col.n))
         )
-    result.to(name)
+    result.to(output)
     return stream
 
 
@@ -258,7 +300,7 @@ def naive_ending(rows, table, ending):
     return sums
 
 
-@settings(max_examples=60)
+@settings(max_examples=80)
 @given(
     records=st.lists(st.tuples(st.sampled_from("wxz"), st.integers(1, 9)), min_size=1, max_size=8),
     branches=st.lists(
@@ -272,18 +314,32 @@ def naive_ending(rows, table, ending):
     ),
     way=st.sampled_from(WAYS),
     partitions=st.sampled_from([2, 3, 1]),
+    has_classes=st.booleans(),
 )
-def test_random_branches_match_the_naive_interpreter(records, branches, way, partitions):
+def test_random_branches_match_the_naive_interpreter(records, branches, way, partitions, has_classes):
     """Each branch starts at the source, or continues the stream of an earlier branch."""
 
     def build(app):
-        streams, table = [app.stream("a", key="str", value="json")], app.table("t", value="json")
+        if has_classes:
+            streams = [app.stream(declared(app, "a", Visit))]
+            table = app.table(declared(app, "t", Visit))
+        else:
+            streams, table = [app.stream("a", key="str", value="json")], app.table("t", value="json")
+        outputs = []
         for number, (start, steps, ending) in enumerate(branches):
-            streams.append(build_branch(streams[start % len(streams)], table, f"out{number}", steps, ending))
-        return [f"out{number}" for number in range(len(branches))]
+            name = output = f"out{number}"
+            if has_classes:
+                has_visits = ending in ("records", "lookup", "stream self-join")
+                output = declared(app, name, Visit if has_visits else int)
+            streams.append(build_branch(streams[start % len(streams)], table, name, steps, ending, output))
+            outputs.append(output)
+        return outputs
 
-    table = {"x": {"n": 5, "path": []}, "z": {"n": 7, "path": []}}
-    inputs = [[(key, {"n": n, "path": []}) for key, n in records]]
+    def visit(n):
+        return {"n": n, "path": []} | ({"token": Token.of(n)} if has_classes else {})
+
+    table = {"x": visit(5), "z": visit(7)}
+    inputs = [[(key, visit(n)) for key, n in records]]
     script = [("t", row, key, 0) for key, row in table.items()]
     script += [("a", value, key, time) for time, (key, value) in enumerate(inputs[0], 1)]
     found = drive(build, script, way, {"a": partitions, "t": partitions})

@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from collections import defaultdict
 from contextlib import suppress
+from dataclasses import asdict, make_dataclass
+from decimal import Decimal
 
 import pytest
 
@@ -29,6 +31,8 @@ from streamlog.streams.steps import local_aggregate
 from streamlog.streams.tasks import task
 from streamlog.streams.tasks.store import MEMBER_MARK
 from streamlog.testing import TopologyDriver
+from tests.laws.cells import cells
+from tests.laws.samples import DECIMALS, ORDERED, only
 from tests.streams.driving import drive, last_values
 
 VALUES = [None, 0, 1, 1.0, 2, 2.5, -3, 2**70]
@@ -125,6 +129,42 @@ def test_changing_table(way, partitions, has_each_update):
     script = random_changes(f"{way} {partitions}")
     found = drive(build, script, way, {"in": partitions}, seed=has_each_update)
     assert comparable(found["out"]) == of_table(script)
+
+
+@cells(
+    way={way: way for way, _ in RUNS},
+    field=only(ORDERED, "decimal", "uuid", "enum", "aware"),
+    is_table={"table": True, "windows": False},
+)
+def test_declared_topics(way, field, is_table):
+    optional, rng = field.type | None, random.Random(way)
+    row_class = make_dataclass("Row", [("g", str), ("v", optional), ("tag", optional), ("small", Decimal)])
+    result_types = {"n": int, "low": optional, "high": optional, "kinds": int, "total": Decimal}
+    result_class = make_dataclass("Result", result_types.items())
+
+    def build(app):
+        source = app.cluster.declare_topic("in", key=str, value=row_class, partitions=2, table=is_table)
+        target = app.cluster.declare_topic("out", key=str, value=result_class, partitions=2)
+        group = (app.table if is_table else app.stream)(source).group_by(col.g)
+        aggregated(group if is_table else group.window(hopping("30ms", "10ms", grace="40ms"))).to(target)
+        return (target,)
+
+    def typed(row):
+        v, tag = rng.choices([None, *field.values], k=2)
+        return row and row | {"v": v, "tag": tag, "small": rng.choice(DECIMALS)}
+
+    untyped = random_changes(way) if is_table else random_stream(way)
+    script = [(topic, typed(row), key, time) for topic, row, key, time in untyped[:40]]
+    instances = [(topic, row and row_class(**row), key, time) for topic, row, key, time in script]
+    [written] = drive(build, instances, way, {"in": 2}).values()
+    found = [(key, row and asdict(row)) for key, row in written]
+    if is_table:
+        assert comparable(found) == of_table(script)
+    else:
+        groups = in_windows(script, 30, 10, 40)
+        assert comparable(found) == {
+            f"{key}@{start}": expected_of(rows) for (key, start), rows in groups.items()
+        }
 
 
 def test_single_extreme_deletes_a_group_without_values():
