@@ -30,14 +30,15 @@ from streamlog.values.instances import has_fields
 _COLLECTIONS: Final = (list, tuple, set, frozenset, deque, dict)
 _DATA: Final = (
     *_COLLECTIONS, type(None), int, float, str, bytes, bytearray, range, Decimal, UUID, date, time, timedelta, tzinfo,
-    Enum, PurePath, SimpleNamespace,
+    Enum, PurePath, SimpleNamespace, Exception,
 )  # fmt: skip
 _PURE_FUNCTIONS: Final = (copy, deepcopy, sorted, min, max, sum, round, abs, zip, enumerate, isinstance)
 _IMPURE_METHODS: Final = frozenset(
-    {"now", "utcnow", "today", "cwd", "home", "read_text", "pop", "popleft", "popitem", "append", "add"}
+    {"now", "utcnow", "today", "cwd", "home", "read_text", "pop", "popleft", "popitem"}
 )
 """The methods of `_DATA` that read the environment or change their object."""
-_EFFECTS: Final = ("STORE_GLOBAL", "STORE_DEREF", "STORE_ATTR", "STORE_SUBSCR", "IMPORT_NAME")
+_ADDING_METHODS: Final = frozenset({"append", "add", "extend", "insert", "update", "setdefault"})
+_EFFECTS: Final = ("STORE_GLOBAL", "STORE_DEREF", "STORE_ATTR", "IMPORT_NAME")
 
 
 def json_form(default: Any) -> Any:
@@ -62,7 +63,7 @@ def _is_pure(used: Any, attributes: frozenset[str], seen: dict[object, object]) 
     if (id(used), attributes) in seen or any(used is function for function in _PURE_FUNCTIONS):
         return True
     seen[id(used), attributes] = used  # keeps the ID from being reused
-    cls = used if isinstance(used, type) else type(used)
+    cls: Any = used if isinstance(used, type) else type(used)
     parts: list[Any]
     if isinstance(used, FunctionType):
         steps = list(_instructions(used.__code__))
@@ -76,6 +77,11 @@ def _is_pure(used: Any, attributes: frozenset[str], seen: dict[object, object]) 
             used.__defaults__,
             used.__kwdefaults__,
         ]
+        if attributes & _ADDING_METHODS or any(step.opname == "STORE_SUBSCR" for step in steps):
+            # It may fill a collection of its own, but not one that it is given or shares.
+            return not used.__code__.co_argcount and all(
+                part in _DATA or isinstance(part, (str, int, type(None))) for part in parts
+            )
     elif isinstance(used, partial):
         parts = [used.func, used.args, used.keywords]
     elif isinstance(used, (MethodType, classmethod, staticmethod)):
@@ -88,7 +94,13 @@ def _is_pure(used: Any, attributes: frozenset[str], seen: dict[object, object]) 
         parts = [vars(used)[name] for name in attributes & vars(used).keys()]
     elif has_fields(cls) or hasattr(cls, "__attrs_attrs__"):
         parts = [getattr_static(used, name, None) for name in attributes]
-        parts += _factories_of(cls) if used is cls else []
+        parts += [*_factories_of(cls), getattr(cls, "__post_init__", None)] if used is cls else []
+    elif not callable(used) or (
+        used is cls and cls.__init__ is object.__init__
+    ):  # such as an application's settings
+        parts = [part for name in attributes if (part := getattr_static(used, name, None)) is not None]
+        if not parts:
+            return False
     else:
         return getattr(used, "__name__", "") == "copy" and isinstance(used.__self__, _COLLECTIONS)
     return all(_is_pure(part, attributes, seen) for part in parts)

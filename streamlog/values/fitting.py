@@ -66,6 +66,9 @@ class _Column(NamedTuple):
 
     kind: str
 
+    def __repr__(self) -> str:
+        return f"a column of type {type_name(TypeShape(self.kind))}"
+
 
 class _Cells(dict[str, Any]):
     """A row of a CSV file. Unlike a null within a cell's JSON, an empty cell leaves a field its default."""
@@ -196,9 +199,7 @@ class _Declaration:
             return msgspec.to_builtins(with_floats(value), order="sorted") if self._is_key else value
         if type(value) is _Column:
             if kind not in _TARGETS.get(value.kind, _RECORDED_KINDS):
-                raise Misfit(
-                    f"expected {_name(accepted)}, got a column of type {type_name(TypeShape(value.kind))}"
-                )
+                raise Misfit(f"expected {_name(accepted)}, got {value!r}")
             return value
         if kind in _CONTAINERS:
             fitted = self._container(value, accepted, doubts)
@@ -309,6 +310,14 @@ class _Declaration:
     def _record(self, given: dict[str, Any], record: Accepted, doubts: list[Misfit]) -> Any:
         row, is_same, has_cells = dict(given), True, type(given) is _Cells
         for field in record.fields:
+            # Most fields are plain, and fit as they are.
+            value, accepted = row.get(field.name, ""), field.type
+            if (
+                type(value) is _PLAIN.get(accepted.kind)
+                and value != ""
+                and not (accepted.limits or field.aliases)
+            ):
+                continue
             name = field.name if field.name in row and not field.aliases else _name_in(row, field, record)
             try:
                 if name is None:
