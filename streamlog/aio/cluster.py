@@ -42,6 +42,7 @@ from streamlog.client.cluster.internals import (
     backend_of,
     make_producer,
     process_run,
+    runs_of,
     runtime_of,
 )
 from streamlog.client.cluster.topic import Partition as BlockingPartition
@@ -704,9 +705,10 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         self._closed = True
         first: Exception | None = None
         try:
+            await self._stop_runs(waits=not isinstance(exit_exception, KeyboardInterrupt))
             for consumer in list(self._consumers):
                 try:
-                    await consumer._close(exit_exception=exit_exception)
+                    await consumer._close(exit_exception=exit_exception, is_explicit=False)
                 except Exception as error:
                     first = first or error
             for producer in list(self._producers):
@@ -716,11 +718,21 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
                     first = first or error
         finally:  # even on cancellation, the directory must not stay locked
             try:
-                await self._workers.call(self._blocking._close, exit_exception=exit_exception)
+                await self._workers.call(
+                    copy_context().run, self._blocking._close, exit_exception=exit_exception
+                )
             finally:
                 self._workers.close()
         if first is not None:
             raise first
+
+    async def _stop_runs(self, *, waits: bool) -> None:
+        runs = runs_of(self._blocking)
+        try:
+            for pause_ms in runs.stopping(blocks_thread=False) if waits else ():
+                await asyncio.sleep(pause_ms / 1000)
+        finally:
+            runs.abandon()
 
 
 class Topic(TopicInfo[K, V]):

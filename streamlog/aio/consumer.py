@@ -458,12 +458,15 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
         """
         await self._close()
 
-    async def _close(self, *, exit_exception: BaseException | None = None) -> None:
+    async def _close(self, *, exit_exception: BaseException | None = None, is_explicit: bool = True) -> None:
         if not self._calls.is_finished:
             try:
-                await self._calls.close(exit_exception)
+                await self._calls.close(exit_exception, is_explicit)
             finally:
-                self._on_close(self)
+                if (
+                    self._calls.is_closed
+                ):  # otherwise this call was cancelled, and the cluster waits for the rest
+                    self._on_close(self)
 
 
 def calls_of(consumer: Consumer) -> ConsumerCalls:

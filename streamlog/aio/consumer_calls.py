@@ -22,6 +22,7 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from contextvars import copy_context
 from typing import Any, Final, Generic, TypeVar
 
 from streamlog.aio.waiting import ListenerThread, Workers, WouldBlock, listener_thread
@@ -29,6 +30,7 @@ from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.errors import ClosedError, IllegalStateError
 from streamlog.record import OffsetAndMetadata, Record, TopicPartition
 from streamlog.runtime.clock import monotonic_seconds
+from streamlog.runtime.pollers import current_poller
 
 ResultT = TypeVar("ResultT")
 ConsumerT = TypeVar("ConsumerT")
@@ -53,6 +55,7 @@ class SerialCalls(ABC, Generic[ConsumerT]):
         self.call_lock = asyncio.Lock()
         self.is_closed = False
         self._is_polling = False
+        self._closing: list[asyncio.Future[None]] = []  # the event loop does not keep its tasks alive
         self._thread: ListenerThread | None = None  # set while one of this consumer's listeners is running
 
     @property
@@ -138,6 +141,14 @@ class SerialCalls(ABC, Generic[ConsumerT]):
         self._is_polling = True
 
     async def close_with(self, close: Callable[[ConsumerT], None]) -> None:
+        """Close the consumer in a task of its own, because an anyio scope cancels every wait of the caller."""
+        context = copy_context()  # it identifies the caller, which decides whether closing commits
+        self._closing.append(
+            asyncio.ensure_future(self._close(lambda blocking: context.run(close, blocking)))
+        )
+        await asyncio.shield(self._closing[-1])
+
+    async def _close(self, close: Callable[[ConsumerT], None]) -> None:
         try:
             # A cancelled first call may still be creating the consumer.
             if self.blocking is not None or self.call_lock.locked():
@@ -196,7 +207,7 @@ class ConsumerCalls(SerialCalls[Consumer]):
 
                 found = await self.run(attempt, self._put_back)
                 if not isinstance(found, WouldBlock):
-                    return found
+                    return self._received(found)
                 await self._park(found, deadline - monotonic_seconds())
         finally:
             self._is_polling = False
@@ -214,17 +225,26 @@ class ConsumerCalls(SerialCalls[Consumer]):
             self._is_polling = False
         self._records_until_attempt = ITERATION_RECORDS_MAX
         self.next_attempt_at = monotonic_seconds() + ITERATION_SECONDS_MAX
-        return found[0] if found else None
+        return self._received(found)[0] if found else None
+
+    def _received(self, found: list[ResultT]) -> list[ResultT]:
+        """Note that the current task has the records of a poll, and return them."""
+        if found and self.blocking is not None:
+            engine_of(self.blocking).poller = current_poller()
+        return found
 
     def next_decoded(self) -> Record | None:
         """Return an already decoded record, or None if there is none or a full attempt is due."""
         blocking = self.blocking
-        if blocking is None or self.call_lock.locked() or self.is_closed:
+        if blocking is None or self.call_lock.locked() or self._closing:
             return None
         if self._records_until_attempt <= 0 or monotonic_seconds() >= self.next_attempt_at:
             return None
         self._records_until_attempt -= 1
-        return engine_of(blocking).next_record()
+        engine = engine_of(blocking)
+        if engine.poller is None or engine.poller.source is not asyncio.current_task(self.workers.loop):
+            engine.poller = current_poller()
+        return engine.next_record()
 
     def _begin_polling(self) -> None:
         super()._begin_polling()
@@ -310,9 +330,11 @@ class ConsumerCalls(SerialCalls[Consumer]):
 
     # -- closing ---------------------------------------------------------------------------------------------
 
-    async def close(self, exit_exception: BaseException | None) -> None:
-        """Close the consumer. `exit_exception` is the exception that ended the `async with` block."""
-        await self.close_with(lambda blocking: engine_of(blocking).close(exit_exception=exit_exception))
+    async def close(self, exit_exception: BaseException | None, is_explicit: bool) -> None:
+        """Close the consumer. `ConsumerEngine.close` describes the arguments."""
+        await self.close_with(
+            lambda blocking: engine_of(blocking).close(exit_exception=exit_exception, is_explicit=is_explicit)
+        )
 
 
 def _try_next_record(blocking: Consumer) -> list[Record] | WouldBlock:

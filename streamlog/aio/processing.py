@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from concurrent import futures
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any
@@ -45,7 +46,8 @@ async def in_thread(
             run()
         except BaseException as failure:
             error = failure
-        loop.call_soon_threadsafe(report, error)
+        with suppress(RuntimeError):  # the event loop has ended without waiting for a stuck handler
+            loop.call_soon_threadsafe(report, error)
 
     async with task_ended_by_sigterm(stop):
         spawn("streamlog-aio-process", partial(copy_context().run, work))

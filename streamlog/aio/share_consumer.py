@@ -52,7 +52,6 @@ class ShareConsumer(NeedsAsyncWith, NeedsAsyncFor, Generic[K_co, V_co]):
 
     def __init__(self, group_id: str, config: ShareConsumerConfig, calls: ShareCalls) -> None:
         self._group_id, self._config, self._calls = group_id, config, calls
-        self._closing: asyncio.Future[None] | None = None
 
     def __repr__(self) -> str:
         return f"<aio ShareConsumer of {self._group_id!r}{' closed' if self.closed else ''}>"
@@ -126,13 +125,10 @@ class ShareConsumer(NeedsAsyncWith, NeedsAsyncFor, Generic[K_co, V_co]):
         """Release the jobs that are not acknowledged, and leave the group, even if the call is cancelled."""
         await self._close()
 
-    async def _close(self, *, exit_exception: BaseException | None = None) -> None:
-        if self._calls.is_finished:
-            return
-        self._closing = self._closing or asyncio.ensure_future(
-            self._calls.close_with(lambda blocking: blocking.__exit__(None, exit_exception, None))
-        )
-        await asyncio.shield(self._closing)
+    async def _close(self, *, exit_exception: BaseException | None = None, is_explicit: bool = True) -> None:
+        """Close the consumer. Whoever does so, no job is accepted."""
+        if not self._calls.is_finished:
+            await self._calls.close_with(lambda blocking: blocking.__exit__(None, exit_exception, None))
 
 
 class ShareCalls(SerialCalls[BlockingConsumer]):

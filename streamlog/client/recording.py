@@ -94,6 +94,7 @@ class Measurements(msgspec.Struct, kw_only=True):
     missed: int = 0
     late: int | None = None
     dropped: int | None = None
+    reached_end: bool | None = None
     steps: list[StepReport] = []
     stores: dict[str, dict[int, StoreReport]] = {}
     """The size of each store, by partition."""
@@ -115,6 +116,7 @@ class Measurements(msgspec.Struct, kw_only=True):
             handler_latency=self.handler.latency(),
             skipped=self.skipped,
             missed=self.missed,
+            reached_end=self.reached_end,
             late=self.late,
             dropped=self.dropped,
             steps=tuple(self.steps),
@@ -140,6 +142,7 @@ def combine(parts: Sequence[Measurements]) -> Measurements:
         name=last.name,
         started_us=started_us,
         elapsed_us=last.started_us + last.elapsed_us - started_us,
+        reached_end=last.reached_end,
         late=total_of(part.late for part in parts),
         dropped=total_of(part.dropped for part in parts),
     )

@@ -98,6 +98,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
             It is a difference of offsets, so it includes any transaction markers among them.
         handler_latency: The time that the handler took for each record, including any retries. It is `None`
             for a streams application, whose steps work on whole batches.
+        reached_end: Whether a streams application with `stop_at_end` has processed all of its input, instead of
+            being stopped early. It is `None` for other runs.
 
     Example:
         ```python
@@ -124,6 +126,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     stores: tuple[StoreReport, ...]
     missed: int = 0
     handler_latency: Latency | None = None
+    reached_end: bool | None = None
 
     def to_json(self) -> str:
         """Convert the report to JSON.

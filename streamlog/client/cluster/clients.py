@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
+from streamlog.client.active_runs import ActiveRuns
 from streamlog.client.cluster.deferred_commits import DeferredCommits
 from streamlog.errors import StreamlogError
 from streamlog.runtime import WARNING, Logger, Service, ThreadedRuntime, call_all
@@ -114,6 +115,7 @@ class OpenConsumers(OpenClients["Consumer"]):
         self.never_closed: deque[str] = deque(maxlen=DROPPED_REMEMBERED_MAX)
         """Descriptions of the most recently dropped consumers, for the leak check of the test fixtures."""
         self.deferred_commits = DeferredCommits(backend)
+        self.runs = ActiveRuns(backend.runtime)
 
     @staticmethod
     def engine_of(client: Consumer) -> ConsumerEngine:

@@ -549,6 +549,7 @@ class Cluster(
             on_reset,
             partial(open_outputs, self),
             lambda: OffsetHistory(self, group_id).forget(),
+            lambda: self._consumers.runs,
         )
 
     @typed_as(signatures.process)
@@ -740,6 +741,9 @@ class Cluster(
     def close(self) -> None:
         """Close this object and its producers, consumers and state stores. Producers are flushed first.
 
+        Runs that are still active get up to 5 seconds to finish their current records, and then raise
+        `ClosedError`. A record that another thread or task has not finished is never committed.
+
         If the same cluster was opened several times in this process, it shuts down when the last of these
         objects is closed. This method is idempotent.
         """
@@ -763,8 +767,14 @@ class Cluster(
 
             if closes_later(list(self._producers), self.close):
                 return
+        try:
+            # A first Ctrl-C has already waited for the runs, and a second one must not.
+            if not isinstance(exit_exception, KeyboardInterrupt):
+                self._consumers.runs.stop()
+        finally:
+            self._consumers.runs.abandon()
         if self._sql is not None and not self._backend.closed:
-            self._sql.close()  # first, because running queries still use the cluster
+            self._sql.close()  # before the clients, because running queries still use the cluster
         try:
             call_all(list(self._called_before_closing.values()))
         finally:
@@ -776,7 +786,7 @@ class Cluster(
             ends: list[Callable[[], None]] = [self._consumers.stop, self._producers.stop]
             if not self._backend.closed:
                 ends += [
-                    partial(engine.close, exit_exception=exit_exception, commit=commit)
+                    partial(engine.close, exit_exception=exit_exception, commit=commit, is_explicit=False)
                     for engine in map(self._consumers.engine_of, list(self._consumers))
                 ]
                 if commit and exit_exception is None:

@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     from streamlog.client.backend import Backend
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.groups.group_offsets import GroupOffsets
-    from streamlog.record import TopicPartition
+    from streamlog.record import OffsetAndMetadata, TopicPartition
+    from streamlog.runtime.pollers import Poller
 
 
 class _Origin(NamedTuple):
@@ -26,12 +27,20 @@ class _Origin(NamedTuple):
     committed_offset: int | None
 
 
+class _Deferred(NamedTuple):
+    """A position, and the caller that has polled the records before it."""
+
+    position: OffsetAndMetadata
+    origin: _Origin
+    poller: Poller | None
+
+
 class DeferredCommits:
     """The uncommitted positions of a cluster's garbage-collected consumers, by group."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._groups: dict[str, tuple[GroupOffsets, dict[TopicPartition, tuple[int, _Origin]]]] = {}
+        self._groups: dict[str, tuple[GroupOffsets, dict[TopicPartition, _Deferred]]] = {}
 
     def add(self, consumer: Consumer) -> None:
         """Keep the positions that closing `consumer` would commit. Call this before it leaves its group."""
@@ -44,7 +53,8 @@ class DeferredCommits:
         offsets = GroupOffsets(self._backend, group_id, consumer.config)
         committed = offsets.committed()
         _, kept = self._groups.setdefault(group_id, (offsets, {}))
-        kept.update({tp: (offset, self._origin(tp, committed)) for tp, offset in positions.items()})
+        for tp, position in positions.items():
+            kept[tp] = _Deferred(position, self._origin(tp, committed), engine_of(consumer).poller)
 
     def discard(self, group_id: str) -> None:
         """Drop the positions of a group whose offsets the application has reset or deleted."""
@@ -60,11 +70,16 @@ class DeferredCommits:
                 message = "group %r will receive the last records of a garbage-collected consumer again: %s"
                 Logger("streamlog.consumer").log(WARNING, message, group_id, error)
 
-    def _commit_group(self, offsets: GroupOffsets, kept: dict[TopicPartition, tuple[int, _Origin]]) -> None:
+    def _commit_group(self, offsets: GroupOffsets, kept: dict[TopicPartition, _Deferred]) -> None:
         committed = offsets.committed()
-        valid = {tp: offset for tp, (offset, origin) in kept.items() if origin == self._origin(tp, committed)}
+        valid = {
+            tp: position
+            for tp, (position, origin, poller) in kept.items()
+            if origin == self._origin(tp, committed)
+            and (poller is None or poller.has_finished(is_explicit=False))
+        }
         if valid:
-            offsets.store(valid)
+            offsets.store_positions(valid)
 
     def _origin(self, tp: TopicPartition, committed: dict[TopicPartition, int]) -> _Origin:
         topic = self._backend.topics.get(tp.topic)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from streamlog.client.cluster.options import topic_overrides
 
 if TYPE_CHECKING:
+    from streamlog.client.active_runs import ActiveRuns
     from streamlog.client.admin import Admin
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.cluster import Cluster
@@ -76,6 +77,11 @@ def producers_of(cluster: Cluster) -> list[Producer]:
 def consumers_of(cluster: Cluster) -> list[Consumer]:
     """Return the open consumers of all `Cluster` objects that share this cluster."""
     return [consumer for handle in list(cluster._opened.handles) for consumer in list(handle._consumers)]
+
+
+def runs_of(cluster: Cluster) -> ActiveRuns:
+    """Return the runs that closing the cluster stops."""
+    return cluster._consumers.runs
 
 
 def abandon(cluster: Cluster, producer: Producer) -> None:

@@ -152,17 +152,16 @@ class AssignedPartition:
         """Whether any delivered records are not covered by a commit."""
         return UNKNOWN_OFFSET != self.uncommitted_from < self.position
 
-    def read_epoch(self) -> int:
-        """Return the leader epoch of the record before the position, or UNDEFINED if it is unknown."""
-        is_known = 0 < self.position <= self.epochs_end
-        return self.epochs.epoch_of(self.position - 1) if is_known else UNDEFINED
+    def epoch_before(self, offset: int) -> int:
+        """Return the leader epoch of the record before an offset, or UNDEFINED if it is unknown."""
+        return self.epochs.epoch_of(offset - 1) if 0 < offset <= self.epochs_end else UNDEFINED
 
     def divergence_offset(self, partition: Partition) -> int | None:
         """Return the offset at which a new leader's log diverges from the records read so far, or None.
 
         Logs can diverge after an unclean election. Source: KIP-320, OffsetsForLeaderEpoch.
         """
-        epoch = self.read_epoch()
+        epoch = self.epoch_before(self.position)
         view = partition.view
         if epoch == UNDEFINED or view is None:
             return None

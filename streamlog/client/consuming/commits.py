@@ -7,13 +7,15 @@ Invariants:
  1. A committed offset never exceeds the position, so an undelivered record is never committed.
  2. A commit carries the member ID and generation, and the coordinator rejects commits from stale members.
  3. An unchanged position is not committed again, except to keep the committed offset from expiring.
+ 4. A commit carries the leader epoch of the record before its offset, by which the next member detects that an
+    unclean election has truncated the log (KIP-320).
 
 Source: Kafka ConsumerCoordinator (maybeAutoCommitOffsetsAsync, commitOffsetsSync).
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
@@ -30,7 +32,7 @@ from streamlog.errors import (
     UnknownMemberIdError,
     UnknownTopicOrPartitionError,
 )
-from streamlog.record import OffsetAndMetadata, TopicPartition
+from streamlog.record import NO_LEADER_EPOCH, OffsetAndMetadata, TopicPartition
 from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
@@ -76,6 +78,10 @@ class Commits:
         self._forfeited: list[TopicPartition] = []
         # The latch that a commit waits on during a rebalance. Created on first use.
         self.waiter: Waiter | None = None
+        self.finished_offsets: Callable[[], Mapping[TopicPartition, int]] | None = None
+        """While a run handles a poll, returns the offsets after the records that it has finished."""
+        self.barred_thread: int | None = None
+        """A thread that closes the consumer while records are unfinished. Its listener cannot commit the positions."""
 
     # -- auto-commit ---------------------------------------------------------------------------------------
 
@@ -151,6 +157,15 @@ class Commits:
             if force or isinstance(error, UnknownMemberIdError):  # a removed member cannot commit later
                 _log_lost_commit(self._config.group_id, error)
 
+    def commit_finished(self) -> None:
+        """Commit for a run whose consumer is closed while the handler is busy."""
+        finished_offsets = self.finished_offsets
+        if finished_offsets is not None and (offsets := self.checked(finished_offsets())):
+            try:
+                self._store_last(offsets, self._config.default_api_timeout_ms, LAST_COMMIT_MS)
+            except StreamlogError as error:
+                _log_lost_commit(self._config.group_id, error)
+
     @property
     def has_moved(self) -> bool:
         """Whether an explicit commit of the positions would store anything."""
@@ -168,9 +183,9 @@ class Commits:
             if assigned.committed_position == UNKNOWN_OFFSET != assigned.position
         }
 
-    def pending_auto_commit(self) -> dict[TopicPartition, int]:
+    def pending_auto_commit(self) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return the offsets that an auto-commit would store now."""
-        return {tp: position.offset for tp, position in self._positions().items()} if self._automatic else {}
+        return self._positions() if self._automatic else {}
 
     def before_revocation(self) -> None:
         """Commit before partitions are revoked: a pending explicit commit if any, otherwise auto-commit."""
@@ -208,7 +223,7 @@ class Commits:
             if position == assigned.committed_position or position == UNKNOWN_OFFSET:
                 continue
             if not skips_start or not position == assigned.reset_position == 0:
-                found[tp] = OffsetAndMetadata(position, leader_epoch=assigned.read_epoch())
+                found[tp] = OffsetAndMetadata(position, leader_epoch=assigned.epoch_before(position))
         return found | self._unnamed_topics(found) if skips_start else found
 
     def _unnamed_topics(self, moved: Collection[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
@@ -221,6 +236,16 @@ class Commits:
         return {tp: OffsetAndMetadata(0) for tp in starts if named and tp.topic not in named}
 
     # -- explicit commits ----------------------------------------------------------------------------------
+
+    def checked(self, offsets: Mapping[TopicPartition, Any]) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Validate explicit offsets, and add the leader epochs that they lack."""
+        checked = checked_offsets(offsets)
+        for tp, given in checked.items():
+            if given.leader_epoch == NO_LEADER_EPOCH and (assigned := self._assigned.get(tp)) is not None:
+                checked[tp] = OffsetAndMetadata(
+                    given.offset, given.metadata, assigned.epoch_before(given.offset)
+                )
+        return checked
 
     def commit(self, offsets: Mapping[TopicPartition, Any] | None, timeout_ms: int) -> None:
         """Implement `Consumer.commit`, completing any rebalance that blocks the commit."""
@@ -236,8 +261,8 @@ class Commits:
         membership = engine.membership
         if membership is None:
             self._renew()
-        wanted = self._positions(True) if offsets is None else checked_offsets(offsets)
-        if not wanted:
+        wanted = self._positions(True) if offsets is None else self.checked(offsets)
+        if not wanted or (offsets is None and self.barred_thread == engine.runtime.caller()):
             return
         deadline_ms, left_ms = self._clock.monotonic_ms() + timeout_ms, timeout_ms
         reassigned: list[TopicPartition] = []
@@ -378,7 +403,7 @@ class Commits:
 
     def offset_commit(self, offsets: Offsets) -> Any:
         """Return the offsets and group metadata in the form that a transaction commits."""
-        return self._engine.backend.offset_commit(offsets)
+        return self._engine.backend.offset_commit(self.checked(offsets))
 
     def enter_transaction(self) -> None:
         """Start tracking seeks so that an abort can undo them."""

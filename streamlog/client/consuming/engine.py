@@ -17,6 +17,7 @@ Invariants:
     and leaves `in_step` set. Later calls then raise an error, and closing does not commit, because the
     positions may have passed records that were never delivered. Waiting for records and running a rebalance
     listener are not part of a step.
+ 5. Closing does not commit records that another thread or task may still be processing (`runtime.pollers`).
 
 Sources: Kafka ClassicKafkaConsumer, KIP-62.
 """
@@ -45,6 +46,7 @@ from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import forks
 from streamlog.runtime.forks import is_current
+from streamlog.runtime.pollers import Poller, current_poller
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
@@ -125,6 +127,9 @@ class ConsumerEngine:
         """Whether the application's handle was garbage-collected."""
         self.is_drained = False
         """Whether the last poll found no records, so the application has processed all earlier ones."""
+        self.poller: Poller | None = None
+        """The caller that has the records of the last poll, if there were any and the consumer has a group."""
+        self._find_poller: Callable[[], Poller | None] = current_poller if config.group_id else lambda: None
         self.lifeline: Lifeline | None = None
         """Holds the application's listeners once it calls `close`, in case closing is postponed."""
         self._closer: int | None = None
@@ -209,6 +214,7 @@ class ConsumerEngine:
         self.traffic.last_poll_ms = now_ms
         self.deadline_ms = deadline_ms = now_ms + timeout_ms
         self.is_waiting = self.is_drained = False
+        self.poller = None
         try:
             while True:
                 self._poll_coordinator(now_ms)
@@ -217,6 +223,7 @@ class ConsumerEngine:
                 )
                 self.is_drained = not polled
                 if polled or self.at_end:
+                    self.poller = self._find_poller() if polled else None
                     return polled
                 self._check_has_source()
                 now_ms = self.clock.monotonic_ms()
@@ -308,12 +315,14 @@ class ConsumerEngine:
     def _next_partition(self) -> AssignedPartition | None:
         """Wait for a partition with decoded records and return it, or None at the end. Runs as a step."""
         self.is_waiting = self.is_drained = False
+        self.poller = None
         try:
             while True:
                 self._poll_coordinator(self.clock.monotonic_ms())
                 assigned = self.next_filled() or self.backend.fetch(None, True)
                 self.is_drained = assigned is None
                 if assigned is not None or self.at_end:
+                    self.poller = None if assigned is None else self._find_poller()
                     return assigned
                 self._check_has_source()
                 self._wait(self.commits.due_in_ms())
@@ -458,7 +467,7 @@ class ConsumerEngine:
                 self._rewind(
                     assigned, items[0].offset if isinstance(items[0], Record) else items[0].offsets[0]
                 )
-        self.is_waiting = True
+        self.is_waiting, self.poller = True, None
 
     def _rewind(self, assigned: AssignedPartition, offset: int) -> None:
         """Seek back to records that cannot be returned to the buffer, so that they are fetched again."""
@@ -498,14 +507,17 @@ class ConsumerEngine:
         if self.membership is not None:
             self.membership.wake_with(waiter)
         self.commits.waiter = for_commits
+        self._find_poller = Poller  # the task replaces it when it receives the records
 
     # -- closing ---------------------------------------------------------------------------------------------
 
-    def close(self, *, exit_exception: BaseException | None = None, commit: bool = True) -> None:
+    def close(
+        self, *, exit_exception: BaseException | None = None, commit: bool = True, is_explicit: bool = True
+    ) -> None:
         """Implement `Consumer.close`.
 
         `exit_exception` is the exception that ended the `with` block, which determines whether offsets are
-        committed.
+        committed. `is_explicit` is False if the consumer is closed together with its cluster.
         """
         if self.cluster.is_foreign:
             self.is_closed = True  # a forked child's copy; the parent remains the group member
@@ -516,7 +528,8 @@ class ConsumerEngine:
         if self.in_step and self.caller == caller:
             self._is_close_deferred = True  # a signal handler interrupted a step; close when that step ends
             return
-        if self.backend.after_own_turn(partial(self.close, exit_exception=exit_exception, commit=commit)):
+        again = partial(self.close, exit_exception=exit_exception, commit=commit, is_explicit=is_explicit)
+        if self.backend.after_own_turn(again):
             return  # a signal handler interrupted a commit; close after it
         while self._closer not in (None, caller) and not self.is_closed:
             waiter.wait(CLOSE_POLL_MS)  # another thread is closing the consumer
@@ -529,7 +542,9 @@ class ConsumerEngine:
                     break  # otherwise wait for the other thread's poll to end with ClosedError
                 self.backend.wake()
                 waiter.wait(CLOSE_POLL_MS)
-            self._end(commit and not self.in_step and self._may_commit_after(exit_exception))
+            is_finished = self.poller is None or self.poller.has_finished(is_explicit=is_explicit)
+            self.commits.barred_thread = None if is_finished else caller
+            self._end(commit and is_finished and not self.in_step and self._may_commit_after(exit_exception))
         finally:
             self._closer = None
 
@@ -541,6 +556,7 @@ class ConsumerEngine:
         try:
             if commits:
                 self.commits.maybe_auto_commit(force=True, leaving=True)
+            self.commits.commit_finished()
             self._warn_of_unread(is_closing=True)
         finally:
             try:

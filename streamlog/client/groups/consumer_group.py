@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from re import Pattern
 from typing import TYPE_CHECKING, Any, Final, Generic
 from weakref import WeakKeyDictionary
@@ -36,6 +36,7 @@ from streamlog.record import K_co, OffsetAndMetadata, Record, TopicPartition, V_
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
 
+    from streamlog.client.active_runs import ActiveRuns
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.letters import DeadLetters
     from streamlog.client.groups.handling import GroupRun
@@ -69,7 +70,10 @@ class GroupMember(msgspec.Struct, frozen=True):
 class HandlerGroup:
     """The base of the groups that can run a handler."""
 
-    def __init__(self, backend: Backend, group_id: str) -> None:
+    def __init__(
+        self, backend: Backend, group_id: str, cluster_runs: Callable[[], ActiveRuns] | None
+    ) -> None:
+        self._cluster_runs = cluster_runs
         self.group_id = group_id
         self._backend = backend
         self._runs = _runs.setdefault(backend, {}).setdefault((type(self), group_id), {})
@@ -134,8 +138,9 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         on_reset: Callable[[str], None] = lambda group_id: None,
         open_outputs: Callable[[str, list[str], str | None, str | None], DeadLetters | None] | None = None,
         on_delete: Callable[[], bool] = lambda: False,
+        cluster_runs: Callable[[], ActiveRuns] | None = None,
     ) -> None:
-        super().__init__(backend, group_id)
+        super().__init__(backend, group_id, cluster_runs)
         self._on_delete = on_delete
         self._open_outputs = open_outputs
         self._on_reset = on_reset
@@ -467,11 +472,14 @@ def execute_run(group: ConsumerGroup, run: GroupRun) -> Report:
 
 @contextmanager
 def stoppable(run: Run) -> Iterator[None]:
-    """Let `stop` end a run, through any handle of its group, and keep its report."""
+    """Let its cluster's `close` end a run, as well as `stop` on any handle of its group. Keep its report."""
     run.group._recorder = run.recorder
     run.group._runs[run] = None
+    cluster_runs = run.group._cluster_runs
     try:
-        yield
+        with nullcontext() if cluster_runs is None else cluster_runs().including(run):
+            yield
+        run.check_not_interrupted()
     finally:
         run.group._runs.pop(run, None)
         run.recorder.close()

@@ -12,7 +12,7 @@ from streamlog.client.listings import describe_listed
 from streamlog.core.group import group_events as events
 from streamlog.core.group.lag import partition_lag, partitions_read
 from streamlog.errors import ConfigError
-from streamlog.record import OffsetAndMetadata, TopicPartition
+from streamlog.record import NO_LEADER_EPOCH, OffsetAndMetadata, TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
@@ -94,7 +94,15 @@ class GroupOffsets:
 
     def store(self, offsets: Offsets, metadata: str = "") -> None:
         """Commit offsets for the group, which must have no live members."""
-        positions = {tp: OffsetAndMetadata(offset, metadata) for tp, offset in offsets.items()}
+        positions = {}
+        for tp, offset in offsets.items():
+            epochs = getattr(self._backend.partition(*tp), "epochs", None)  # Apache Kafka's are not known
+            epoch = epochs.epoch_of(offset - 1) if epochs is not None and offset else NO_LEADER_EPOCH
+            positions[tp] = OffsetAndMetadata(offset, metadata, epoch)
+        self.store_positions(positions)
+
+    def store_positions(self, positions: dict[TopicPartition, OffsetAndMetadata]) -> None:
+        """Like `store`, for offsets that have their leader epochs."""
         event = events.OffsetCommit(token=0, offsets=positions)
         reply: events.OffsetCommitReply = self._backend.call_group(self._group_id, event)
         for error in reply.errors.values():

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
 
+from streamlog.client.active_runs import ActiveRun
 from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.groups.error_policy import unless_deliberate
 from streamlog.client.groups.pacing import Pacing
@@ -74,7 +75,7 @@ current_worker: Final[ContextVar[RecordSource | None]] = ContextVar("streamlog.c
 """The worker that is running in this context, for dead letters that an `on_error` function writes."""
 
 
-class Run:
+class Run(ActiveRun):
     """The state that the workers of one call of `run` or `process` share."""
 
     has_output = False
@@ -106,19 +107,22 @@ class Run:
         )
         self.workers, self.metrics = workers, group._backend.metrics
         self.letters: DeadLetters | None = None
-        self.is_stopping = self.is_cancelled = False
+        super().__init__(f"group {group_id!r}")
         self.recorder = HandlerRecorder(group_id, clock, self.has_output)
-        self.log = LimitedLog("streamlog.consumer", f"group {group_id!r}", clock)
+        self.log = LimitedLog("streamlog.consumer", self.title, clock)
 
     def stop(self) -> None:
         """Make the workers finish their current records, commit and end. Any thread may call this."""
         self.is_stopping = True
 
+    def ask_to_stop(self) -> None:
+        self.stop()
+
     async def give_up(
         self, record: Record, error: Exception, awaited: tuple[type[Awaitable[Any]], ...]
     ) -> Exception | None:
         """Apply `on_error` to a record that has no retries left. Return the error that ends the run, if any."""
-        if self.policy.stops(error):
+        if self.is_cancelled or self.policy.stops(error):
             return with_origin(error, [record])
         if callable(on_error := self.policy.on_error):
             try:
@@ -233,15 +237,25 @@ class GroupWorker:
             if not is_last:
                 await self._rewind(rest)
         finally:
-            latest = {(record.topic, record.partition): record for record in handled.records}
-            offsets = {TopicPartition(*place): record.offset + 1 for place, record in latest.items()}
-            if offsets and await self._commit(self._starts(rest) | offsets, len(handled.records)):
+            offsets = self._offsets_after(handled.records, rest)
+            if offsets and await self._commit(offsets, len(handled.records)):
                 self._report(handled)
         if self._must_repeat:
             return handled.failure or self._poll_interval_error()
         if not is_last and engine_of(self.consumer).commits.has_moved:
             await self._commit(None, 0)  # past transaction markers and deleted records, so the lag reaches 0
         return handled.failure
+
+    def _offsets_after(self, finished: list[Record], rest: list[Record]) -> dict[TopicPartition, int]:
+        """Return the offsets to commit for the finished records of a poll."""
+        latest = {(record.topic, record.partition): record for record in finished}
+        offsets = {TopicPartition(*place): record.offset + 1 for place, record in latest.items()}
+        return self._starts(rest) | offsets if offsets else {}
+
+    def _offsets_so_far(self, records: list[Record], times_ns: list[int]) -> dict[TopicPartition, int]:
+        """Return the same in the middle of a poll, to the thread that closes the consumer."""
+        done = len(times_ns) - 1
+        return self._offsets_after(records[:done], records[done:])
 
     def _starts(self, rest: list[Record]) -> dict[TopicPartition, int]:
         """Return where the group starts in partitions without a commit, so that earlier records are not missed."""
@@ -324,6 +338,9 @@ class GroupWorker:
         self._copies = {}
         failure: BaseException | None = None
         times_ns = [self._run.clock.monotonic_ns()]
+        commits = engine_of(self.consumer).commits
+        if not self._run.has_output:  # otherwise a record is finished only once its output is written
+            commits.finished_offsets = partial(self._offsets_so_far, records, times_ns)
         try:
             await self._handle_each(records, times_ns)
         except PollEnded:
@@ -332,6 +349,7 @@ class GroupWorker:
             failure = failed.error
         except BaseException as error:  # SystemExit or a cancellation, to which `on_error` does not apply
             failure = error
+        commits.finished_offsets = None
         ended_us, done = self._now_us(), len(times_ns) - 1
         if records and self.is_paced:
             pacing.observe(done, ended_us - started_us)

@@ -17,6 +17,7 @@ from streamlog.client.cluster.internals import (
     before_closing,
     check_open,
     is_remote,
+    runs_of,
     runtime_of,
 )
 from streamlog.client.cluster.letters import make_topic
@@ -104,7 +105,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             reject_argument("topics", topics, "one or more topic names; share groups do not support patterns")
         if config is not None and not isinstance(config, Mapping):
             raise ShareGroupConfig.not_a_mapping_error(config)
-        super().__init__(backend_of(cluster), group_id)
+        super().__init__(backend_of(cluster), group_id, partial(runs_of, cluster))
         self._cluster, self._topics = cluster, names and tuple(dict.fromkeys(names))
         self._changes: dict[str, str | None] = {}
         self._is_declared = False

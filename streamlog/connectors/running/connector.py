@@ -20,7 +20,8 @@ from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.client.active_runs import ActiveRun
+from streamlog.client.cluster.internals import backend_of, runs_of, runtime_of
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.connectors.running.refusals import Refusals
 from streamlog.errors import ConnectorError, IllegalStateError, InvalidProducerEpochError, ProducerFencedError
@@ -55,7 +56,7 @@ def has_assignment(consumer: Consumer) -> bool:
     return membership is not None and membership.is_settled
 
 
-class Connector:
+class Connector(ActiveRun):
     """The base class of connectors. Sources and sinks implement `_work`, which runs in their thread."""
 
     kind: str
@@ -63,6 +64,7 @@ class Connector:
     def __init__(
         self, cluster: Cluster, name: str, options: Options, subject: Any, topics: list[str]
     ) -> None:
+        super().__init__(f"connector {name!r}")
         self.name = name
         self.topics = topics
         self.subject = subject
@@ -163,8 +165,10 @@ class Connector:
     def _live(self) -> None:
         IS_STOPPING.set(lambda: self.is_stopping)
         try:
-            if self.state != STANDBY or self._stand_by():
-                self._work_with_retries()
+            with runs_of(self.cluster).including(self):
+                if self.state != STANDBY or self._stand_by():
+                    self._work_with_retries()
+            self.check_not_interrupted()
             self.state = STOPPED if self.is_stopping else PAUSED if self.is_paused else FINISHED
         except BaseException as error:
             self._fail(error)

@@ -186,6 +186,9 @@ class SinkPositions:
         for tp in partitions:
             place, commit = self._place(tp), commits.get(tp)
             state, offset = self._recovery(tp, commit, marks.get(tp), firsts[tp], ends[tp])
+            # The consumer starts before the commit if an unclean election has truncated the log since.
+            if commit is not None and (start := consumer.position(tp)) < min(commit.offset, offset):
+                state, offset = Recovery.REWOUND if state is Recovery.INTACT else state, start
             self._unmarked.pop(tp, None)
             if state is Recovery.RESET:
                 resets[tp] = offset

@@ -139,6 +139,8 @@ class Engine:
         self.retries = Retries(program, self.clock)
         self.wall_ms = self.clock.wall_ms
         self.stopping = self.is_running = False
+        self.is_end_expected = until is None
+        """Whether to warn if a run with `stop_at_end` is interrupted. A rebuild reports that itself."""
         self.batches_sent = self.batches_applied = 0
         self._seen_offsets: dict[TopicPartition, int] = {}
         self._seen_ms = self.clock.monotonic_ms()
@@ -380,6 +382,12 @@ class Engine:
         return now_ms - self._seen_ms > self.program.options.session_timeout_ms or all(
             stored.get(tp, firsts.get(tp, 0)) >= ends[tp] for tp in others
         )
+
+    def lag(self, ends: dict[TopicPartition, int]) -> int:
+        """Return the number of offsets that the application has not committed, up to `ends` and in repartitions."""
+        ends = {**self._reader.end_offsets(all_partitions(self.cluster, self._timing.moves)), **ends}
+        firsts, committed = self._consumer.beginning_offsets(ends), self._reader.committed(ends)
+        return sum(max(0, end - max(firsts[tp], committed[tp][0])) for tp, end in ends.items())
 
     def commit_positions(self) -> None:
         """Commit the offsets after the last batch, so that trailing transaction markers leave no lag."""

@@ -6,6 +6,9 @@ import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
+from streamlog import pitfalls
+from streamlog.client.active_runs import ActiveRun
+from streamlog.client.cluster.internals import runs_of
 from streamlog.client.producing.failures import rejection_of
 from streamlog.errors import (
     CommitFailedError,
@@ -14,6 +17,7 @@ from streamlog.errors import (
     StreamlogError,
     TransactionAbortableError,
 )
+from streamlog.errors.wording import plural
 from streamlog.runtime.signals import stopped_by_signals
 from streamlog.streams.running.engine import POLL_SECONDS, Engine
 from streamlog.streams.running.run_state import close_engine, open_engine
@@ -51,28 +55,56 @@ def run(program: Program, stop_at_end: bool) -> None:
     if engine.is_running:
         raise already_running(program)
     engine.is_running = True
-    try:
-        with stopped_by_signals(engine):
-            ends = None
-            if stop_at_end:
-                ends = engine.ends()
-                engine.expect_no_more_input()
-            timeout = 0.0 if stop_at_end else POLL_SECONDS
-            while not engine.stopping:
-                if step(engine, timeout):
-                    continue
-                if ends and engine.is_caught_up(ends):
-                    # The others' last commits can advance a watermark here, which takes another batch.
-                    # That step can also receive partitions, whose records have not been fetched yet.
-                    is_idle = engine.are_others_caught_up(ends) and not step(engine, timeout)
-                    if is_idle and engine.is_caught_up(ends):
-                        break
-                    engine.pause(PAUSE_MS)
-                elif ends and not engine.assignment:
-                    engine.pause(JOIN_PAUSE_MS)
-            engine.commit_positions()
-    finally:
-        close_engine(program)
+    active = _EngineRun(engine)
+    with runs_of(engine.cluster).including(active):
+        try:
+            with stopped_by_signals(engine):
+                _run_to_end(engine) if stop_at_end else _run_until_stopped(engine)
+        finally:
+            close_engine(program)
+    active.check_not_interrupted()
+
+
+def _run_until_stopped(engine: Engine) -> None:
+    while not engine.stopping:
+        step(engine, POLL_SECONDS)
+    engine.commit_positions()
+
+
+def _run_to_end(engine: Engine) -> None:
+    ends, program = engine.ends(), engine.program
+    engine.expect_no_more_input()
+    while not engine.stopping:
+        if step(engine, 0.0):
+            continue
+        if ends and engine.is_caught_up(ends):
+            # The others' last commits can advance a watermark here, which takes another batch.
+            # That step can also receive partitions, whose records have not been fetched yet.
+            is_idle = engine.are_others_caught_up(ends) and not step(engine, 0.0)
+            if is_idle and engine.is_caught_up(ends):
+                break
+            engine.pause(PAUSE_MS)
+        elif ends and not engine.assignment:
+            engine.pause(JOIN_PAUSE_MS)
+    engine.commit_positions()
+    lag = engine.lag(ends) if engine.stopping else 0
+    if program.run.profile is not None:
+        program.run.profile.set_reached_end(not lag)
+    if lag and engine.is_end_expected:
+        message = f"it was stopped before the end of its input, with a lag of {plural(lag, 'record')}"
+        pitfalls.warn("run-interrupted", program.subject, message, count=lag)
+
+
+class _EngineRun(ActiveRun):
+    """Lets the cluster stop an engine."""
+
+    def __init__(self, engine: Engine) -> None:
+        super().__init__(engine.program.subject)
+        self._engine = engine
+
+    def ask_to_stop(self) -> None:
+        self.is_stopping, self.is_interrupted = True, not self._engine.stopping
+        self._engine.stop()
 
 
 def release_results(engine: Engine) -> None:
@@ -101,7 +133,7 @@ class ThreadedRun:
 
     def stop(self) -> None:
         self._is_stopped = True
-        self._program.run.stop()
+        self._program.run.stop(is_deliberate=False)
 
 
 def _check_no_loop(program: Program) -> None:

@@ -177,6 +177,10 @@ class Profile:
         """End the run. The measurements no longer change."""
         self._source = self.measurements()
 
+    def set_reached_end(self, reached_end: bool) -> None:
+        """Record whether a run with `stop_at_end` has processed all of its input."""
+        self._recorder.measured.reached_end = reached_end
+
     def add_missed(self, count: int) -> None:
         """Record input records that were deleted before they were read."""
         self._recorder.add_missed(count)

@@ -52,9 +52,10 @@ class RunState(Struct):
         if (engine := self.engine) is not None:
             engine.wake()
 
-    def stop(self) -> None:
+    def stop(self, *, is_deliberate: bool = True) -> None:
         """Stop the run after it has committed its current batch. Any thread may call this."""
         if (engine := self.engine) is not None:
+            engine.is_end_expected &= not is_deliberate
             engine.stop()
 
 

@@ -37,7 +37,17 @@ def sale(n):
     at = datetime(2026, 1, 1, 12 + n // 2, 30, 0, n % 2 * 500, EAST)
     paid = [None, at, datetime(2026, 2, 1, n)][n % 3]
     cost = Decimal("9.50") * (n + 1) ** 2
-    return Sale(n, "xy"[n // 2 % 2], cost, date(2026, 1, n + 1), at, at.timetz(), b"\xff%c" % n, [Line(cost, at)], paid)
+    return Sale(
+        n,
+        "xy"[n // 2 % 2],
+        cost,
+        date(2026, 1, n + 1),
+        at,
+        at.timetz(),
+        b"\xff%c" % n,
+        [Line(cost, at)],
+        paid,
+    )
 
 
 COLUMNS = (
@@ -106,6 +116,8 @@ def test_result_equals_that_of_the_pull_query_after_a_restart(tmp_path, form, so
 
 def test_zone_does_not_select_one_of_two_ambiguous_local_times():
     with streamlog.open(":memory:") as cluster:
-        cluster.declare_topic("t", value=Line, partitions=2).write(Line(Decimal(1), datetime(2026, 10, 25, 4, 30, tzinfo=EAST)))
+        cluster.declare_topic("t", value=Line, partitions=2).write(
+            Line(Decimal(1), datetime(2026, 10, 25, 4, 30, tzinfo=EAST))
+        )
         cluster.sql("CREATE STREAM s AS SELECT CONVERT_TZ(due, 'Europe/Oslo', 'UTC') AS due FROM t")
         assert cluster.sql("SELECT due FROM s")[0].due == datetime(2026, 10, 25, 0, 30)

@@ -1,0 +1,144 @@
+"""The thread, task or executor job that has polled records, and whether it has finished with them.
+
+A consumer cannot see when a record is finished. Its next poll implies that, and so do the endings in
+`Poller.has_finished`. In any other case, closing the consumer must not commit.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from contextvars import ContextVar
+from enum import Enum, auto
+from typing import Any, Final
+
+from streamlog.runtime import is_main_thread
+
+_OTHER_EXECUTORS: Final = ("anyio.", "trio.", "twisted.", "multiprocessing.pool")
+"""The end of their jobs cannot be observed, unless a job is nothing but the poll."""
+_RECORD_MODULES: Final = ("streamlog.record", "streamlog.columns")
+
+
+class State(Enum):
+    """How far a poller has got."""
+
+    RUNNING = auto()
+    RETURNED = auto()
+    PASSED_ON = auto()
+    """It has returned the records to whatever started it, as in `asyncio.to_thread(consumer.poll)`."""
+    FAILED = auto()
+
+
+class Poller:
+    """A caller of `poll`. This base class stands for one whose end is not observed."""
+
+    def __init__(self, state: State = State.RUNNING) -> None:
+        self.state = state
+        self.source: Any = None
+        """The thread, task or future."""
+        self.polls = 0
+
+    def has_finished(self, *, is_explicit: bool) -> bool:
+        """Return whether a close by the caller may commit. `is_explicit` is False if it closes the whole cluster."""
+        self._update()
+        if self.state is State.RUNNING:
+            # The context also reaches a helper that the poller has started since its last poll, as with
+            # `asyncio.gather(first.close(), second.close())`.
+            return _last_poll.get() == (self, self.polls) or self.source is threading.current_thread()
+        return self.state is State.RETURNED or (is_explicit and self.state is State.PASSED_ON)
+
+    def _update(self) -> None:
+        """Change the state if the source has ended."""
+
+
+class _ThreadPoller(Poller):
+    def __init__(self, thread: Any) -> None:
+        super().__init__()
+        # A thread does not keep its exception, and `threading.excepthook` belongs to the program.
+        self.source, self._report_error = thread, getattr(thread, "_invoke_excepthook", None)
+        vars(thread)["_invoke_excepthook"] = self._on_error
+
+    def _on_error(self, thread: threading.Thread) -> None:
+        self.state = State.FAILED
+        if self._report_error is not None:
+            self._report_error(thread)
+
+    def _update(self) -> None:
+        # The errors of a thread that `threading` has not started, such as a greenlet, are never reported.
+        is_observed = self._report_error is not None and type(self.source).__name__ != "_DummyThread"
+        if is_observed and self.source not in threading.enumerate() and self.state is State.RUNNING:
+            self.state = State.RETURNED
+
+
+class _FuturePoller(Poller):
+    def __init__(self, future: Any) -> None:
+        super().__init__()
+        self.source = future
+        future.add_done_callback(self._update)  # so that a traceback does not keep the consumer alive
+
+    def _update(self, _: object = None) -> None:
+        future = self.source
+        if future is None or not future.done():
+            return
+        is_cancelled = future.cancelled() or (hasattr(future, "cancelling") and future.cancelling())
+        # Calling `exception()` would keep asyncio from logging an error that the program never retrieves.
+        if is_cancelled or getattr(future, "_exception", True) is not None:
+            self.state = State.FAILED
+        else:
+            result = future.result()
+            first = result[0] if isinstance(result, (list, tuple)) and result else result
+            # An executor's job may also have converted the records.
+            is_job_result = (
+                result is not None and not hasattr(future, "get_coro") and not isinstance(result, int)
+            )
+            is_passed_on = is_job_result or type(first).__module__ in _RECORD_MODULES
+            self.state = State.PASSED_ON if is_passed_on else State.RETURNED
+        self.source = None
+
+
+_last_poll: Final[ContextVar[tuple[Poller, int] | None]] = ContextVar("streamlog.last_poll", default=None)
+_this_thread: Final = threading.local()
+
+
+def current_poller() -> Poller:
+    """Note that the caller has polled records, and return its poller."""
+    asyncio = sys.modules.get("asyncio")
+    loop = getattr(asyncio, "_get_running_loop", lambda: None)()
+    if asyncio and loop and (task := asyncio.current_task(loop)) is not None:
+        poller = _poller_of(task)
+    else:
+        poller = getattr(_this_thread, "poller", None) or _poller_in_thread()
+    poller.polls += 1
+    _last_poll.set((poller, poller.polls))
+    return poller
+
+
+def note_thread_end(*, has_returned: bool) -> None:
+    """Record how the current thread's function has ended, for a thread that catches its errors."""
+    if (poller := getattr(_this_thread, "poller", None)) is not None:
+        poller.state = State.RETURNED if has_returned else State.FAILED
+
+
+def _poller_of(future: Any) -> Poller:
+    last = _last_poll.get()
+    return last[0] if last is not None and last[0].source is future else _FuturePoller(future)
+
+
+def _poller_in_thread() -> Poller:
+    """Return the poller for the executor's job that this thread runs, or else for the whole thread.
+
+    An executor's thread outlives its jobs, and only its stack shows which one it is running.
+    """
+    frame, is_direct = sys._getframe().f_back, True
+    while frame is not None:
+        module, function = frame.f_globals.get("__name__", ""), frame.f_code.co_name
+        if module == "concurrent.futures.thread" and hasattr(frame.f_locals.get("self"), "future"):
+            return _poller_of(frame.f_locals["self"].future)
+        if module.startswith(_OTHER_EXECUTORS) and not is_main_thread():
+            poller = Poller(State.PASSED_ON if is_direct else State.RUNNING)
+            poller.source = threading.current_thread()
+            return poller
+        is_direct &= module.startswith("streamlog.") or function == "<lambda>"
+        frame = frame.f_back
+    poller = _this_thread.poller = _ThreadPoller(threading.current_thread())
+    return poller
