@@ -23,15 +23,16 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
+from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from streamlog.client.cluster.arrow_csv import CsvColumns
-from streamlog.client.cluster.arrow_declared import DeclaredColumn
+from streamlog.client.cluster.arrow_declared import DeclaredColumn, with_converted_imports
 from streamlog.client.cluster.arrow_shapes import applied
-from streamlog.client.cluster.descriptions import description_of
+from streamlog.client.cluster.descriptions import description_of, descriptions_of
 from streamlog.client.cluster.latest import LatestRecords, at_offsets
 from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.cluster.staleness import check_topics, reject_recreated_topics, topic_ids
@@ -43,6 +44,7 @@ from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import invalid_argument
 from streamlog.files.arrow_columns import validate_json
 from streamlog.files.change_headers import is_truncation, warn_of_truncation
+from streamlog.files.imported_rows import ImportedRows
 from streamlog.files.typed_columns import BatchTypes
 from streamlog.record import Headers, TopicPartition
 from streamlog.values.described_values import decoder_of
@@ -97,8 +99,12 @@ class TopicView:
                 )
         self._value, self._key = value, key
         self._declared: dict[str, DeclaredColumn] = {}
+        self._imported: ImportedRows | None = None
         if cluster is not None and formats is not None:
             self._declare(formats, description_of(cluster, name) or Description())
+            if (column := self._declared.get("value")) and column.is_typed:
+                has_import = cache(lambda: any(writer.location for writer in descriptions_of(cluster, name)))
+                self._imported = ImportedRows(name, encoding_of(formats.value), column.check, has_import)
         self._make_consumer = make_consumer
         self._cluster, self._topic_ids = cluster, topic_ids(cluster, [name]) if cluster is not None else {}
         self._latest, self._partitions = latest, count
@@ -194,6 +200,8 @@ class TopicView:
             return
         with self._make_consumer() as consumer:
             for part in self._read(consumer):
+                if self._imported is not None:
+                    part = with_converted_imports(part, self._imported)
                 yield part if newest is None else _only(part, newest)
 
     def _read(self, consumer: Consumer) -> Iterator[Columns]:

@@ -13,6 +13,9 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from streamlog.client.cluster.arrow_shapes import applied, arrow_type, with_json_text
+from streamlog.columns import Columns
+from streamlog.files.column_types import types_of
+from streamlog.files.imported_rows import ImportedRows
 from streamlog.values.described_values import UNDECODABLE, decoder_of
 from streamlog.values.descriptions import Encoding
 from streamlog.values.json_classes import check_json
@@ -46,6 +49,11 @@ class DeclaredColumn:
             for data in column if len(column) > 1 else ():  # so that `array` reports the right record
                 self.observe([data])
 
+    def check(self, data: bytes) -> None:
+        """Raise one of `UNDECODABLE` if a value has another type."""
+        _fitted(self._shape, values := self.decoded([data]))
+        applied(from_json(self._shape), values)
+
     def array(self, column: list[bytes | None]) -> Any:
         """Convert observed keys or values. Raise one of `UNDECODABLE` if any has another type."""
         values = self.decoded(column)
@@ -55,6 +63,17 @@ class DeclaredColumn:
             return self._arrow.array(values, arrow_type(self._arrow, self._shape.mapped(_with_spare_digits)))
         except (TypeError, OverflowError) as error:
             raise ValueError(str(error)) from None
+
+
+def with_converted_imports(part: Columns, imported: ImportedRows) -> Columns:
+    """Convert the rows that were imported before the declaration, which still have their column types."""
+    if not (part.values and part.headers and any(part.headers)):
+        return part
+    values = [
+        imported.converted(data, headers)[0] if types_of(headers) else data
+        for data, headers in zip(part.values, part.headers, strict=True)
+    ]
+    return replace(part, values=values)
 
 
 def _fitted(shape: TypeShape, values: list[Any]) -> TypeShape:
