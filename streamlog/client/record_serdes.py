@@ -149,14 +149,19 @@ class RecordSerializer:
         self._given, self._cluster = (key, value), cluster
         self._declared, self._keeps_classes = declared, keeps_classes
         self._sides: list[_Side] = []
-        self.plain_key, self._key = self._functions(key, options[0])
-        self.plain_value, self._value = self._functions(value, options[1])
-        self.converts = self.plain_key is not None or self.plain_value is not None
+        self._plain_key, self._key = self._functions(key, options[0])
+        self._plain_value, self._value = self._functions(value, options[1])
+        self.converts = self._plain_key is not None or self._plain_value is not None
         """Whether there is any serializer."""
         self.adds_headers = any(side.adds_headers for side in self._sides)
         """Whether a serializer may add a header, so that `columns` cannot be used."""
-        self.is_plain_handle = declared is not None and self._given == (None, None) and not self._sides
-        """Whether only a handle's formats apply, and they need no schema registry."""
+        self.shortcut: tuple[object, str, serde.Serializer | None, serde.Serializer | None] = (
+            object(),
+            "",
+            None,
+            None,
+        )
+        """The formats, name and functions of the latest handle that needs no other serializer and no registry."""
         self._prepared: set[str] = set()
         self._of_handles: dict[str, tuple[Formats, RecordSerializer]] = {}
 
@@ -186,15 +191,18 @@ class RecordSerializer:
         if known is None or known[0] is not formats:
             serializer = RecordSerializer(*self._given, self._cluster, declared=(name, formats))
             known = self._of_handles[name] = formats, serializer
-        return name, known[1]
+        serializer = known[1]
+        if not (self.converts or serializer._sides):
+            self.shortcut = formats, name, serializer._plain_key, serializer._plain_value
+        return name, serializer
 
     def serialize(self, topic: str, key: Any, value: Any, headers: Any) -> tuple[Any, Any, Any]:
         """Serialize a record, and return its key, value and headers."""
         if not self._sides:
-            if self.plain_key is not None:
-                key = self.plain_key(key)
-            if self.plain_value is not None:
-                value = self.plain_value(value)
+            if self._plain_key is not None:
+                key = self._plain_key(key)
+            if self._plain_value is not None:
+                value = self._plain_value(value)
             return key, value, headers
         if headers:  # a forwarded record's schema ids describe bytes that are being replaced
             headers = self._without_ids(headers)
@@ -213,8 +221,8 @@ class RecordSerializer:
         """Serialize the keys and values of records that have no headers."""
         if not self._sides:
             return (
-                keys if self.plain_key is None else list(map(self.plain_key, keys)),
-                values if self.plain_value is None else list(map(self.plain_value, values)),
+                keys if self._plain_key is None else list(map(self._plain_key, keys)),
+                values if self._plain_value is None else list(map(self._plain_value, values)),
             )
         key, value = self._key, self._value
         return [key(topic, item, None) for item in keys], [value(topic, item, None) for item in values]

@@ -11,23 +11,21 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any, Final
 
+import msgspec
+
 from streamlog import pitfalls
 from streamlog.client import serde
 from streamlog.errors import SerializationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.values.foreign_types import scalar_hook
-from streamlog.values.round_trips import changed_class, faulty_field, first_change
+from streamlog.values.round_trips import changed_class, faulty_field, first_change, keeps_values
 
 SEARCH_INTERVAL: Final = 100
 """After this many values that were unequal but unchanged, only one in this many is searched for a change."""
 
 
 class WriteCheck:
-    """The check of one topic's keys or values.
-
-    Attributes:
-        serialize: The function that encodes and checks a value, unless the serde needs the schema registry.
-    """
+    """The check of one topic's keys or values."""
 
     def __init__(self, codec: serde.Serde[Any], topic: str, option: str, keeps_classes: bool = False) -> None:
         """With `keeps_classes`, also reject an object that would be read as another class."""
@@ -36,19 +34,25 @@ class WriteCheck:
         self._has_type = getattr(codec, "of_type", None) is not None
         self._encode = self._encoder_of(codec)
         self._unequal_count = 0
-        self.serialize = self._fast_serializer()
 
     def _encoder_of(self, codec: serde.Serde[Any]) -> Callable[[Any], Any]:
         return (self._is_key and codec.serialize_key) or codec.serialize
 
-    def _fast_serializer(self) -> serde.Serializer:
-        """Return a function that handles strings, or instances of the declared class, with no other Python call."""
+    @cached_property
+    def serialize(self) -> serde.Serializer:
+        """The function that encodes and checks a value, unless the serde needs the schema registry.
+
+        It handles strings, or instances of the declared class, with no other Python call.
+        """
         codec, general, compare = self.codec, self._serialize, self._compare
         if codec is serde.STR:
             return lambda value: value.encode() if type(value) is str and value.isascii() else general(value)
         if not isinstance(codec, serde.TypedSerde) or codec.direct is None or self._keeps_classes:
             return general
         cls, encode, decode = codec.of_type, self._encoder_of(codec.direct), codec.direct.deserialize
+        if is_kept := keeps_values(cls) and not self._is_key:
+            # Without a hook, foreign values such as times with nanoseconds take the path that compares them.
+            encode = getattr(msgspec, codec.format).Encoder().encode
         is_model = hasattr(cls, "model_fields")  # pydantic's own comparison takes as long as its validation
 
         def serialize(value: object) -> bytes | None:
@@ -56,7 +60,7 @@ class WriteCheck:
                 try:
                     data: bytes = encode(value)
                     read = decode(data)
-                    if read.__dict__ == value.__dict__ if is_model else read == value:
+                    if is_kept or (read.__dict__ == value.__dict__ if is_model else read == value):
                         return data
                 except Exception:
                     pass  # the general function converts the value, or explains the error

@@ -39,6 +39,26 @@ def changed_class(written: Any, read: Any) -> tuple[type, type] | None:
     return next(filter(None, (changed_class(*pair) for pair in pairs)), None)
 
 
+def keeps_values(of_type: Any) -> bool:
+    """Return whether msgspec reads each built-in value of a type unchanged, if it can read it at all."""
+    info = msgspec.inspect
+    scalars = (
+        info.NoneType, info.BoolType, info.IntType, info.FloatType, info.StrType, info.BytesType, info.DecimalType,
+        info.UUIDType, info.DateType, info.DateTimeType, info.TimeDeltaType, info.EnumType, info.LiteralType,
+    )  # fmt: skip
+
+    def keeps(part: Any, outer: tuple[type, ...]) -> bool:
+        if isinstance(part, (info.DataclassType, info.StructType)):
+            cls = part.cls
+            is_plain = field_names(cls) is not None and not hasattr(cls, "__post_init__") and cls not in outer
+            return is_plain and all(keeps(field.type, (*outer, cls)) for field in part.fields)
+        if isinstance(part, info.UnionType):  # an infinite float is written as null
+            return all(keeps(one, outer) and not isinstance(one, info.FloatType) for one in part.types)
+        return keeps(part.item_type, outer) if isinstance(part, info.ListType) else isinstance(part, scalars)
+
+    return not is_pydantic(of_type) and keeps(info.type_info(of_type), ())
+
+
 def first_change(written: Any, read: Any, path: str = "$", annotation: Any = None) -> Change | None:
     """Return the first part of a value that has lost its meaning in `read`.
 

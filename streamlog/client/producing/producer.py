@@ -187,13 +187,12 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             forks.notice()
         serializer = self._serializer
         if type(topic) is not str:
-            topic, declared = serializer.for_topic(topic)
-            if declared.is_plain_handle and headers is None and partition is None and timestamp is None:
+            formats, name, key_of, value_of = serializer.shortcut
+            if getattr(topic, "_formats", None) is formats and headers is partition is timestamp is None:
                 # With a name and bytes, the C extension does the rest.
-                key_of, value_of = declared.plain_key, declared.plain_value
                 key = key if key_of is None else key_of(key)
-                return _send(self, topic, value if value_of is None else value_of(value), key)
-            serializer = declared
+                return _send(self, name, value if value_of is None else value_of(value), key)
+            topic, serializer = serializer.for_topic(topic)
         try:
             buffer = self._topics[topic]
             is_known = buffer.image is buffer.images.get(topic)

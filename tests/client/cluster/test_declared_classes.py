@@ -144,6 +144,19 @@ def test_scalars_of_a_data_frame(cluster):
     send(cluster, topic, cls((*times, numpy.nan)), numpy.int64(7))
     expected = cls((datetime(2026, 1, 5), timedelta(seconds=5), None, None))
     assert [(record.key, record.value) for record in topic.read()] == [(7, expected)] * 2
+    value = holding(datetime)(pandas.Timestamp("2026-01-05 00:00:00.000000001"))
+    send(cluster, cluster.declare_topic("nanoseconds", value=type(value)), value)
+    assert "value-changes-when-read" in pitfalls.take()[0]
+
+
+def test_one_producer_checks_each_record_for_its_own_topic(cluster):
+    one, other = cluster.declare_topic("a", value=Welcome), cluster.declare_topic("b", value=Welcome)
+    with cluster.producer() as producer:
+        for number, topic in enumerate([one, one, other, other, one]):
+            producer.send(topic, Welcome(number), b"k")
+            with pytest.raises(SerializationError, match=f"topic {topic.name!r}"):
+                producer.send(topic, Welcome(None))
+    assert [[value.id for value in values(topic)] for topic in (one, other)] == [[0, 1, 4], [2, 3]]
 
 
 def test_class_that_is_defined_again(cluster):

@@ -57,6 +57,13 @@ corrects(
     highest(lambda day: datetime.strptime(day, "%m/%d/%Y").date()),
     {"a": ["2026-01-25"]},
 )
+corrects(
+    "computed-key-as-text",
+    [("a", 7)],
+    lambda app, rows: rows.rekey(col).map(lambda key, _: [key], with_key=True),
+    lambda app, rows: rows.rekey(col, format=int).map(lambda key, _: [key], with_key=True),
+    {"7": [7]},
+)
 corrects("keys-with-mixed-numbers", [("a", 1), ("d", 1.0)], grouped(col), grouped(float), {"1.0": 2})
 corrects(
     "keys-with-mixed-numbers",
