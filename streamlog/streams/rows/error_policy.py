@@ -58,7 +58,7 @@ class Faults:
         self.subject = f"application {application!r}"
         self.log = LimitedLog("streamlog.streams", self.subject, runtime_of(cluster).clock)
         self._policy = ErrorPolicy(on_error, dead_letters=dead_letters)
-        self.dead_letters, self.limits = dead_letters, OutputLimits(cluster)
+        self.dead_letters, self.limits = dead_letters, OutputLimits(cluster, self._stops)
         self._letter_topic = (
             None if dead_letters is None else LetterTopic(cluster, dead_letters, STREAMS_PREFIX)
         )
@@ -107,10 +107,6 @@ class Faults:
 
     def check_output(self, sends: Sequence[OutputRecords]) -> None:
         """Check a task's output before it is written. A subclass may raise to fail the responsible record."""
-
-    def will_skip_oversized(self, topic: str, error: Exception) -> bool:
-        """Return whether to repeat a batch that was too large for an output, so that its sink finds the record."""
-        return not self._policy.stops(error) and self.limits.watch_size(topic)
 
     def judge(
         self,

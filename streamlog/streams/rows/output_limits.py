@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -49,7 +50,9 @@ def accept_event_times(cluster: Cluster, topic: str) -> None:
 class OutputLimits:
     """The options of an application's outputs that restrict their records."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, stops: Callable[[Exception], bool]) -> None:
+        """An error for which the policy `stops` is left to the topic, whose own error then ends the run."""
+        self._stops = stops
         self._cluster, self._clock = cluster, runtime_of(cluster).clock
         self._configs: dict[str, dict[str, str]] = {}
         self._sized: set[str] = set()
@@ -63,22 +66,24 @@ class OutputLimits:
             self._configs[topic] = readable_config(self._cluster, topic)
         return self._configs[topic]
 
-    def watch_size(self, topic: str) -> bool:
+    def watch_size(self, topic: str, error: Exception) -> bool:
         """Check sizes too, after an output has rejected one. Return False if that will not find the record.
 
         They are not checked from the start, because a record above the limit may fit once it is compressed.
         """
-        if topic not in self._configs or topic in self._sized:
+        if topic not in self._configs or topic in self._sized or self._stops(error):
             return False
         self._sized.add(topic)
         return MESSAGE_BYTES in self.refresh(topic)
 
-    def check(self, records: OutputRecords) -> None:
+    def check(self, records: OutputRecords, needs_keys: bool) -> None:
         """Raise the error with which the topic would reject one of some records."""
         topic = records.topic
         config = self._configs[topic] if topic in self._configs else self.refresh(topic)
-        if "compact" in config.get("cleanup.policy", "") and has_none(records.keys):
-            raise InvalidRecordError(f"topic {topic!r} is compacted, so each record needs a key", topic=topic)
+        if needs_keys and "compact" in config.get("cleanup.policy", "") and has_none(records.keys):
+            self._reject(
+                InvalidRecordError(f"topic {topic!r} is compacted, so each record needs a key", topic=topic)
+            )
         self.check_times(
             topic, [records.timestamps] if isinstance(records.timestamps, int) else records.timestamps
         )
@@ -93,11 +98,12 @@ class OutputLimits:
         for option, extreme, sign in zip(TIMESTAMP_LIMITS, (min, max), (-1, 1), strict=True):
             limit_ms = config.get(option, UNLIMITED_MS)
             if limit_ms != UNLIMITED_MS and sign * (extreme(times) - self._clock.wall_ms()) > int(limit_ms):
-                raise InvalidTimestampError(
-                    f"topic {topic!r} rejects the timestamp {extreme(times)}, because it has {option}={limit_ms}",
-                    topic=topic,
-                    timestamp=extreme(times),
-                )
+                message = f"topic {topic!r} rejects the timestamp {extreme(times)}, because it has {option}={limit_ms}"
+                self._reject(InvalidTimestampError(message, topic=topic, timestamp=extreme(times)))
+
+    def _reject(self, error: Exception) -> None:
+        if not self._stops(error):
+            raise error
 
 
 def _check_sizes(records: OutputRecords, allowed_bytes: int) -> None:

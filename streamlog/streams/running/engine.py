@@ -617,7 +617,7 @@ class Engine:
         except RecordTooLargeError as error:
             topic = str(error.facts.get("topic"))
             if widen_repartition(self.program, self.cluster, topic) or (
-                self.program.hooks.kind == "application" and self.faults.will_skip_oversized(topic, error)
+                self.program.hooks.kind == "application" and self.faults.limits.watch_size(topic, error)
             ):
                 raise _TopicsChanged from None
             raise

@@ -29,6 +29,8 @@ class OutputCheck:
     ) -> None:
         self.topic, formats = str(name_of(topic)), formats_of(topic)
         self._topology = program.topology
+        # A query skips failures by default, so it would drop all its rows if they have no keys. It stops instead.
+        self._needs_keys = program.hooks.kind == "application"
         self._keys: WriteCheck | None = None
         self._values: WriteCheck | None = None
         self._registered: Any = None
@@ -45,7 +47,7 @@ class OutputCheck:
     def accepts(self, task: Task, records: OutputRecords, values: list[Any] | None = None) -> bool:
         """Return whether all records pass. `values` are the objects that they were encoded from, if any."""
         try:
-            task.faults.limits.check(records)
+            task.faults.limits.check(records, self._needs_keys)
             if self._keys is not None:
                 self._keys.check_column(records.keys)
             if self._registered is not None:
@@ -75,7 +77,7 @@ class OutputCheck:
                 self._keys.checked(key, key, self._keys.codec.deserialize)
             data = self._checked_value(data if values is None else values[index], data, headers[index])
             one = OutputRecords(self.topic, [key], [data], rows.timestamps[index], headers=[headers[index]])
-            task.faults.limits.check(one)
+            task.faults.limits.check(one, self._needs_keys)
             return data
 
         failed: set[int] = set()
