@@ -320,9 +320,19 @@ class Environment:
     def last_transaction_id(self) -> int:
         """Return the id of the latest commit. Raises ClosedError."""
         try:
-            return self._call(lambda engine: engine.info()["last_txnid"])
+            return self._call(self._last_transaction_id)
         except EngineError as error:
             raise self.named(error) from error
+
+    def _last_transaction_id(self, _: lmdb.Environment) -> int:
+        """Read the id as one of the readers, so that no other thread closes or remaps the file meanwhile."""
+        try:
+            self._readers.append(None)
+            return self._live_engine().info()["last_txnid"]
+        finally:
+            self._readers.pop()
+            if self.closing and not self._readers:
+                self._close_engine()
 
     # -- maintenance -------------------------------------------------------------------------------
 

@@ -96,6 +96,13 @@ def at_offsets(part: Columns, offsets: set[int]) -> Columns:
     return selected_records(part, [offset in offsets for offset in part.offsets])
 
 
+def selected(part: Columns, rows: Sequence[int]) -> Columns:
+    """Return the records with the given indexes."""
+    columns = (part.offsets, part.timestamps, part.keys, part.values, part.headers)
+    kept: list[Any] = [None if column is None else [column[row] for row in rows] for column in columns]
+    return Columns(part.topic, part.partition, *kept)
+
+
 def selected_records(part: Columns, mask: Sequence[bool]) -> Columns:
     """Return the records for which `mask` is true."""
     fields = (part.offsets, part.timestamps, part.keys, part.values, part.headers)

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
+from streamlog.broker.partitions.reading import aborted_of, corrupt_at
 from streamlog.client.cluster.derived_topics import readable_config
-from streamlog.client.cluster.internals import backend_of
-from streamlog.client.retrying import retried
+from streamlog.client.cluster.internals import backend_of, is_remote
+from streamlog.client.retrying import TRANSIENT_ERRORS, retried
 from streamlog.columns import FIELDS, Columns
-from streamlog.errors import StreamlogTimeoutError
+from streamlog.errors import CorruptRecordError, StreamlogTimeoutError
 from streamlog.record import TopicPartition
+from streamlog.storage.columns import read_columns
 
 if TYPE_CHECKING:
+    from streamlog.client.backend import LogBackend
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.core.replica.replica import ReplicaState
@@ -22,12 +25,16 @@ ASSUMED_TOMBSTONE_RETENTION_MS: Final = 600_000
 """A cautious value for `delete.retention.ms` if the user may not read the topic's options."""
 EMPTY_POLLS_MAX: Final = 30
 """A read fails after this many consecutive polls, of one second each, that return no records."""
+ALL_FIELDS: Final = frozenset(FIELDS)
+FETCH_BYTES: Final = 1 << 19
+RECORD_BYTES: Final = 1024
+"""The assumed size of a record, which keeps the fetch of a short range small."""
 FETCH_WAIT_MS: Final = 10
 """On Kafka, a seek takes effect only after the pending fetch has returned."""
 
 
 class LogFollower:
-    """Reads ranges of a topic's committed records with one consumer. Only `views` is thread-safe."""
+    """Reads ranges of a topic's committed records. Only `views` is thread-safe."""
 
     def __init__(self, cluster: Cluster, topic: str) -> None:
         self._cluster, self._backend, self._topic = cluster, backend_of(cluster), topic
@@ -54,9 +61,15 @@ class LogFollower:
         if consumer is not None and not self._cluster.closed:
             consumer.close()
 
-    @retried
     def views(self) -> tuple[str, Sequence[ReplicaState]]:
         """Return the topic's ID and the current offsets of each partition."""
+        try:
+            return self._backend.topic_views(self._topic)
+        except TRANSIENT_ERRORS:  # preparing for retries would add a tenth to each lookup
+            return self._views_after_failover()
+
+    @retried
+    def _views_after_failover(self) -> tuple[str, Sequence[ReplicaState]]:
         return self._backend.topic_views(self._topic)
 
     def pause_ms_max(self) -> int:
@@ -72,26 +85,53 @@ class LogFollower:
         unread = {
             TopicPartition(self._topic, number): offsets for number, offsets in ranges.items() if offsets
         }
-        if not unread:
-            return
-        try:
-            self._read(self.consumer, unread, apply)
-        except BaseException:
-            self.close()  # an interrupted consumer cannot be used again
-            raise
+        if not is_remote(self._cluster):
+            self._read_directly(unread, apply)
+        elif unread:
+            try:
+                self._consume(self.consumer, unread, apply)
+            except BaseException:
+                self.close()  # an interrupted consumer cannot be used again
+                raise
 
-    def _read(
+    def _read_directly(self, unread: dict[TopicPartition, range], apply: Callable[[Columns], object]) -> None:
+        """Read a directory's logs. For a few records, assigning a consumer would take longer than this."""
+        for tp, offsets in unread.items():
+            start = offsets.start
+            while start is not None and start < offsets.stop:
+                part, start, _ = self._fetch(tp, start, offsets.stop)
+                if part := part and _before(part, offsets.stop):
+                    apply(part)
+
+    @retried
+    def _fetch(self, tp: TopicPartition, start: int, end: int) -> Any:
+        backend = cast("LogBackend", self._backend)
+        partition = backend.partition(*tp)
+        view, snapshot = backend.leader_of(partition).reader.open(partition)
+        bytes_max = min(FETCH_BYTES, RECORD_BYTES * (end - start))
+        # Only whole batches are read, and `end` may be inside one.
+        start, end = max(start, view.log_start_offset), max(end, view.last_stable_offset)
+        try:
+            with snapshot:
+                aborted = () if partition.producers is None else aborted_of(partition, snapshot, start, end)
+                return read_columns(
+                    snapshot, partition.log_id, *tp, start, end, bytes_max, True, aborted, ALL_FIELDS
+                )
+        except CorruptRecordError as error:
+            raise corrupt_at(*tp, start, error) from error
+
+    def _consume(
         self, consumer: Consumer, unread: dict[TopicPartition, range], apply: Callable[[Columns], object]
     ) -> None:
-        _assign(consumer, {tp: offsets.start for tp, offsets in unread.items()})
+        consumer.assign(unread)
+        for tp, offsets in unread.items():
+            consumer.seek(tp, offsets.start)
         empty_polls = 0
         while unread:
             parts = consumer.poll_columns(1.0, fields=FIELDS)
             for part in parts:
-                if count := bisect_left(
-                    part.offsets, unread[TopicPartition(part.topic, part.partition)].stop
-                ):
-                    apply(part if count == len(part) else part.between(0, count))
+                if part := _before(part, unread[TopicPartition(part.topic, part.partition)].stop):
+                    apply(part)
             for tp in [tp for tp, offsets in unread.items() if consumer.position(tp) >= offsets.stop]:
                 del unread[tp]
                 consumer.pause(tp)
@@ -100,10 +140,6 @@ class LogFollower:
                 raise StreamlogTimeoutError(
                     f"{min(unread)} could not be read to its end: no records arrived for {EMPTY_POLLS_MAX} seconds"
                 )
-            if unread and consumer.at_end:
-                # The offsets came from a store, which shows a commit just before its broker does.
-                self._backend.runtime.waiter().wait(empty_polls**2)
-                _assign(consumer, {tp: consumer.position(tp) for tp in unread})
         consumer.unsubscribe()
 
 
@@ -114,10 +150,5 @@ def stable_ranges(views: Sequence[ReplicaState]) -> dict[int, range]:
     }
 
 
-def _assign(consumer: Consumer, starts: Mapping[TopicPartition, int]) -> None:
-    """Make a consumer read from the given offsets to the present end of their partitions."""
-    if consumer.assignment:
-        consumer.unsubscribe()
-    consumer.assign(starts)
-    for tp, offset in starts.items():
-        consumer.seek(tp, offset)
+def _before(part: Columns, offset: int) -> Columns:
+    return part if part.offsets[-1] < offset else part.between(0, bisect_left(part.offsets, offset))

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from streamlog import pitfalls
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster.duplicates import without_duplicates
-from streamlog.client.cluster.internals import component_of, runtime_of
+from streamlog.client.cluster.internals import backend_of, closed_with, component_of, runtime_of
 from streamlog.client.cluster.latest import selected_records
 from streamlog.client.cluster.log_follower import LogFollower, stable_ranges
 from streamlog.client.cluster.stored_rows import Check, Spelling, StoredRows
@@ -129,6 +129,7 @@ class TableReplica:
         rows, self._rows = self._rows, None  # an exception must not leave rows that are partly updated
         if topic_id != self._topic_id:
             self._follower.close()
+            self._free_deleted_tables()
             rows, self._topic_id, self._retry_ms = None, topic_id, 0
         if rows is not None and views != self._views and not self._continue(rows, views):
             rows = None
@@ -136,6 +137,16 @@ class TableReplica:
             rows = self._loaded(views)
         self._views, self._updated_ms, self._rows = views, now_ms, rows
         return rows
+
+    def _free_deleted_tables(self) -> None:
+        """Free the rows of topics that no longer exist, since no lookup may ever notice that."""
+        loaded = [
+            other for other in closed_with(self._cluster) if isinstance(other, TableReplica) and other._rows
+        ]
+        topics = backend_of(self._cluster).topics if loaded else {}
+        for other in loaded:
+            if other._topic not in topics:
+                other.close()
 
     def _loaded(self, views: Sequence[ReplicaState]) -> StoredRows | None:
         rows, self._limit_bytes = StoredRows(self._topic), _limit_mb() << 20

@@ -10,13 +10,14 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog import pitfalls
 from streamlog.client.cluster.internals import backend_of, check_open
 from streamlog.client.cluster.latest import LatestRecords
+from streamlog.client.cluster.log_follower import ALL_FIELDS
 from streamlog.client.cluster.record_decoder import RecordDecoder, records_in
 from streamlog.client.cluster.stored_rows import Spelling
 from streamlog.client.cluster.table_replica import replica_of, warn_of_hidden_write
 from streamlog.client.groups.processing import ProcessWorker
 from streamlog.client.groups.worker import current_worker
 from streamlog.client.record_serdes import needs_record
-from streamlog.columns import FIELDS, columns_of
+from streamlog.columns import columns_of
 from streamlog.errors import SerializationError
 from streamlog.record import Record
 
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.core.replica.replica import ReplicaState
 
-_ALL_FIELDS: Final = frozenset(FIELDS)
 _REMEDY: Final = "write a new value for its key, {key!r:.80}, or None to delete the row"
 
 
@@ -72,6 +72,8 @@ class TableRows:
             records, views, _ = replica_of(self._cluster, self._topic).find([canonical], self._spelling)
             if isinstance(worker, ProcessWorker):
                 self._check_outputs(worker, views, canonical)
+            if not records:
+                return None
             record = records[0] if len(records) == 1 else self._latest(records, len(views)).get(canonical)
         return None if record is None or record.value is None else record
 
@@ -81,7 +83,7 @@ class TableRows:
         for _, group in groupby(ordered, attrgetter("partition")):
             own = list(group)
             keys = list(map(self._decoder.identify, own))
-            latest.add(columns_of(own, _ALL_FIELDS), keys, own, identities=keys)
+            latest.add(columns_of(own, ALL_FIELDS), keys, own, identities=keys)
         rows = {entry[-2]: entry[-1] for _, entries in latest.by_partition() for entry in entries}
         if (
             self._spelling is not None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing
 from inspect import iscoroutine
 from operator import attrgetter
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.duplicates import without_duplicates
 from streamlog.client.cluster.internals import check_open, runtime_of
-from streamlog.client.cluster.latest import selected_records
+from streamlog.client.cluster.latest import selected, selected_records
 from streamlog.client.cluster.log_follower import LogFollower, stable_ranges
 from streamlog.client.cluster.record_decoder import RecordDecoder, records_in
 from streamlog.columns import FIELDS, Columns
@@ -133,8 +133,7 @@ class TopicReading:
 
     def _matching(self, part: Columns) -> Columns:
         if (wanted := self._key) is not None:
-            keys = self._decoder.canonical_keys(part)
-            part = selected_records(part, [key == wanted for key in keys] if wanted in keys else ())
+            part = selected(part, _indexes_of(wanted, self._decoder.canonical_keys(part)))
         if self._since_ms > 0:  # timestamps can be out of order
             part = selected_records(part, [time >= self._since_ms for time in part.timestamps or ()])
         return without_duplicates(part, self._cluster.consumer)
@@ -148,6 +147,16 @@ class TopicReading:
                 yield from (decoded, error)
                 decoded = []
         yield decoded
+
+
+def _indexes_of(key: bytes, keys: Sequence[bytes | None]) -> list[int]:
+    """Return the positions of a key. `index` passes over the other keys several times faster than a loop does."""
+    indexes: list[int] = []
+    while True:
+        try:
+            indexes.append(keys.index(key, indexes[-1] + 1 if indexes else 0))
+        except ValueError:
+            return indexes
 
 
 def _since_ms(since: object, now_ms: int) -> int:

@@ -456,13 +456,11 @@ class ClusterReader:
 
     def topic_views(self, name: str) -> tuple[str, Sequence[ReplicaState]]:
         """Return a topic's ID and the offsets of each partition, which include all acknowledged records."""
-        marks = self.with_stores(
-            Stores.marks
-        )  # first, so that the next call finds any commit made in between
-        known_marks, known = self._topic_views
-        if marks != known_marks:
+        marks, known = self._topic_views
+        if marks != self.with_stores(Stores.newest_marks):
+            # Read the marks before the views, so that the next call finds any commit made in between.
             known = {}
-            self._topic_views = marks, known
+            self._topic_views = self.with_stores(Stores.marks), known
         if name in known:
             return known[name]
         image = self.topic(name)

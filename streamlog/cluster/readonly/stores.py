@@ -94,6 +94,10 @@ class Stores:
         """Return a value that changes with every commit of the owner."""
         return visible_commit(self.metadata), *(visible_commit(e) for e in self.brokers.values())
 
+    def newest_marks(self) -> tuple[int, ...]:
+        """Return marks that may include a commit that is not visible yet. This is faster than `marks`."""
+        return tuple(map(Environment.last_transaction_id, (self.metadata, *self.brokers.values())))
+
     def has_lost_commits(self) -> bool:
         """Return whether a store's latest commit is older than at the previous call, which no owner causes."""
         if self.borrowed or not self.is_protected:

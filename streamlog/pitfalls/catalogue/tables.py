@@ -8,6 +8,11 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
 PITFALLS: Final = (
     Pitfall(
+        "query-reads-current-rows",
+        "A window function such as LAG is partitioned by a table's key, but the query reads one row for each key.",
+        "For the history, write `FROM TOPIC 'topic'`.",
+    ),
+    Pitfall(
         "write-hidden-by-transaction",
         "A lookup stops at the first open transaction of a partition, so it misses a later write of its own process.",
         "Read the key again after that transaction has ended, and keep the table's transactions short.",

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from streamlog.files.number_cells import is_identifier
 from streamlog.sql import syntax
 from streamlog.sql.columns.coercion import STRING_FUNCTIONS, parse_constant
+from streamlog.sql.columns.scope import ParameterValues
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.functions.registry import SYNONYMS
 from streamlog.sql.functions.types import STRING, SqlType, type_of
@@ -123,6 +124,10 @@ class _Rewriter:
         values = [self._constant(operand) for operand in others]
         if column is None or not all(isinstance(value, str) for value in values):
             return False
+        if isinstance(self._parameters, ParameterValues) and any(
+            isinstance(other, syntax.Parameter) for other in others
+        ):
+            self._parameters.are_fixed = True
         type = column[2]
         return any(
             parse_constant(value, type) is None or (type.is_number and is_identifier(value))

@@ -106,7 +106,7 @@ def _compared(
     operand: syntax.Expression, sign: str, bound: syntax.Expression, rows: ExpressionEvaluator
 ) -> dict[str, Ranges]:
     column = _column(operand, rows)
-    span = None if column is None else _span(_constant(bound, rows), operand)
+    span = None if column is None else _span(constant_of(bound, rows), operand)
     if column is None or span is None:
         return {}
     low, high = span
@@ -122,7 +122,7 @@ def _listed(condition: syntax.In | InSet, rows: ExpressionEvaluator) -> dict[str
     if isinstance(condition, InSet):
         values = condition.members.values
     else:
-        values = [_constant(value, rows) for value in condition.values]
+        values = [constant_of(value, rows) for value in condition.values]
     found = []
     for value in values:
         span = _span(value, condition.operand)
@@ -141,7 +141,7 @@ def _column(operand: syntax.Expression, rows: ExpressionEvaluator) -> str | None
     return rows.used([operand])[0] if isinstance(operand, syntax.Name) else None
 
 
-def _constant(expression: syntax.Expression, rows: ExpressionEvaluator) -> Any:
+def constant_of(expression: syntax.Expression, rows: ExpressionEvaluator) -> Any:
     """Evaluate an expression that is the same for every row, or return None."""
     if isinstance(expression, syntax.Literal):
         return expression.value

@@ -18,13 +18,15 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from streamlog.client.cluster.latest import selected
+from streamlog.client.cluster.stored_rows import Check
 from streamlog.client.rows import ResultWarning
 from streamlog.columns import Columns
 from streamlog.errors import SqlError
 from streamlog.record import TopicPartition
 from streamlog.sql import syntax
 from streamlog.sql.columns.ranges import EVERYTHING, Ranges, union
-from streamlog.sql.columns.scan import read_ranges, selected
+from streamlog.sql.columns.scan import read_ranges
 from streamlog.sql.columns.sort import representatives
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.execution import warn
@@ -235,6 +237,13 @@ class NewFields:
     @property
     def _exceeds_limit(self) -> bool:
         return len(self._names) > NEW_FIELDS_MAX
+
+    @property
+    def check(self) -> Check:
+        """The condition under which `inspect` finds nothing in some records."""
+        return Check(
+            frozenset(self._known), lambda part: self._has_only_known_fields(filter(None, part.values or ()))
+        )
 
     def inspect(self, part: Columns) -> None:
         """Collect the new fields of some records."""

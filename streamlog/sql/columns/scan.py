@@ -8,17 +8,18 @@
 
 A table's row is the latest record of its key, and a later record may replace it. A table is therefore read from
 the first possible offset through the end of the partition. That record can also be in another partition, so a table
-with several is restricted only by time.
+with several is restricted only by time. `pull.key_lookup` handles conditions on the key.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cancellation import check_cancelled
+from streamlog.client.cluster.latest import selected
 from streamlog.columns import Columns
 from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import TopicPartition
@@ -30,6 +31,7 @@ from streamlog.sql.typedefs import Block
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.sql.columns.rare_fields import NewFields
+    from streamlog.sql.pull.key_lookup import KeyLookup
     from streamlog.sql.pull.row_history import RowHistory
 
 BLOCK_RECORDS: Final = 2_000
@@ -47,7 +49,9 @@ class Scan:
 
     named = None
 
-    def __init__(self, topic: TopicSource, history: RowHistory, new_fields: NewFields | None = None) -> None:
+    def __init__(
+        self, topic: TopicSource, history: RowHistory | None, new_fields: NewFields | None = None
+    ) -> None:
         """Create a scan of the whole topic.
 
         Args:
@@ -55,28 +59,42 @@ class Scan:
             history: Inspects what is read for updates and deletes.
             new_fields: Inspects what is read, if the topic's columns were inferred from a sample.
         """
-        self._topic, self._history, self._new_fields = topic, history, new_fields
+        self.topic, self._history, self._new_fields = topic, history, new_fields
         self._ranges = dict.fromkeys(("partition", "offset", "timestamp"), EVERYTHING)
         self._condition: tuple[Sequence[str], Select] | None = None
+        self.lookup: KeyLookup | None = None
+        """The keys to which the query's condition limits the rows."""
+
+    @property
+    def is_indexed(self) -> bool:
+        """Whether the lookup can replace the scan, because nothing else selects or inspects the records."""
+        is_whole = all(ranges == EVERYTHING for ranges in self._ranges.values())
+        has_index = self.lookup is not None and self.lookup.is_indexed
+        return (
+            has_index
+            and is_whole
+            and not (self._history and self._history.fields)
+            and self.topic.current_rows is None
+        )
 
     @property
     def columns(self) -> Mapping[str, SqlType]:
-        return self._topic.columns
+        return self.topic.columns
 
     @property
     def shown(self) -> Sequence[str]:
-        return self._topic.shown
+        return self.topic.shown
 
     def restrict(self, ranges: Mapping[str, Ranges]) -> None:
-        needs_all = self._topic.is_table and self._topic.partitions > 1
+        needs_all = self.topic.is_table and self.topic.partitions > 1
         for name, some in ranges.items():
-            position = self._topic.position_of(name)
+            position = self.topic.position_of(name)
             if position == "timestamp" or (position is not None and not needs_all):
                 self._ranges[position] = intersection(self._ranges[position], some)
 
     def prefilter(self, names: Sequence[str], select: Select) -> None:
         """Allow the scan to omit the rows that fail a condition on the named columns, before decoding the others."""
-        if not self._topic.is_table and self._topic.event_time is None:
+        if not self.topic.is_table and self.topic.event_time is None:
             self._condition = names, select
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
@@ -85,15 +103,34 @@ class Scan:
             new_fields = None
 
         def read(fields: set[str]) -> Iterator[Columns]:
-            parts = self._parts(fields if new_fields is None else fields | {"headers"})
-            if self._condition is not None and set(self._condition[0]) < set(names):
-                parts = self._prefiltered(parts, *self._condition)
+            parts = self._selected(fields if new_fields is None else fields | {"headers"}, names, new_fields)
             for part in parts:
                 if new_fields is not None:
                     new_fields.inspect(part)
                 yield part
 
-        return self._topic.blocks(names, read=read)
+        return self.topic.blocks(names, read=read)
+
+    def _selected(
+        self, fields: set[str], names: Sequence[str], new_fields: NewFields | None
+    ) -> Iterable[Columns]:
+        """Return the records that the condition can match, by key if possible."""
+        topic, lookup = self.topic, self.lookup
+        parts = self._parts(fields)
+        if lookup is not None and (keys := lookup.keys()) is not None:
+            # A replica omits most headers, and `*` has a column for the fields of every row of a table.
+            needs_scan = topic.is_table and (
+                topic.shows_headers(names) or (new_fields and topic.follows_registry)
+            )
+            if self.is_indexed and not needs_scan:
+                found = lookup.indexed(keys, fields, None if new_fields is None else new_fields.check)
+                if found is not None:
+                    return found
+            elif not topic.is_table:
+                parts = filter(len, (lookup.matching(keys, part) for part in self._parts(fields | {"key"})))
+        if self._condition is not None and set(self._condition[0]) < set(names):
+            return self._prefiltered(parts, *self._condition)
+        return parts
 
     def _prefiltered(
         self, parts: Iterator[Columns], names: Sequence[str], select: Select
@@ -101,7 +138,7 @@ class Scan:
         """Yield the records that satisfy a condition, or all records once it has proved to match many."""
         seen = kept = 0
         for part in parts:
-            matches = selected(part, select(self._topic.block(part, names), len(part)))
+            matches = selected(part, select(self.topic.block(part, names), len(part)))
             seen, kept = seen + len(part), kept + len(matches)
             if len(matches):
                 yield matches
@@ -110,7 +147,7 @@ class Scan:
         yield from parts
 
     def _parts(self, fields: set[str]) -> Iterator[Columns]:
-        topic, times = self._topic, self._ranges["timestamp"]
+        topic, times = self.topic, self._ranges["timestamp"]
         if topic.current_rows is not None:
             yield from topic.current_rows
             return
@@ -126,9 +163,9 @@ class Scan:
             consumer.assign(partitions)  # This fixes the end offsets, so it precedes the lookups.
             wanted = self._offsets(consumer, partitions)
             fields = fields | {"timestamp"} if checks_times else fields
-            fields = fields | self._history.fields
+            fields = fields if self._history is None else fields | self._history.fields
             parts = topic.without_copies(read_ranges(consumer, wanted, {*fields, COPY_HEADERS}), fields)
-            for part in self._history.inspected(parts):
+            for part in parts if self._history is None else self._history.inspected(parts):
                 if checks_times:
                     part = _between_times(part, times[0][0], times[-1][1])
                 if len(part):
@@ -137,7 +174,7 @@ class Scan:
     def _offsets(self, consumer: Consumer, partitions: list[TopicPartition]) -> dict[TopicPartition, Ranges]:
         """Return the ranges of offsets to read in each partition."""
         offsets, since_ms = self._ranges["offset"], self._ranges["timestamp"][0][0]
-        offsets = [(offsets[0][0], END)] if self._topic.is_table else union(offsets, _SEEK_GAP)
+        offsets = [(offsets[0][0], END)] if self.topic.is_table else union(offsets, _SEEK_GAP)
         if since_ms <= 0:
             return dict.fromkeys(partitions, offsets)
         firsts = consumer.offsets_for_times(dict.fromkeys(partitions, since_ms))
@@ -201,10 +238,3 @@ def _between_times(part: Columns, start_ms: int, end_ms: int) -> Columns:
     if highest < start_ms or lowest >= end_ms:
         return Columns(part.topic, part.partition, ())
     return selected(part, [row for row, time in enumerate(times) if start_ms <= time < end_ms])
-
-
-def selected(part: Columns, rows: Sequence[int]) -> Columns:
-    """Return the records with the given indexes."""
-    columns = (part.offsets, part.timestamps, part.keys, part.values, part.headers)
-    kept: list[Any] = [None if column is None else [column[row] for row in rows] for column in columns]
-    return Columns(part.topic, part.partition, *kept)

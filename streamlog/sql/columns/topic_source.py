@@ -151,7 +151,7 @@ class TopicSource:
         self.current_rows: list[Columns] | None = None
         """The rows of a described table, if they were read to infer its columns."""
         self.name, self.partitions, self.event_time = topic, partitions, event_time
-        self._cluster = cluster
+        self.cluster = cluster
         self.semantics = SEMANTICS if semantics is None else semantics
         self._make_consumer, self._nonce = make_consumer, nonce
         self.is_declared = layout is not None
@@ -334,6 +334,50 @@ class TopicSource:
         is_open = self.is_sample and not self._is_stored and bool(self.inferred_fields)
         return is_open and name in OVERRIDABLE and name in self._pseudo
 
+    # -- key lookups -------------------------------------------------------------------------------------
+
+    @property
+    def key_layout(self) -> KeyLayout | None:
+        """The columns that identify a record, or None if the text of its key does."""
+        keys = self._layout.keys
+        return keys if keys is not None and keys.columns else self.described_keys
+
+    def key_column(self, name: str) -> str | None:
+        """Return a column's name in `key_layout`, or None if it is not part of that key."""
+        if self.key_layout is self.described_keys:
+            return "key" if name in self._pseudo and self._field(name) == "key" else None
+        # A query may repeat a key column in the values that it writes. Other writers can make the two differ.
+        return (
+            name
+            if name in self._in_keys and (name not in self._in_values or self._layout.values.is_result)
+            else None
+        )
+
+    def decoded_keys(self, part: Columns) -> list[Column]:
+        """Decode the columns of `key_layout`, without warnings."""
+        assert self.key_layout is not None
+        part = replace(self._self_contained(part), values=None)
+        keys = (part if self.reading is None else self.reading.as_json(part)).keys or ()
+        return list(self.key_layout.read(keys, self.key_layout.names).values())
+
+    def has_equal_keys(self, part: Columns) -> bool:
+        """Return whether any two records belong to the same row of a table."""
+        return len(set(self._identities(part) or part.keys or ())) < len(part)
+
+    def shows_headers(self, names: Sequence[str]) -> bool:
+        """Return whether any of the named columns holds headers."""
+        return "headers" in map(self._field, names)
+
+    @property
+    def follows_registry(self) -> bool:
+        """Whether a new version of a schema can change the columns."""
+        return not self.is_declared and bool(self._parts_with_schemas)
+
+    @property
+    def has_described_columns(self) -> bool:
+        """Whether the topic's description gives the type of every field that the sample has."""
+        return self.reading is not None and self.reading.describes(self._layout.values)
+
     # -- inference ---------------------------------------------------------------------------------------
 
     @property
@@ -493,9 +537,7 @@ class TopicSource:
         with self._make_consumer(stop_at_end=not follows, isolation_level="read_committed") as consumer:
             consumer.assign(partitions)
             consumer.seek_to_beginning(partitions)
-            added = (
-                AddedPartitions(self._cluster, consumer) if follows and self._cluster is not None else None
-            )
+            added = AddedPartitions(self.cluster, consumer) if follows and self.cluster is not None else None
             while not consumer.at_end:
                 check_cancelled()
                 parts = consumer.poll_columns(max_records=count, fields={*fields, COPY_HEADERS})

@@ -32,6 +32,8 @@ class SampleWarnings:
         fields = [
             spelling for spelling in (name, name.title(), name.upper()) if f'"{spelling}"'.encode() in data
         ]
+        if not fields:
+            return
         decoder = JsonValues(dict.fromkeys(fields, UNKNOWN))
         for field, column in zip(fields, decoder.read(part, fields, lambda *_: None), strict=True):
             index = next((index for index, value in enumerate(column) if value is not None), None)

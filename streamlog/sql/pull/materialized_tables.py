@@ -24,6 +24,7 @@ from streamlog.client.cluster.cluster import Cluster
 from streamlog.columns import Columns
 from streamlog.errors import IllegalStateError
 from streamlog.sql import syntax
+from streamlog.sql.columns.scan import Scan
 from streamlog.sql.columns.time_strings import is_time_string, spelling_range
 from streamlog.sql.columns.topic_source import NO_PARTITION, TopicSource
 from streamlog.sql.functions.types import SqlType, cast
@@ -37,6 +38,7 @@ from streamlog.values.keys import written_key
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
     from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+    from streamlog.sql.pull.key_lookup import KeyLookup
     from streamlog.streams.app import Streams
     from streamlog.streams.running.views import StoreView
 
@@ -76,7 +78,7 @@ class MaterializedTable:
             persistent: The query.
             app: A function that returns the query's running or last finished application in this process.
         """
-        self._topic, self._app = topic, app
+        self.topic, self._app = topic, app
         assert persistent.groups is not None
         self._results = persistent.groups.results
         self._is_windowed = persistent.query.window is not None
@@ -91,14 +93,15 @@ class MaterializedTable:
         self._view: tuple[Streams, StoreView] | None = None
         self._compared: list[_Compared] = []
         self.parameters: Parameters = ()
+        self.lookup: KeyLookup | None = None
 
     @property
     def columns(self) -> Mapping[str, SqlType]:
-        return self._topic.columns
+        return self.topic.columns
 
     @property
     def shown(self) -> Sequence[str]:
-        return self._topic.shown
+        return self.topic.shown
 
     def narrowed(self, where: syntax.Expression | None, parameters: Parameters) -> MaterializedTable:
         """Return a copy that reads only the keys and windows that can match the WHERE clause."""
@@ -122,21 +125,23 @@ class MaterializedTable:
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
         app = self._app()
         found = None
-        if app is not None and not follows and self._topic.is_in_values(names):
+        if app is not None and not follows and self.topic.is_in_values(names):
             if self._view is None or self._view[0] is not app:
                 self._view = app, app.store(STORE)
             with suppress(IllegalStateError):  # The query has only just started, so read its topic instead.
                 found = self._stored(self._view[1])
         if found is None:
-            yield from self._topic.blocks(names, follows)
+            scan = Scan(self.topic, None)
+            scan.lookup = self.lookup
+            yield from self.topic.blocks(names, follows) if follows else scan.blocks(names)
             return
         keys, values = found
         if None in values:  # HAVING excludes these rows.
             keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
             values = [value for value in values if value is not None]
         if keys:
-            part = Columns(self._topic.name, NO_PARTITION, range(len(keys)), None, [*keys], values)
-            yield len(keys), self._topic.block(part, names)
+            part = Columns(self.topic.name, NO_PARTITION, range(len(keys)), None, [*keys], values)
+            yield len(keys), self.topic.block(part, names)
 
     def _stored(self, view: StoreView) -> tuple[list[bytes], list[bytes | None]] | None:
         """Return keys and values in the topic's format, or None if some windows may have been evicted."""
@@ -145,11 +150,23 @@ class MaterializedTable:
             since_ms, until_ms = self._span()
             if since_ms < view.kept_since_ms:
                 return None
-        for start, end in self._ranges():
-            keys, states = view.written(start, end, since_ms, until_ms)
-            if keys:
+        keys, states = [], []
+        listed = self._listed_keys()
+        for start, end in self._ranges() if listed is None else ((key, key + b"\0") for key in listed):
+            some_keys, some_states = view.written(start, end, since_ms, until_ms)
+            keys += some_keys
+            states += some_states
+            if keys and listed is None:
                 break
         return keys, self._results(_Batch(keys, states))  # type: ignore[arg-type]
+
+    def _listed_keys(self) -> list[bytes] | None:
+        """Return the keys of an IN condition in the store's order, if the topic has the same keys as the store."""
+        layout = self.topic.key_layout
+        if self.lookup is None or not self.lookup.has_list or layout is None or layout.format != "PLAIN":
+            return None
+        keys = self.lookup.keys() if all(type.name in (*_KEYS, "ANY") for type in self._types) else None
+        return None if keys is None else sorted(key for key in keys if key is not None)
 
     def _value(self, comparison: _Compared) -> Any:
         return (

@@ -1,7 +1,7 @@
 """A cache of compiled pull queries, such as `SELECT * FROM per_page WHERE page = ?`.
 
 A query on a materialized table in this process is planned and compiled once, then reused with different
-parameters until the catalogue or a function that it calls changes.
+parameters until the catalogue or a function that it calls changes. `prepared_lookups` does that for other key lookups.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 from streamlog.sql.pull.dotted_fields import with_dotted_fields
 from streamlog.sql.pull.materialized_tables import MaterializedTable
+from streamlog.sql.pull.prepared_lookups import PreparedLookup
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
 from streamlog.sql.pull.sources import ask, depends
 from streamlog.sql.typedefs import Parameters
@@ -42,12 +43,22 @@ class _Ready(msgspec.Struct):
     functions: dict[str, ScalarFunction | None]
 
 
+def _has_one_source(query: syntax.Query) -> bool:
+    """Return whether a query reads one named source, and needs nothing to be evaluated first."""
+    source = query.source
+    has_windows = source.windows is not None or (query.window is not None and query.window.time is not None)
+    return bool(source.name) and not (
+        query.joins or source.query or source.is_topic or has_windows or depends(query)
+    )
+
+
 class PreparedQueries:
     """A cache of recently executed pull queries."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._kept: dict[Any, _Ready] = {}
+        self._kept: dict[Any, list[_Ready | PreparedLookup]] = {}
+        """The plans that are not in use. A query has several if threads have executed it concurrently."""
 
     def ask(self, text: str, query: syntax.Query, parameters: Parameters) -> ColumnarResult:
         """Execute a pull query, reusing its compiled form if possible.
@@ -57,18 +68,29 @@ class PreparedQueries:
         """
         types = [type_of_parameter(value) if type(value) is Decimal else type(value) for value in parameters]
         kind = (text, query.at, query.limit, query.offset, *types, *map(is_time_string, parameters))
-        ready = self._kept.pop(kind, None)  # Remove it while in use so that no other thread shares it.
-        if ready is None or not self._is_right(ready):
-            ready = self._made_ready(text, query, ParameterValues(parameters))
-        if ready is None:
+        try:
+            ready = self._kept[kind].pop()
+        except LookupError:
+            ready = None
+        if ready is None and not _has_one_source(query):
             return ask(self._context, text, query, parameters)
-        self._context.catch_up_queries(ready.entries)
-        ready.table.parameters = parameters
-        ready.question.bind(parameters)
-        found = ready.question.answer()
+        if not isinstance(ready, _Ready) or not self._is_right(ready):
+            lookup = (
+                ready if isinstance(ready, PreparedLookup) else PreparedLookup(self._context, text, query)
+            )
+            ready = self._made_ready(text, query, ParameterValues(parameters)) or lookup
+        if isinstance(ready, PreparedLookup):
+            found = ready.answer(parameters)
+            if ready.topic is None:
+                return found
+        else:
+            self._context.catch_up_queries(ready.entries)
+            ready.table.parameters = parameters
+            ready.question.bind(parameters)
+            found = ready.question.answer()
         if len(self._kept) >= KEPT_MAX:
             self._kept.clear()
-        self._kept[kind] = ready
+        self._kept.setdefault(kind, []).append(ready)
         return found
 
     def _is_right(self, ready: _Ready) -> bool:
@@ -79,18 +101,6 @@ class PreparedQueries:
         """Compile a query for reuse, or return None if it cannot be cached."""
         context, name = self._context, query.source.name
         source = query.source
-        has_windows = source.windows is not None or (
-            query.window is not None and query.window.time is not None
-        )
-        if (
-            query.joins
-            or source.query is not None
-            or source.is_topic
-            or has_windows
-            or not name
-            or depends(query)
-        ):
-            return None
         table = context.stores.table(name)
         if table is None:
             return None

@@ -29,6 +29,7 @@ from streamlog.sql.columns.plan import (
 from streamlog.sql.columns.ranges import Ranges, Seekable, ranges_of
 from streamlog.sql.columns.scan import Scan
 from streamlog.sql.columns.sort import GroupKeys, keys_of, ordered
+from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.columns.window_functions import over, with_common_type
 from streamlog.sql.columns.window_tables import check_time
 from streamlog.sql.functions.types import SqlType
@@ -36,6 +37,8 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, conditions_of, parts_of
 from streamlog.sql.persistent.common.explode import exploded
 from streamlog.sql.pull.group_by import grouped
+from streamlog.sql.pull.key_lookup import key_lookup
+from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.top_rows import TopRows
 from streamlog.sql.typedefs import Block, Column, Parameters
 
@@ -140,7 +143,15 @@ class PullQuery:
             self._results = plan.results.with_more(types)
         if query.where is not None and isinstance(table, Seekable):
             table.restrict(ranges_of(query.where, plan.rows))
+        self._lookup = None
+        if query.where is not None and isinstance(table, (Scan, MaterializedTable)):
+            self._lookup = table.lookup = key_lookup(table.topic, query.where, plan.rows, parameters)
         self._prefilter(None, None)
+
+    @property
+    def indexed_topic(self) -> TopicSource | None:
+        """The query's topic, if its records are found by key and not by a scan."""
+        return self._table.topic if isinstance(self._table, Scan) and self._table.is_indexed else None
 
     def _prefilter(self, key: syntax.Expression | None, top: TopRows | None) -> None:
         """Let a scan drop the rows that fail WHERE, or whose sort `key` is past the top rows, before decoding all."""
@@ -183,8 +194,10 @@ class PullQuery:
     def bind(self, parameters: Parameters) -> None:
         """Bind new values to the `?` placeholders. They must have the same types as the original values.
 
-        The table must not be `Seekable`, because it would keep the ranges of the original values.
+        The table must not have been restricted to ranges, because it would keep those of the original values.
         """
+        if self._lookup is not None:
+            self._lookup.parameters = parameters
         for evaluator in {
             id(evaluator): evaluator for evaluator in (self._plan.rows, self._plan.results, self._results)
         }.values():

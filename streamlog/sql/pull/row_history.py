@@ -1,4 +1,4 @@
-"""Warn when a query reads the changes of a table as if they were its current rows.
+"""Warn when a query reads the changes of a table as if they were its current rows, or the reverse.
 
 The changes of a database table have a header that marks updates and deletes. In a compacted topic, and in the
 output of a streams table, a record replaces the earlier one with its key. A described table is normally read as
@@ -24,7 +24,12 @@ from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.execution import warn_by_name
 from streamlog.sql.formats import object_keys
 from streamlog.sql.persistent.catalogue.entries import quoted
-from streamlog.sql.persistent.catalogue.readings import HISTORY_WARNING, asks_for_changes
+from streamlog.sql.persistent.catalogue.readings import (
+    HISTORY_WARNING,
+    asks_for_changes,
+    call_without_history,
+    reads_changes_for_rowtime,
+)
 from streamlog.values.descriptions import TABLE
 
 if TYPE_CHECKING:
@@ -44,7 +49,13 @@ class RowHistory:
         self._is_described_table = topic.reading is not None and topic.reading.description.kind == TABLE
         self.fields: set[str] = set()
         """The parts of the records that `inspected` needs. It is empty if there is nothing to check."""
-        if topic.has_definition or topic.is_table or source.is_topic or asks_for_changes(query):
+        self._is_for_rowtime = False
+        """Whether that pseudo-column has turned a described table into its changes."""
+        if topic.has_definition or topic.is_table or source.is_topic:
+            return
+        if asks_for_changes(query):
+            self._is_for_rowtime = self._is_described_table and reads_changes_for_rowtime(query)
+            self.fields = {"key", "value"} if self._is_for_rowtime else set()
             return
         if topic.reading is not None and topic.reading.description.is_declared:
             return
@@ -62,7 +73,7 @@ class RowHistory:
 
     def check_joined(self, stream: str) -> None:
         """Warn if a new stream is joined with the changes of a table, each of which would repeat its records."""
-        if self.fields and self._is_described_table:
+        if self.fields and self._is_described_table and not self._is_for_rowtime:
             message = (
                 "the join reads every version of a row, so an update of the table repeats earlier results"
             )
@@ -85,12 +96,20 @@ class RowHistory:
         is_repeated = len(set(keys)) < len(keys) or not earlier_keys.isdisjoint(keys)
         if len(earlier_keys) < _KEYS_MAX:
             earlier_keys.update(keys)
-        return is_repeated
+        return is_repeated or (self._is_for_rowtime and None in (part.values or ()))
 
     def _warn(self, undo: str, message: str) -> None:
         self.fields, name = set(), self._topic.name
         subject, remedy = f"topic {name!r}", None
-        if declaration := self._declaration():
+        if self._is_for_rowtime:
+            message = "the query uses rowtime, so it also reads the table's replaced and deleted rows"
+            subquery = (
+                f", or write FROM (SELECT *, rowtime FROM TOPIC '{name}' QUALIFY ROW_NUMBER() OVER (PARTITION BY "
+                "rowkey ORDER BY rowoffset DESC) = 1 AND rowvalue IS NOT NULL)"
+            )
+            remedy = f"For the history, write FROM TOPIC '{name}'. For the current rows, omit rowtime"
+            remedy += "" if undo else subquery
+        elif declaration := self._declaration():
             remedy = (
                 f"For the current rows, repeat the statement after: {undo}CREATE TABLE {quoted(name)} {declaration}; "
                 f"for the history, write FROM TOPIC '{name}'"
@@ -124,6 +143,15 @@ class RowHistory:
         except (msgspec.DecodeError, ValueError):
             return _column_list(key | {"value": "STRING"}, key) + " WITH (value_format='KAFKA')"
         return _column_list(key | {"value": "ANY"}, key) + " WITH (wrap_single_value=false)"
+
+
+def check_history_is_read(topic: TopicSource, source: syntax.TableReference, query: syntax.Query) -> None:
+    """Warn if a query looks for the earlier versions of a row among the current rows of a described table."""
+    reading = topic.reading
+    if reading and reading.is_table and (call := call_without_history(reading.description, source, query)):
+        message = f"the query reads the table's current rows, so {call} finds only one row for each key"
+        remedy = f"For the history, write FROM TOPIC '{topic.name}'"
+        warn_by_name("query-reads-current-rows", f"topic {topic.name!r}", message, topic.name, remedy)
 
 
 def _column_list(types: dict[str, str], keys: Container[str]) -> str:

@@ -43,7 +43,7 @@ from streamlog.sql.pull.joins import JoinedRows, JoinSource
 from streamlog.sql.pull.local_times import check_local_times
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
-from streamlog.sql.pull.row_history import RowHistory
+from streamlog.sql.pull.row_history import RowHistory, check_history_is_read
 from streamlog.sql.pull.subqueries import SharedRows, SingleRow, Subquery
 from streamlog.sql.typedefs import Block, Fingerprint, Parameters
 
@@ -66,7 +66,7 @@ def ask(context: Context, text: str, query: syntax.Query, parameters: Parameters
     Raises:
         SqlError: The query is invalid or cannot be evaluated.
     """
-    statement = _Statement(context, text, query, parameters)
+    statement = Statement(context, text, query, parameters)
     result = statement.validated().answer()
     return statement.validated().answer() if statement.add_new_fields() else result
 
@@ -125,7 +125,7 @@ class _Sources(msgspec.Struct):
     topics: list[TopicSource | MaterializedTable | None]
 
 
-class _Statement:
+class Statement:
     """The planner of one statement. All its queries share the inferred columns and the current time."""
 
     def __init__(self, context: Context, text: str, query: syntax.Query, parameters: Parameters) -> None:
@@ -276,6 +276,7 @@ class _Statement:
         table, is_table = self._sources[key]
         if isinstance(table, MaterializedTable):
             return table, is_table
+        check_history_is_read(table, source, self._query)
         history = RowHistory(context.cluster, table, source, self._query)
         may_lack_fields = table.inferred_fields or (table.registered and table.registered.may_lack_fields)
         if not table.is_sample or not may_lack_fields:

@@ -72,6 +72,31 @@ def test_reader_sees_each_acknowledged_write(tmp_path, brokers):
                 assert copy.get("a") == number
 
 
+@pytest.mark.exclusive("it stops brokers")
+def test_rows_that_an_unclean_election_loses_are_dropped():
+    with streamlog.open(":memory:", brokers=2) as cluster:
+        table = declare(
+            cluster, replication_factor=2, min_insync_replicas=1, unclean_leader_election_enable=True
+        )
+        leader, follower = (cluster.brokers[number] for number in table[0].replicas)
+        table.write(1, key="kept", partition=0)
+        follower.stop()
+        table.write(2, key="lost", partition=0)
+        assert table.get("lost") == 2
+        leader.stop()
+        follower.start()
+        table.write(3, key="new", partition=0)
+        assert dict(table.items()) == {"kept": 1, "new": 3}
+
+
+def test_deleted_table_is_freed_when_another_is_loaded(cluster):
+    other = cluster.declare_topic("other", table=True)
+    other.get(b"a")
+    other.delete()
+    declare(cluster).get("a")
+    assert table_replica.replica_of(cluster, "other")._rows is None
+
+
 def test_mistakes_are_reported(cluster):
     table = declare(cluster)
     for topic in (cluster.topic("t"), cluster.declare_topic("events", key=str)):

@@ -92,6 +92,11 @@ class Reading(msgspec.Struct, frozen=True):
             part = replace(part, values=_rewritten(part.values, range(len(part)), decoder_of(value)))
         return part
 
+    def describes(self, values: ValueDecoder) -> bool:
+        """Return whether a result of `values` has no inferred columns."""
+        typed = values.described.columns if isinstance(values, ClassValues) else {}
+        return self.description.value is not None and len(typed) == len(values.columns)
+
     def values(self, inferred: ValueDecoder) -> ValueDecoder:
         """Return the decoder of the values. Fields that only the records have keep their inferred types."""
         encoding = self.description.value
@@ -177,5 +182,7 @@ class ClassValues(JsonValues):
         if not self._with_nested_defaults.isdisjoint(names):
             return range(len(part))
         names = [name for name in names if name in self._with_default]
+        if not names:
+            return ()
         columns = JsonValues(dict.fromkeys(names, UNKNOWN)).read(part, names, ignore_losses)
         return [row for row, cells in enumerate(zip(*columns, strict=True)) if None in cells]

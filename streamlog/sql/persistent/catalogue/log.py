@@ -8,11 +8,13 @@ effective value again, so that compaction keeps that one. Records without the he
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
-from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.cluster.sql import CATALOGUE
+from streamlog.client.retrying import TRANSIENT_ERRORS
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.runtime import new_lock
 
@@ -83,6 +85,9 @@ class CatalogueLog:
         return found
 
     def _refreshed(self, known: Snapshot) -> Snapshot:
+        with suppress(*TRANSIENT_ERRORS):  # This is the faster check, but it does not wait for a leader.
+            if backend_of(self._cluster).topic_views(TOPIC)[1][0].high_watermark == known.end:
+                return known
         topic = self._cluster.topic(TOPIC)
         partition = topic[0]
         end = partition.high_watermark

@@ -13,12 +13,59 @@ from streamlog.values.descriptions import TABLE, Description
 HISTORY_WARNING: Final = "query-reads-history"
 _OF_HISTORY: Final = ("HEADERS", "ROWOFFSET", "ROWTIME", "LATEST_BY_OFFSET", "EARLIEST_BY_OFFSET")
 """The columns and functions which show that a query is meant to read changes."""
+_OF_OTHER_ROWS: Final = ("LAG", "LEAD", "NTH_VALUE", "COUNT", "SUM", "AVG")
+"""Window functions that are pointless over one row. Others, such as ROW_NUMBER, may just select the latest version."""
 
 
 def asks_for_changes(query: syntax.Query) -> bool:
     """Return whether a query uses record metadata, or its program has said that it reads history on purpose."""
     names = (part.name for part in parts_of(query) if isinstance(part, (syntax.Name, syntax.Call)))
     return pitfalls.is_ignored(HISTORY_WARNING) or any(name.upper() in _OF_HISTORY for name in names)
+
+
+def reads_changes_for_rowtime(query: syntax.Query) -> bool:
+    """Return whether `rowtime` makes a query read a table's changes, and nothing else shows that it is meant to."""
+    parts = list(parts_of(query))
+    names = {part.name.upper() for part in parts if isinstance(part, (syntax.Name, syntax.Call))}
+    names.intersection_update(_OF_HISTORY)
+    picks_versions = any(
+        getattr(part, "partition_by", None) or getattr(part, "distinct_on", None) for part in parts
+    )
+    return names == {"ROWTIME"} and not (
+        picks_versions or _has_windows(parts) or pitfalls.is_ignored(HISTORY_WARNING)
+    )
+
+
+def call_without_history(
+    description: Description, source: syntax.TableReference, query: syntax.Query
+) -> str | None:
+    """Return a window function that needs several rows, but is partitioned by the key of the table `source`."""
+    keys, parts = (
+        [{"KEY"}, {"ROWKEY"}, {name.upper() for name in description.key_columns}],
+        list(parts_of(query)),
+    )
+    if any(isinstance(part, syntax.Call) and "EXPLODE" in part.name for part in parts):
+        return None
+    for select in (part for part in parts if isinstance(part, syntax.Query)):
+        inner = select
+        while not inner.joins and not inner.source.united and inner.source.query is not None:
+            inner = inner.source.query
+        calls = [part for item in (*select.select, select.qualify) if item for part in parts_of(item)]
+        for call in calls if not inner.joins and inner.source.at == source.at else ():
+            if isinstance(call, syntax.Over) and call.name in _OF_OTHER_ROWS:
+                names = {name.name.upper() for name in call.partition_by if isinstance(name, syntax.Name)}
+                if any(key and key <= names for key in keys):
+                    return call.name
+    return None
+
+
+def _has_windows(parts: list[syntax.Node]) -> bool:
+    return any(
+        isinstance(part, syntax.Window)
+        or (isinstance(part, syntax.TableReference) and part.windows)
+        or (isinstance(part, syntax.Join) and part.before_ms is not None)
+        for part in parts
+    )
 
 
 def reading_of(description: Description, name: str, query: syntax.Query, wants_rows: bool) -> Reading:
@@ -28,12 +75,7 @@ def reading_of(description: Description, name: str, query: syntax.Query, wants_r
     parts = list(parts_of(query))
     joins = [part for part in parts if isinstance(part, syntax.Join)]
     references = [part for part in parts if isinstance(part, syntax.TableReference)]
-    has_windows = (
-        any(isinstance(part, syntax.Window) for part in parts)
-        or any(reference.windows for reference in references)
-        or any(join.before_ms is not None for join in joins)
-    )
-    if wants_rows and not has_windows and not asks_for_changes(query):
+    if wants_rows and not _has_windows(parts) and not asks_for_changes(query):
         return Reading(description, is_table=True)
     # Joined with every version of a row, each record of a stream would be repeated. Other tables must still be read
     # in that way, because programs did so before the tables had descriptions.

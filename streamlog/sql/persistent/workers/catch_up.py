@@ -42,7 +42,6 @@ from streamlog.streams.running.writers import Committed, Writers
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
-    from streamlog.record import TopicPartition
     from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
     from streamlog.sql.persistent.catalogue.status import QueryStatuses
     from streamlog.sql.persistent.workers.chains import Chains
@@ -75,7 +74,7 @@ class _Confirmed(NamedTuple):
 
     revision: int
     group: QueryGroup
-    ends: list[tuple[str, dict[TopicPartition, int]]]
+    ends: list[tuple[str, list[int]]]
     chain: _Chain
     assignment: tuple[QueryWorker, int] | None
     """The local worker that had all partitions, and the number of its rebalances."""

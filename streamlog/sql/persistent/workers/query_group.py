@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from streamlog.backends.local.reader_cluster import ReaderCluster
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.log_follower import LogFollower
 from streamlog.errors import StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.streams.running.run_state import claimant
@@ -79,12 +80,13 @@ class QueryGroup:
                 ends |= high_watermarks(self.cluster, name)
         return ends
 
-    def input_ends(self) -> list[tuple[str, dict[TopicPartition, int]]]:
+    def input_ends(self) -> list[tuple[str, list[int]]]:
         """Return a value that changes whenever an input gets a record or is recreated."""
         ends = []
         for name in self.inputs:
             with suppress(UnknownTopicOrPartitionError):
-                ends.append((self.cluster.topic(name).topic_id, high_watermarks(self.cluster, name)))
+                topic_id, views = LogFollower(self.cluster, name).views()
+                ends.append((topic_id, [view.high_watermark for view in views]))
         return ends
 
     def lag(self) -> int:

@@ -1,0 +1,196 @@
+"""Read only the records whose keys a pull query names, as in `key = ?` or `key IN (...)`.
+
+    a table           the replica that `Topic.get` uses
+    an event store    its key index
+    another topic     a scan that compares the keys before any value is decoded
+
+A lookup may return too many records, because the query still evaluates its condition on them. It is not used where
+it could miss one: with values that SQL converts before it compares them, or rows that depend on more than their key.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import date
+from itertools import compress, groupby, product
+from math import prod
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
+
+from streamlog.client.cancellation import check_cancelled
+from streamlog.client.cluster.latest import selected_records
+from streamlog.client.cluster.log_follower import LogFollower
+from streamlog.client.cluster.stored_rows import Check, Spelling
+from streamlog.client.cluster.table_replica import replica_of
+from streamlog.client.events.reading import has_key_index, records_between
+from streamlog.columns import Columns, columns_of
+from streamlog.sql import syntax
+from streamlog.sql.columns.coercion import parse_constant
+from streamlog.sql.columns.membership import InSet
+from streamlog.sql.columns.ranges import constant_of
+from streamlog.sql.columns.time_strings import is_time_string
+from streamlog.sql.functions.types import ANY, STRING, SqlType
+from streamlog.sql.parsing.tree_transforms import conditions_of
+from streamlog.sql.persistent.catalogue.keys import KeyLayout
+from streamlog.sql.typedefs import Parameters
+
+if TYPE_CHECKING:
+    from streamlog.record import Record
+    from streamlog.sql.columns.plan import ExpressionEvaluator
+    from streamlog.sql.columns.topic_source import TopicSource
+
+KEYS_MAX: Final = 10_000
+_CLASSES: Final = {"STRING": str, ANY: str, "INTEGER": int, "BIGINT": int, "DATE": date, "BYTES": bytes}
+"""The types of key columns, each with the class whose values are equal in SQL only if they are in Python."""
+_INTEGERS: Final = {"INTEGER": range(-(2**31), 2**31), "BIGINT": range(-(2**63), 2**63)}
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
+_TEXT: Final = KeyLayout((("key", STRING),))
+
+
+def key_lookup(
+    topic: TopicSource, where: syntax.Expression, rows: ExpressionEvaluator, parameters: Parameters
+) -> KeyLookup | None:
+    """Return the lookup for a validated condition, or None unless that lists the values of all key columns."""
+    layout = topic.key_layout or _TEXT
+    if topic.cluster is None or topic.event_time is not None or topic.has_registered_keys:
+        return None
+    listed: dict[str | None, Sequence[syntax.Expression]] = {}
+    for condition in conditions_of(where):
+        for operand, values in _equalities(condition):
+            if isinstance(operand, syntax.Name) and not rows.used(values):
+                listed[topic.key_column(rows.used([operand])[0])] = values
+    if not all(name in listed and type.name in _CLASSES for name, type in layout.columns):
+        return None
+    return KeyLookup(topic, [listed[name] for name in layout.names], rows, parameters)
+
+
+def _equalities(condition: syntax.Node) -> Iterator[tuple[syntax.Expression, Sequence[syntax.Expression]]]:
+    """Yield each operand that must equal one of some values."""
+    if isinstance(condition, syntax.Binary) and condition.operator == "=":
+        yield from ((condition.left, [condition.right]), (condition.right, [condition.left]))
+    elif isinstance(condition, syntax.In) and not condition.is_not:
+        yield condition.operand, condition.values
+    elif (
+        isinstance(condition, InSet)
+        and not condition.is_not
+        and len(values := condition.members.values) <= KEYS_MAX
+    ):
+        yield condition.operand, list(map(syntax.Literal, values))
+
+
+class KeyLookup:
+    """The keys of one topic that a query can match."""
+
+    def __init__(
+        self,
+        topic: TopicSource,
+        listed: list[Sequence[syntax.Expression]],
+        rows: ExpressionEvaluator,
+        parameters: Parameters,
+    ) -> None:
+        assert topic.cluster is not None
+        self.parameters, self.has_list = parameters, any(len(values) > 1 for values in listed)
+        self._topic, self._cluster, self._listed, self._rows = topic, topic.cluster, listed, rows
+        layout = topic.key_layout or _TEXT
+        self._types = [type for _, type in layout.columns]
+        # Writing a key with a registered schema could register that schema.
+        self._write = (layout if layout.registered is None else layout.as_plain()).write
+        name = repr(replace(layout, registered=None)), topic.reading and topic.reading.key_format
+        self._spelling = None if topic.key_layout is None else Spelling(name, self._canonical_keys)
+        self.is_indexed = not topic.keeps_copies and (
+            topic.is_table or has_key_index(self._cluster, topic.name)
+        )
+
+    def keys(self) -> set[bytes | None] | None:
+        """Return the canonical keys for the present parameters, or None if the query must compare all keys itself.
+
+        They include None, so that the query gets the keys that it cannot read, and warns of them.
+        """
+        columns = [
+            [self._value(node, type) for node in nodes if not self._is_null(node)]
+            for nodes, type in zip(self._listed, self._types, strict=True)
+        ]
+        if prod(map(len, columns)) > KEYS_MAX or any(
+            is_time_string(value) for some in columns for value in some
+        ):
+            return None
+        keys = self._written(list(product(*columns)))
+        return None if None in keys else {*keys, None}
+
+    def indexed(self, keys: set[bytes | None], fields: set[str], check: Check | None) -> list[Columns] | None:
+        """Return the records of some keys. Return None if a table's other rows matter, as when they fail `check`."""
+        topic = self._topic
+        if not topic.is_table:
+            return list(topic.without_copies(_by_partition(self._events(keys), fields | {"headers"}), fields))
+        if topic.captured_table() is not None:
+            return None
+        records, _, is_regular = replica_of(self._cluster, topic.name).find(keys, self._spelling, check)
+        parts = _by_partition(records, fields)
+        if any(len(part) > 1 and topic.has_equal_keys(part) for part in parts):
+            parts = _by_partition(sorted(records, key=attrgetter("partition", "offset")), fields)
+        return parts if is_regular else None
+
+    def matching(self, keys: set[bytes | None], part: Columns) -> Columns:
+        """Return the records that have one of the keys."""
+        canonical = part.keys or [] if self._spelling is None else self._canonical_keys(part)
+        return selected_records(
+            part, () if keys.isdisjoint(canonical) else list(map(keys.__contains__, canonical))
+        )
+
+    def _events(self, keys: set[bytes | None]) -> list[Record]:
+        """Read the index of every partition, because producers can put a key in any of them."""
+        cluster, name = self._cluster, self._topic.name
+        if self._spelling is None:
+            views = LogFollower(cluster, name).views()[1]
+            stored = [(number, key) for number in range(len(views)) for key in keys if key is not None]
+        else:  # The index has only bytes. The last event of each key shows how it is spelled, such as 042 for 42.
+            lasts, views, _ = replica_of(cluster, name).find(keys, self._spelling)
+            stored = [(record.partition, record.key) for record in lasts]
+        records: list[Record] = []
+        for number, key in stored:
+            check_cancelled()
+            records += records_between(cluster, name, number, key, 0, views[number].last_stable_offset)
+        return sorted(records, key=attrgetter("partition", "offset"))
+
+    def _is_null(self, node: syntax.Expression) -> bool:
+        return isinstance(node, (syntax.Literal, syntax.Parameter)) and self._value(node, STRING) is None
+
+    def _value(self, node: syntax.Expression, type: SqlType) -> Any:
+        value = (
+            self.parameters[node.number]
+            if isinstance(node, syntax.Parameter)
+            else constant_of(node, self._rows)
+        )
+        if isinstance(value, str) and _CLASSES[type.name] in (int, date):
+            return parse_constant(value, type)
+        return value
+
+    def _canonical_keys(self, part: Columns) -> list[bytes | None]:
+        return self._written(list(zip(*self._topic.decoded_keys(part), strict=True)))
+
+    def _written(self, rows: list[tuple[Any, ...]]) -> list[bytes | None]:
+        """Return the canonical key of each row, or None if one of its values does not have the column's class."""
+        fits = [all(map(_fits, row, self._types)) for row in rows]
+        columns = list(zip(*compress(rows, fits), strict=True))
+        keys = iter(self._write(columns) if columns else ())
+        return [next(keys) if is_fit else None for is_fit in fits]
+
+
+def _fits(value: Any, column: SqlType) -> bool:
+    if type(value) is not _CLASSES[column.name]:
+        return False
+    if type(value) is str:
+        return value.isascii() or not _SURROGATE.search(value)
+    return type(value) is not int or value in _INTEGERS[column.name]
+
+
+def _by_partition(records: Iterable[Record], fields: set[str]) -> list[Columns]:
+    """Convert records to columns. Those of a table are not in the order of their offsets."""
+    groups = [list(group) for _, group in groupby(records, attrgetter("partition"))]
+    return [
+        replace(columns_of(group, frozenset(fields)), offsets=[record.offset for record in group])
+        for group in groups
+    ]
