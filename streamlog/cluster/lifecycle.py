@@ -15,17 +15,20 @@ Source: Kafka's controlled shutdown, broker registration (KIP-631).
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from streamlog.broker.controller.controller import BrokerLost, RegisterBroker, RenewLease, ShutDownBroker
 from streamlog.broker.controller.metadata import AppendMetadata
+from streamlog.broker.metrics.events import record_truncation
 from streamlog.broker.replication.network import down
 from streamlog.broker.replication.replication import Replication
 from streamlog.broker.turns.pending import Tick
+from streamlog.cluster.replica_logs import stored_end_offset
 from streamlog.cluster.store_recovery import open_stores, stamp_stopped
 from streamlog.core.cluster import broker_states
-from streamlog.errors import IllegalStateError, NotControllerError, StorageError
+from streamlog.errors import IllegalStateError, NotControllerError, StorageError, StreamlogError
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
@@ -169,6 +172,8 @@ def _finish_leaving(cluster: BrokerCluster, broker_id: int) -> bool:
         end()
     peers.ended(broker_id)
     stamp_stopped(cluster, [broker])
+    with suppress(StreamlogError):  # the store has failed, or an interrupted call has closed it
+        peers.stopped_ends[broker_id] = _stored_ends(cluster, broker) | peers.lost_tails.get(broker_id, {})
     cluster.close_environment(broker.environment)
     report = partial(_report_lost, cluster, broker)
     try:
@@ -180,6 +185,11 @@ def _finish_leaving(cluster: BrokerCluster, broker_id: int) -> bool:
     peers.starting.pop(broker_id, None)
     peers.leaving.pop(broker_id, None)
     return True
+
+
+def _stored_ends(cluster: BrokerCluster, broker: Broker) -> dict[int, int]:
+    log_ids = [image.log_id for topic in list(cluster.topics.values()) for image in topic.partitions]
+    return {log_id: stored_end_offset(broker.environment, log_id) for log_id in log_ids}
 
 
 def _report_lost(cluster: BrokerCluster, broker: Broker) -> None:
@@ -218,7 +228,7 @@ def start(cluster: BrokerCluster, broker_id: int) -> None:
     broker = cluster.new_broker(broker_id, open_stores(cluster, broker_id)[broker_id])
     tails = peers.lost_tails.get(broker_id)
     if tails:
-        _cut_tails(broker, tails)
+        _cut_tails(cluster, broker, tails)
         peers.lost_tails.pop(broker_id, None)
     # Register first, so that all of the broker's messages carry its new broker epoch.
     metadata.call(RegisterBroker(broker_id, cluster.incarnation), CONTROL_WAIT_MS)
@@ -297,7 +307,7 @@ def _catch_up(cluster: BrokerCluster, broker: Broker) -> None:
                     cluster.peers.notify_followers([follower], partition.leader, (topic.name, number))
 
 
-def _cut_tails(broker: Broker, tails: dict[int, int]) -> None:
+def _cut_tails(cluster: BrokerCluster, broker: Broker, tails: dict[int, int]) -> None:
     """Simulate a power loss by truncating each log to its end offset at the last sync."""
     from streamlog.broker.partitions.partition import load_epochs, load_state, save_epochs
     from streamlog.broker.partitions.producer_states import cut as cut_producers
@@ -305,8 +315,12 @@ def _cut_tails(broker: Broker, tails: dict[int, int]) -> None:
     from streamlog.storage import log
     from streamlog.storage.keys import CheckpointKind, checkpoint_key
 
+    keys = {
+        image.log_id: (topic.name, number) for topic, number, image in cluster.metadata.image.partitions()
+    }
     for log_id, end_offset in sorted(tails.items()):
         state, _ = load_state(broker.environment, log_id, 0)
+        old_end = state.log_end_offset
         with broker.environment.snapshot() as snapshot:
             epochs = load_epochs(snapshot, log_id, state)
         transaction = broker.environment.write()
@@ -322,3 +336,6 @@ def _cut_tails(broker: Broker, tails: dict[int, int]) -> None:
         except BaseException:
             transaction.abort()
             raise
+        if log_id in keys:
+            removed = range(state.log_end_offset, old_end)
+            record_truncation(cluster.metrics.events, broker.id, keys[log_id], removed, "it had not synced")

@@ -94,6 +94,8 @@ class Peers:
         If a stop is interrupted, the next `stop`, `crash` or `start` of that broker completes it.
         """
         self.starting: dict[int, None] = {}
+        self.stopped_ends: dict[int, dict[int, int]] = {}
+        """By broker and log id, the end offsets with which a broker last went down."""
         self.lost_tails: dict[int, dict[int, int]] = {}
         """By broker and log id, the offset to truncate to on restart, after `crash(lose_unsynced=True)`."""
 
@@ -359,6 +361,10 @@ class Peers:
         return now_ms + min(
             config.broker_heartbeat_interval_ms, max(1, config.broker_session_timeout_ms // 3)
         )
+
+    def silent_brokers(self) -> set[int]:
+        """Return the running brokers that a fault keeps from renewing their leases."""
+        return {b.id for b in self.brokers() if b.paused or not self.can_reach_metadata(b.id)}
 
     def keep_lease(self, broker: Broker, now_ms: int) -> None:
         metadata = self._cluster.metadata

@@ -1,22 +1,30 @@
-"""Inspect each replica's own copy of a partition, to check that the copies are identical.
+"""Inspect each replica's own copy of a partition: how far it has got, and whether the copies are identical.
 
 Ordinary reads go to the leader. These functions also read the followers, so that a test or the demo can
-verify replication directly. Stopped brokers are omitted, and nothing here waits for a broker.
+verify replication directly. Nothing here waits for a broker.
 """
 
 from __future__ import annotations
 
-from hashlib import sha256
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from streamlog.broker.replication.network import METADATA, is_lossless
+from streamlog.core.replica.leadership import is_under_min_isr
+from streamlog.errors import StreamlogError
+from streamlog.record import TopicPartition
 from streamlog.storage import log
 from streamlog.storage.keys import BATCH_START
 
 if TYPE_CHECKING:
     from streamlog.cluster.cluster import BrokerCluster
     from streamlog.storage.env import Environment
+
+HEALTHY_DELAY_MS: Final = 500
+"""A follower whose copies are delayed for this long is taken to be held back on purpose."""
 
 
 class ReplicaLog(msgspec.Struct, frozen=True):
@@ -42,6 +50,62 @@ def replica_logs(cluster: BrokerCluster, topic: str, number: int) -> list[Replic
     return found
 
 
+def stored_end_offset(environment: Environment, log_id: int) -> int:
+    """Return the end offset of a log in a broker's store, whether or not the broker has loaded it."""
+    with environment.snapshot() as snapshot:
+        checkpoint = log.load_checkpoint(snapshot, log_id)
+    return 0 if checkpoint is None else checkpoint.log_end_offset
+
+
+def end_offsets(cluster: BrokerCluster, topic: str, number: int) -> dict[int, int]:
+    """Return the end offset of a partition by broker id, including the brokers that are down."""
+    log_id = cluster.metadata.image.partition(topic, number).log_id
+    stopped = cluster.peers.stopped_ends.copy() if cluster.is_replicated else {}
+    found = {broker_id: ends.get(log_id, 0) for broker_id, ends in stopped.items()}
+    for broker in list(cluster.brokers):
+        found.pop(broker.id, None)
+        with suppress(StreamlogError):  # it is stopping
+            found[broker.id] = stored_end_offset(broker.environment, log_id)
+    return found
+
+
+class Copying(NamedTuple):
+    """A partition whose leader has records above the high watermark."""
+
+    partition: TopicPartition
+    high_watermark: int
+    log_end_offset: int
+
+
+def copies_in_progress(cluster: BrokerCluster, topics: Iterable[str]) -> list[Copying]:
+    """Return the partitions whose last records are about to become readable, since no fault holds them back."""
+    found, names = [], set(topics)
+    for broker in list(cluster.brokers):
+        for key, partition in broker.partitions.copy().items():
+            state, leadership = partition.state, partition.leadership
+            if (
+                key[0] in names
+                and leadership is not None
+                and state.high_watermark < state.log_end_offset
+                and not is_under_min_isr(leadership, partition.config.min_insync_replicas)
+                and all(_is_healthy(cluster, replica, broker.id) for replica in leadership.isr)
+            ):
+                found.append(Copying(TopicPartition(*key), state.high_watermark, state.log_end_offset))
+    return found
+
+
+def _is_healthy(cluster: BrokerCluster, broker_id: int, leader_id: int) -> bool:
+    broker, network = cluster.peers.running(broker_id), cluster.peers.network
+    if broker is None or broker.paused or broker.disk_is_full or network.is_cut(broker_id, METADATA):
+        return False
+    delay_ms = network.delay_ms(broker_id, leader_id) + broker.commit_delay_ms
+    if broker.config.replica_fetch_min_bytes > 1:
+        delay_ms += broker.config.replica_fetch_wait_max_ms
+    return broker_id == leader_id or (
+        is_lossless(network, broker_id, leader_id) and delay_ms < HEALTHY_DELAY_MS
+    )
+
+
 def checksums(cluster: BrokerCluster, topic: str, number: int) -> dict[int, str]:
     """Return the SHA-256 of each replica's stored batches and their last offsets, by broker id.
 
@@ -56,6 +120,8 @@ def checksums(cluster: BrokerCluster, topic: str, number: int) -> dict[int, str]
 
 
 def _checksum(environment: Environment, log_id: int) -> str:
+    from hashlib import sha256
+
     digest = sha256()
     with environment.snapshot() as snapshot:
         for last_offset, value in log.iterate_values(snapshot, log_id):

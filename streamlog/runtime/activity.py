@@ -24,12 +24,14 @@ class Event(msgspec.Struct, frozen=True):
     Attributes:
         timestamp: The time of the change, in milliseconds since the epoch.
         kind: `"election"`, `"isr"`, `"broker"`, `"controller"`, `"rebalance"`, `"topic"`, `"connector"`,
-            `"query"`, or `"gap"` if records were deleted before a group read them.
+            `"query"`, `"truncation"` if a replica removed its last records, or
+            `"gap"` if records were deleted before a group read them.
         message: A description, such as `"broker 2 became the leader of orders-0"`.
         broker: The broker that the event is about, if any.
         group: The consumer group that rebalanced or missed records.
-        partitions: The partitions whose leader or in-sync replicas changed, or whose records were missed.
+        partitions: The partitions whose leader or in-sync replicas changed, or whose records were missed or removed.
         name: The name of the topic, connector or query that changed.
+        offsets: For a truncation, the new and the old end offset. `range(*offsets)` are the removed offsets.
     """
 
     timestamp: int
@@ -39,6 +41,7 @@ class Event(msgspec.Struct, frozen=True):
     group: str | None = None
     partitions: tuple[TopicPartition, ...] = ()
     name: str | None = None
+    offsets: tuple[int, int] | None = None
 
 
 class EventLog:

@@ -5,7 +5,8 @@ jump, threads that sleep until a deadline are woken, so retention, transaction t
 effect.
 
 A jump does not evict group members. Brokers treat it as a suspension of the whole process, as when a laptop
-sleeps, and do not expire the members whose deadlines passed during the jump.
+sleeps, and do not expire the members whose deadlines passed during the jump. The skipped time does count against
+a broker that is paused or cut off from the controller.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ class MovingClock:
     """A clock that follows the system clock and that a test can move ahead.
 
     Use it to test retention, transaction timeouts, offset expiry and scheduled jobs without waiting.
-    Advancing the clock does not evict members from consumer groups.
+    Advancing the clock does not evict members from consumer groups. It does expire the session of a paused or
+    isolated broker.
 
     Example:
         ```python
@@ -84,8 +86,13 @@ class MovingClock:
                 value=seconds,
                 allowed="a number >= 0",
             )
+        clusters = list(self.clusters)
+        for cluster in clusters:
+            if cluster.is_replicated:
+                cluster.metadata.controller.leases.silent = cluster.peers.silent_brokers()
         self._ahead_ns += int(seconds * 1_000_000_000)
-        for cluster in list(self.clusters):
+        for cluster in clusters:
+            _expire_silent_brokers(cluster, self.monotonic_ms())
             _wake(cluster)
         self._wake_queues()
 
@@ -143,6 +150,14 @@ def restoring_wall_time(clock: MovingClock) -> Iterator[None]:
         yield
     finally:
         clock._wall_ahead_ns = ahead_ns - clock._ahead_ns
+
+
+def _expire_silent_brokers(cluster: Any, now_ms: int) -> None:
+    """Send the other brokers' heartbeats now, so that a failover that is due has happened when `advance` returns."""
+    if silent := cluster.metadata.controller.leases.silent:
+        for broker in cluster.brokers:
+            if broker.id not in silent:
+                cluster.peers.keep_lease(broker, now_ms)
 
 
 def _wake(cluster: Any) -> None:

@@ -20,6 +20,7 @@ from streamlog.errors import DeserializationError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import closest, plural
 from streamlog.record import Record, TopicPartition
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
+from streamlog.testing.replication import wait_for_followers
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -45,6 +46,8 @@ class RecordsMissingError(AssertionError):
 def read_records(cluster: Cluster, topic: str | Handle) -> list[Record]:
     """Return all committed records that a topic currently has.
 
+    This waits for records that were acknowledged with `acks=1`, while healthy followers are copying them.
+
     Args:
         cluster: The cluster that has the topic.
         topic: The topic's name, or a handle, whose formats then apply.
@@ -56,6 +59,7 @@ def read_records(cluster: Cluster, topic: str | Handle) -> list[Record]:
         UnknownTopicOrPartitionError: The topic does not exist.
     """
     check_cluster("read_records", cluster)
+    wait_for_followers(cluster, [name_of(topic)])
     with observing(), cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
         reader.assign(partitions_of(cluster, name_of(topic)))
         return deserialized(cluster, topic, in_order(reader))

@@ -50,6 +50,7 @@ from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
+from streamlog.testing.replication import unreplicated
 from streamlog.testing.settling_members import (
     known_starts,
     listeners_of,
@@ -137,7 +138,8 @@ class NotSettledError(AssertionError):
 def settle(cluster: Cluster, timeout: Seconds = 10.0, groups: str | Iterable[str] | None = None) -> None:
     """Wait until every consumer group has its assignment and has read and committed all records.
 
-    The call also waits for the pending records of streamlog's own producers in this process. Unless it is
+    The call also waits for the pending records of streamlog's own producers in this process, and for
+    acknowledged records that healthy followers are still copying. Unless it is
     named in `groups`, a group without members counts as finished if it has nothing left to read in the topics
     that its members subscribed to. A member that is joining is awaited, and so are the due timers of streams
     applications in this process.
@@ -202,6 +204,8 @@ def settle(cluster: Cluster, timeout: Seconds = 10.0, groups: str | Iterable[str
                 timers = _unchecked_timers(cluster, groups, begun_us)
                 stuck += timers if timeout_ms else []
                 stuck += [*_stuck_consumers(cluster, groups, names), *_pending_sends(cluster)]
+                for copy in unreplicated(cluster, cluster.topics):
+                    stuck.append(Stuck(None, "followers are still copying its records", copy.partition))
                 # Check markers last: if a transaction's offsets were seen as committed above, it is already
                 # decided, so any markers that it still has to write are found here.
                 if brokers is not None and not stuck:

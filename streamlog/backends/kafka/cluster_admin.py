@@ -22,6 +22,7 @@ from streamlog.errors import (
     BrokerIdNotRegisteredError,
     BrokerNotAvailableError,
     ConfigError,
+    ElectionNotNeededError,
     InvalidRequestError,
     UnsupportedOperationError,
 )
@@ -208,6 +209,11 @@ class KafkaAdmin:
         results = self._connection.changes.change(
             topic or ANY_TOPIC, lambda client: client.elect_leaders(kinds[election], wanted), context
         )
+        if partitions is None:  # ignore those that need no election, unless none does
+            code = ElectionNotNeededError.code
+            results = {
+                tp: error for tp, error in results.items() if error is None or error.code() != code
+            } or results
         for partition, error in results.items():
             if error is not None:
                 raise translated(

@@ -48,13 +48,21 @@ def brokers_of(cluster: Cluster) -> BrokerCluster:
 
 
 def election_partitions(
-    backend: Backend, topic: str | None, partitions: Iterable[int] | None
+    backend: Backend, topic: str | None, partitions: Iterable[int] | None, election: str
 ) -> list[tuple[str, int]] | None:
-    """Return the partitions that the arguments of `elect_leaders` name, or None for all."""
+    """Return the partitions that the arguments of `elect_leaders` name, or None for all.
+
+    A whole topic means its partitions that need the election. If none does, the controller reports that.
+    """
+    from streamlog.core.cluster.elections import election_of, needs_election
+
     if topic is None:
         return None
-    count = len(backend.topic(topic).partitions)
-    return [(topic, number) for number in (range(count) if partitions is None else partitions)]
+    images = backend.topic(topic).partitions
+    if partitions is None:
+        numbers, kind = range(len(images)), election_of(election)
+        partitions = [number for number in numbers if needs_election(images[number], kind)] or numbers
+    return [(topic, number) for number in partitions]
 
 
 class DirectoryAdmin:
@@ -148,7 +156,8 @@ class LocalAdmin(DirectoryAdmin):
     def elect_leaders(self, topic: str | None, partitions: Iterable[int] | None, election: str) -> None:
         from streamlog.broker.controller.controller import ElectLeaders
 
-        self._backend.control(ElectLeaders(election_partitions(self._backend, topic, partitions), election))
+        keys = election_partitions(self._backend, topic, partitions, election)
+        self._backend.control(ElectLeaders(keys, election))
 
     def alter_config(self, config: Mapping[str, Any], broker: int | None) -> None:
         alter_config(self._backend, config, broker)

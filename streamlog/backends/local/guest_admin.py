@@ -74,7 +74,8 @@ class GuestAdmin(StoredAdmin):
         self._backend.change("reassign", topic, self._backend.topic(topic).topic_id, checked)
 
     def elect_leaders(self, topic: str | None, partitions: Iterable[int] | None, election: str) -> None:
-        self._backend.change("elect_leaders", election_partitions(self._backend, topic, partitions), election)
+        keys = election_partitions(self._backend, topic, partitions, election)
+        self._backend.change("elect_leaders", keys, election)
 
     def alter_config(self, config: Mapping[str, Any], broker: int | None) -> None:
         guest = self._backend

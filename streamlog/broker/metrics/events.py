@@ -1,4 +1,4 @@
-"""Describe metadata changes as events for `Cluster.events`.
+"""Describe metadata changes and truncations as events for `Cluster.events`.
 
 One decision can change thousands of partitions, so its changes are grouped into one event per broker and kind.
 """
@@ -39,6 +39,17 @@ def record_changes(events: EventLog, image: ClusterImage, records: Sequence[Any]
                 events.add("topic", f"topic {name} was created", name=name)
             case cluster_image.TopicDeleted(_, name) if name in image.topics:
                 events.add("topic", f"topic {name} was deleted", name=name)
+
+
+def record_truncation(
+    events: EventLog, broker: int, key: tuple[str, int], removed: range, cause: str
+) -> None:
+    """Add an event if a replica has removed offsets from the end of its log."""
+    if removed:
+        partition, start, end = TopicPartition(*key), removed.start, removed.stop
+        lost = f"offset {start}" if len(removed) == 1 else f"offsets {start} to {end - 1}"
+        message = f"broker {broker} truncated {partition} from end offset {end} to {start}, removing {lost}, which {cause}"
+        events.add("truncation", message, broker=broker, partitions=(partition,), offsets=(start, end))
 
 
 def _is_fenced(image: ClusterImage, broker: int) -> bool:

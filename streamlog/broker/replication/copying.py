@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from streamlog.broker.metrics.events import record_truncation
 from streamlog.broker.partitions.producer_states import observe_data, observe_marker, stage_cut
 from streamlog.broker.requests.replica_requests import AppendAsFollower, CopiedPart, FetchPosition
 from streamlog.broker.turns.turn import Pending, Turn
@@ -117,11 +118,21 @@ def _cut(
             # The coordinator's checkpoint may include the truncated records, so it must not be loaded if this
             # replica becomes the leader.
             broker.transaction(turn).delete(checkpoint_key(partition.log_id, CheckpointKind.FOLD))
+        # This is empty if the log restarts after its old end.
+        removed = range(max(state.log_end_offset, part.restart_at or 0), draft.state.log_end_offset)
         draft.state = state
         stage_cut(broker.transaction(turn), turn, draft)
         replication.stage_epochs(turn, draft, epochs)
         truncations = partition.truncations + 1
-        turn.effects.append(lambda: setattr(partition, "truncations", truncations))
+
+        def count_truncation() -> None:
+            if partition.truncations < truncations:  # an effect is repeated after an interrupt
+                partition.truncations, key = truncations, (partition.topic, partition.number)
+                record_truncation(
+                    broker.metrics.events, broker.id, key, removed, "the new leader had not copied"
+                )
+
+        turn.effects.append(count_truncation)
         replication.trace(f"broker {broker.id} truncates {partition.name} to {state.log_end_offset}")
         replication.truncations += 1
 

@@ -295,6 +295,11 @@ class Network:
             callback()
 
 
+def is_lossless(network: Network, a: Node, b: Node) -> bool:
+    """Return whether every message between two nodes arrives, although it may be delayed."""
+    return not network.is_cut(a, b) and frozenset((a, b)) not in network._drops
+
+
 def down(broker_id: int) -> NetworkError:
     """Build the error for a call to a stopped broker. It is retriable, and the request may have run."""
     return NetworkError(

@@ -61,7 +61,7 @@ class MonitoringMixin:
         return flow_of(cluster, produced(cluster))
 
     def events(self, since: int | datetime | None = None) -> list[Event]:
-        """Return the last 1,000 leader elections, ISR changes, rebalances and state changes.
+        """Return the last 1,000 leader elections, ISR changes, truncations, rebalances and state changes.
 
         The process that runs the brokers keeps the events in memory. Other processes can read them if it
         opened the directory with `shared=True`.

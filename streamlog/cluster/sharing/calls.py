@@ -17,6 +17,7 @@ from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.broker.requests import api
 from streamlog.cluster import coordinator_client, share_groups
 from streamlog.cluster.dynamic_config import alter_config
+from streamlog.cluster.replica_logs import copies_in_progress
 from streamlog.core.cluster.topic_changes import check_topic_id
 from streamlog.errors import (
     ElectionNotNeededError,
@@ -191,6 +192,9 @@ CALLS: Final = {
     "delete_records": _Known(_delete_records, tuple[str, str, int, int]),
     "ensure_topic": _Known(_ensure_topic, tuple[str]),
     "high_watermarks": _Known(_high_watermarks, tuple[list[TopicPartition]], only_reads=True),
+    "copies_in_progress": _Known(
+        lambda brokers, _, topics: copies_in_progress(brokers, topics), tuple[list[str]]
+    ),
     "group": _Known(_group, tuple[str], only_reads=True),
     "groups": _Known(_groups),
     "share_groups": _Known(lambda brokers, _: share_groups.group_names(brokers)),

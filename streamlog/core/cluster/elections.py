@@ -86,12 +86,19 @@ def imbalanced_partitions(image: ClusterImage, percentage: int) -> list[tuple[st
     ]
 
 
+def needs_election(partition: PartitionImage, election: Election) -> bool:
+    """Return whether a partition lacks the leader that this kind of election is for."""
+    if election is Election.UNCLEAN:
+        return partition.leader == NO_LEADER
+    return partition.leader != partition.replicas[0]
+
+
 def _elected(
     name: str, number: int, partition: PartitionImage, image: ClusterImage, election: Election
 ) -> PartitionImage:
     preferred = partition.replicas[0]
     facts = {"topic": name, "partition": number, "leader": partition.leader}
-    if partition.leader == preferred or (election is Election.UNCLEAN and partition.leader != NO_LEADER):
+    if not needs_election(partition, election):
         raise ElectionNotNeededError(f"{name}-{number} is already led by broker {partition.leader}", **facts)
     after = change_partition(partition, image.is_active, election)
     if after is not partition:

@@ -11,7 +11,7 @@ Invariants:
  1. A lease expires only after the monitor has observed a full session timeout without a renewal. If a check
     comes later than `check_interval_ms` after the previous one, the extra time does not count. A monitor that
     was paused (debugger, suspended laptop, starved thread) therefore extends the sessions instead of fencing
-    every broker.
+    every broker. The exception is a broker in `silent`.
  2. A broken connection (`drop`) ends a lease immediately. `expired` keeps reporting a lease until it is
     renewed (it is level-triggered), so a new controller finds the brokers that its predecessor had not yet
     fenced.
@@ -31,7 +31,7 @@ _BROKEN_MS = -1
 class LeaseTable:
     """The expiry time of each broker's lease, on the monitor's clock."""
 
-    __slots__ = ("_ends_ms", "_checked_ms", "check_interval_ms", "session_timeout_ms")
+    __slots__ = ("_ends_ms", "_checked_ms", "check_interval_ms", "session_timeout_ms", "silent")
 
     def __init__(self, session_timeout_ms: int, check_interval_ms: int) -> None:
         """Create a table that is checked every `check_interval_ms`, typically the heartbeat interval."""
@@ -40,6 +40,8 @@ class LeaseTable:
         self.check_interval_ms = check_interval_ms
         self._ends_ms: dict[int, int] = {}
         self._checked_ms: int | None = None
+        self.silent: set[int] = set()
+        """The brokers that are known to have been unable to renew, so that a late check is no excuse."""
 
     def __repr__(self) -> str:
         return f"LeaseTable({self._ends_ms}, checked_ms={self._checked_ms})"
@@ -51,6 +53,7 @@ class LeaseTable:
         if self._checked_ms is None:
             self._checked_ms = now_ms
         self._ends_ms[broker_id] = now_ms + self.session_timeout_ms
+        self.silent.discard(broker_id)
 
     def drop(self, broker_id: int) -> None:
         """End a broker's lease immediately, because its connection broke."""
@@ -82,5 +85,7 @@ class LeaseTable:
         if late_ms <= 0:
             return
         for broker_id, end_ms in self._ends_ms.items():
+            if broker_id in self.silent:
+                continue
             # An expired lease stays expired, because it is extended by less than the elapsed time.
             self._ends_ms[broker_id] = min(end_ms + late_ms, now_ms + self.session_timeout_ms)

@@ -1,0 +1,47 @@
+"""Wait for the records that a leader has acknowledged with `acks=1`, and that are not readable yet."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.client.cluster.internals import backend_of, is_remote, is_shared, runtime_of
+from streamlog.cluster.cluster import BrokerCluster
+from streamlog.cluster.replica_logs import Copying, copies_in_progress
+from streamlog.errors import ClosedError, InvalidRequestError, StreamlogTimeoutError
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+POLL_MS: Final = 2
+WAIT_MS_MAX: Final = 10_000
+OWNER_WAIT_MS: Final = 2_000
+
+
+def unreplicated(cluster: Cluster, topics: Iterable[str]) -> list[Copying]:
+    """Return the partitions that healthy followers are still copying. Kafka does not report them."""
+    backend: Any = backend_of(cluster)
+    if isinstance(backend, BrokerCluster):
+        return copies_in_progress(backend, topics)
+    # The owner may be unreachable, stopped, or of a release that lacks this call. Reading still works then.
+    with suppress(ClosedError, StreamlogTimeoutError, InvalidRequestError):
+        if is_shared(cluster) and backend.has_replicas:
+            found: list[Copying] = backend.call(
+                "copies_in_progress", list(topics), returns=list[Copying], timeout_ms=OWNER_WAIT_MS
+            )
+            return found
+        if not (is_shared(cluster) or is_remote(cluster)):
+            return copies_in_progress(backend.owner_here(), topics)
+    return []
+
+
+def wait_for_followers(cluster: Cluster, topics: list[str]) -> None:
+    """Wait until healthy followers have the records that the leaders have now."""
+    copies = unreplicated(cluster, topics)
+    ends = {copy.partition: copy.log_end_offset for copy in copies}
+    for _ in range(WAIT_MS_MAX // POLL_MS):  # not a deadline, because the test may move the clock
+        if all(copy.high_watermark >= ends.get(copy.partition, 0) for copy in copies):
+            return
+        runtime_of(cluster).waiter().wait(POLL_MS)
+        copies = unreplicated(cluster, topics)
