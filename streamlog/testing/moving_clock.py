@@ -89,7 +89,9 @@ class MovingClock:
         clusters = list(self.clusters)
         for cluster in clusters:
             if cluster.is_replicated:
-                cluster.metadata.controller.leases.silent = cluster.peers.silent_brokers()
+                cluster.metadata.controller.leases.set_silent(
+                    cluster.peers.silent_brokers(), self.monotonic_ms()
+                )
         self._ahead_ns += int(seconds * 1_000_000_000)
         for cluster in clusters:
             _expire_silent_brokers(cluster, self.monotonic_ms())

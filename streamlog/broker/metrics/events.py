@@ -48,7 +48,7 @@ def record_truncation(
     if removed:
         partition, start, end = TopicPartition(*key), removed.start, removed.stop
         lost = f"offset {start}" if len(removed) == 1 else f"offsets {start} to {end - 1}"
-        message = f"broker {broker} truncated {partition} from end offset {end} to {start}, removing {lost}, which {cause}"
+        message = f"broker {broker} truncated {partition} and lost {lost}, which {cause}"
         events.add("truncation", message, broker=broker, partitions=(partition,), offsets=(start, end))
 
 

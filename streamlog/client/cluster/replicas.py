@@ -1,19 +1,13 @@
-"""The state of a partition's replicas, and the check that a topic has enough of them."""
+"""The state of a partition's replicas, for `Partition.replica_states`."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from streamlog import pitfalls
-from streamlog.errors import StreamlogError
-from streamlog.errors.wording import plural
-
 if TYPE_CHECKING:
-    from streamlog.client.backend import Backend
     from streamlog.core.cluster.cluster_image import PartitionImage
 
 
@@ -40,15 +34,3 @@ def replica_states(image: PartitionImage, end_offsets: Mapping[int, int]) -> dic
         lag = None if end is None or leader_end is None else max(0, leader_end - end)
         states[broker_id] = ReplicaStatus(end, lag, broker_id in image.isr)
     return states
-
-
-def check_min_isr(backend: Backend, topic: str, given: Mapping[str, object]) -> None:
-    """Warn if a topic has fewer replicas than its `min.insync.replicas`. `given` has the options of the call."""
-    with suppress(StreamlogError):  # another process may have deleted the topic
-        image = backend.topic(topic)
-        default = 1 if image.is_hidden else backend.config.min_insync_replicas
-        minimum = int(str({**image.config, **given}.get("min.insync.replicas") or default))
-        replicas = min(len(partition.replicas) - len(partition.removing) for partition in image.partitions)
-        if replicas < minimum:
-            message = f"min.insync.replicas is {minimum}, but it has only {plural(replicas, 'replica')}"
-            pitfalls.warn("min-insync-above-replicas", f"topic {topic!r}", message, count=0)

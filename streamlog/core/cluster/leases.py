@@ -76,6 +76,11 @@ class LeaseTable:
         live = self.live(now_ms)
         return broker_id in live and (controller_id == broker_id or controller_id not in live)
 
+    def set_silent(self, broker_ids: set[int], now_ms: int) -> None:
+        """Count all time from now on against these brokers, until they renew their leases."""
+        self._check(now_ms)
+        self.silent = broker_ids
+
     def _check(self, now_ms: int) -> None:
         checked_ms = self._checked_ms
         if checked_ms is None or now_ms <= checked_ms:

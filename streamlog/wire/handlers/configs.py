@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
+from streamlog.broker.replication.min_isr import check_min_isr
 from streamlog.broker.requests.coordinator_api import share_events
 from streamlog.cluster.dynamic_config import DYNAMIC_OPTIONS, alter_config
 from streamlog.cluster.remote_clients.serving_clients import (
@@ -344,6 +345,8 @@ def _alter(
         stored_changes = TopicConfig.stored_changes(changes)
         if not validate_only:
             cluster.alter_topic(name, stored_changes)
+            if "min.insync.replicas" in stored_changes:
+                check_min_isr(cluster, name, {})
             return
         check_topic_changes(cluster, name, stored_changes)
     elif kind == BROKER:

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from streamlog.broker.replication.min_isr import check_min_isr
 from streamlog.broker.requests.api import CreatePartitions, CreateTopic, DeleteRecords
 from streamlog.cluster.remote_clients.serving_clients import check_new_partitions, check_new_topic
 from streamlog.config import TopicConfig
@@ -81,6 +82,7 @@ def _created(exchange: Exchange, topic: Message, times: int, validate_only: bool
                 "configs": [],
             }
         exchange.cluster.ask_controller(create)
+        check_min_isr(exchange.cluster, name, {})
         image = exchange.cluster.topic(name)
     except StreamlogError as error:
         message = error_messages.for_create_topic(error, topic, exchange.cluster)

@@ -1,0 +1,27 @@
+"""Warn of a topic that can never have as many in-sync replicas as it requires."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from streamlog import pitfalls
+from streamlog.errors import StreamlogError
+from streamlog.errors.wording import plural
+
+
+def check_min_isr(backend: Any, topic: str, given: Mapping[str, object]) -> None:
+    """Warn if a topic has fewer replicas than its `min.insync.replicas`.
+
+    `backend` is a `Backend`, which belongs to a higher layer. `given` has the options that were just set, since the
+    images of a Kafka cluster have none.
+    """
+    with suppress(StreamlogError):  # another process may have deleted the topic
+        image = backend.topic(topic)
+        default = 1 if image.is_hidden else backend.config.min_insync_replicas
+        minimum = int(str({**image.config, **given}.get("min.insync.replicas") or default))
+        replicas = min(len(partition.replicas) - len(partition.removing) for partition in image.partitions)
+        if replicas < minimum:
+            message = f"min.insync.replicas is {minimum}, but it has only {plural(replicas, 'replica')}"
+            pitfalls.warn("min-insync-above-replicas", f"topic {topic!r}", message, count=0)

@@ -1,0 +1,69 @@
+"""The test helpers and the test clock with several brokers."""
+
+from __future__ import annotations
+
+import pytest
+
+import streamlog
+from streamlog.testing import MovingClock, NotSettledError, assert_records, settle
+from streamlog.testing.replication import unreplicated
+
+HOLDS = {
+    "paused": lambda cluster, leader, follower: cluster.brokers[follower].pause(),
+    "full disk": lambda cluster, leader, follower: cluster.brokers[follower].fill_disk(),
+    "cut": lambda cluster, leader, follower: cluster.network.drop(leader, follower),
+    "long delay": lambda cluster, leader, follower: cluster.network.delay(leader, follower, ms=500),
+    "below the minimum": lambda cluster, leader, follower: cluster.brokers[follower].stop(),
+}
+
+
+def declare(cluster, **options):
+    return cluster.declare_topic("orders", value=str, partitions=3, replication_factor=3, **options)
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_helpers_wait_for_healthy_followers(tmp_path, shared):
+    with streamlog.open(tmp_path, brokers=3, sync="off", shared=shared) as cluster:
+        orders, producer = declare(cluster), cluster.producer(acks=1)
+        cluster.network.delay(*orders[1].replicas[:2], ms=50)
+        producer.send(orders, "a", partition=1).result()
+        assert_records(cluster, orders, ["a"])
+        cluster.consumer_group("billing", [orders]).run(bool, stop_at_end=True)
+        settle(cluster)
+        producer.send(orders, "b", partition=1).result()
+        with pytest.raises(NotSettledError, match="orders-1"):
+            settle(cluster, timeout=0.3)
+
+
+@pytest.mark.parametrize("hold", HOLDS)
+def test_helpers_do_not_wait_for_replication_that_is_held_back(hold):
+    with streamlog.open(":memory:", brokers=3) as cluster:
+        orders = declare(cluster, min_insync_replicas=3)
+        for number in range(3):
+            orders.write("copied", partition=number)
+        HOLDS[hold](cluster, *orders[1].replicas[:2])
+        cluster.producer(acks=1).send(orders, "a", partition=1).result()
+        assert not unreplicated(cluster, ["orders"])
+        if hold in ("paused", "full disk", "cut"):
+            assert_records(cluster, orders, ["copied"] * 3)
+
+
+@pytest.mark.parametrize("steps", [[600], [1] * 100])
+@pytest.mark.parametrize("number", [0, 1])
+def test_clock_expires_only_a_paused_broker(steps, number):
+    clock = MovingClock()
+    with streamlog.open(
+        ":memory:", brokers=3, broker_session_timeout_ms=90_000, runtime=clock.runtime()
+    ) as cluster:
+        orders = declare(cluster)
+        leader = orders[number].leader
+        clock.advance("1d")
+        cluster.brokers[leader].pause()
+        clock.advance(1)
+        assert orders[number].leader == leader
+        for seconds in steps:
+            clock.advance(seconds)
+        assert orders[number].leader not in (leader, None)
+        assert [event.broker for event in cluster.events() if "was fenced" in event.message] == [leader]
+        orders.write("a", partition=number)
+        assert_records(cluster, orders, ["a"])
