@@ -1,6 +1,8 @@
 """Every step of a persistent query keeps the types of a declared class, and the zones of its times."""
 
 import re
+import sqlite3
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -8,6 +10,7 @@ from decimal import Decimal
 import pytest
 
 import streamlog
+from streamlog import connectors
 from tests.backend_kinds import committed
 
 EAST = timezone(timedelta(hours=2))
@@ -61,7 +64,8 @@ EXTREMES = (
 )
 QUERIES = {
     "lookup": f"STREAM AS SELECT {COLUMNS}, s.at AS opened FROM sales a JOIN shops s ON a.shop = s.key",
-    "two_joins": f"STREAM AS SELECT {COLUMNS} FROM sales a LEFT JOIN shops s ON a.shop = s.key JOIN shops t ON s.shop = t.key",
+    "two_joins": f"""STREAM AS SELECT {COLUMNS} FROM sales a LEFT JOIN shops s ON a.shop = s.key JOIN shops t ON
+        s.shop = t.key""",
     "within": f"STREAM AS SELECT {COLUMNS}, b.paid AS other FROM sales a JOIN copies b WITHIN 1 HOUR ON a.shop = b.shop",
     "by_time": "STREAM AS SELECT a.n, b.paid FROM sales a JOIN copies b WITHIN 1 HOUR ON a.at = b.at",
     "outer": f"TABLE AS SELECT {COLUMNS} FROM sales a FULL JOIN copies b ON a.n = b.n + 3",
@@ -69,15 +73,19 @@ QUERIES = {
     "foreign_key": f"TABLE WITH (semantics='ksqldb') AS SELECT {COLUMNS} FROM latest a JOIN shops s ON a.shop = s.key",
     "union": f"STREAM AS SELECT {COLUMNS} FROM (SELECT * FROM sales UNION SELECT * FROM copies) a",
     "top": f"TABLE AS SELECT {COLUMNS} FROM sales a ORDER BY a.n % 3, a.n LIMIT 4",
-    "over": "TABLE AS SELECT n, LAG(at) OVER (PARTITION BY shop ORDER BY n) AS before, MAX(at) OVER (PARTITION BY shop ORDER BY n) AS top FROM sales",
-    "running": "STREAM AS SELECT n, LAG(at) OVER (PARTITION BY key ORDER BY rowtime) AS before, MIN(at) OVER (PARTITION BY key ORDER BY rowtime ROWS UNBOUNDED PRECEDING) AS low FROM sales",
+    "over": """TABLE AS SELECT n, LAG(at) OVER (PARTITION BY shop ORDER BY n) AS before, MAX(at) OVER (PARTITION
+        BY shop ORDER BY n) AS top FROM sales""",
+    "running": """STREAM AS SELECT n, LAG(at) OVER (PARTITION BY key ORDER BY rowtime) AS before, MIN(at) OVER
+        (PARTITION BY key ORDER BY rowtime ROWS UNBOUNDED PRECEDING) AS low FROM sales""",
     "explode": "STREAM AS SELECT n, EXPLODE(lines)->due AS due FROM sales",
     "groups": f"TABLE AS SELECT shop, {EXTREMES} FROM sales GROUP BY shop",
     "table_groups": f"TABLE AS SELECT shop, {EXTREMES} FROM latest GROUP BY shop",
     "window": f"TABLE AS SELECT shop, {EXTREMES} FROM sales WINDOW SESSION (1 HOUR) GROUP BY shop",
-    "sequences": "TABLE AS SELECT key, LATEST_BY_OFFSET(paid) AS last, COLLECT_LIST(at) AS times, COLLECT_SET(lines) AS lines, EARLIEST_BY_OFFSET(data) AS data FROM sales GROUP BY key",
+    "sequences": """TABLE AS SELECT key, LATEST_BY_OFFSET(paid) AS last, COLLECT_LIST(at) AS times,
+        COLLECT_SET(lines) AS lines, EARLIEST_BY_OFFSET(data) AS data FROM sales GROUP BY key""",
     "time_groups": "TABLE WITH (key_in_value=true) AS SELECT at, COUNT(*) AS n FROM sales GROUP BY at",
-    "group_values": "TABLE AS SELECT cost * 2 AS cost, day + 1 AS day, at, LEN(data) AS size FROM (SELECT cost, day, at, data FROM sales GROUP BY cost, day, at, data)",
+    "group_values": """TABLE AS SELECT cost * 2 AS cost, day + 1 AS day, at, LEN(data) AS size FROM (SELECT
+        cost, day, at, data FROM sales GROUP BY cost, day, at, data)""",
 }  # fmt: skip
 
 
@@ -121,3 +129,15 @@ def test_zone_does_not_select_one_of_two_ambiguous_local_times():
         )
         cluster.sql("CREATE STREAM s AS SELECT CONVERT_TZ(due, 'Europe/Oslo', 'UTC') AS due FROM t")
         assert cluster.sql("SELECT due FROM s")[0].due == datetime(2026, 10, 25, 0, 30)
+
+
+def test_database_sink_gets_naive_times(tmp_path):
+    with streamlog.open(":memory:") as cluster:
+        write(cluster, [1, 2])
+        cluster.sql("CREATE STREAM result AS SELECT paid FROM events")
+        with connectors.Worker(cluster) as worker:
+            worker.sink("copy", connectors.sql(f"sqlite:///{tmp_path}/copy.db"), ["result"])
+            worker.run(stop_at_end=True)
+    with closing(sqlite3.connect(tmp_path / "copy.db")) as database:
+        times = sorted(database.execute("SELECT paid FROM result"))
+    assert times == [("2026-01-01 10:30:00.000500",), ("2026-02-01 02:00:00.000000",)]

@@ -83,7 +83,7 @@ def test_copy_is_read_by_the_class_and_by_sql(cluster, statement, value):
 
 @pytest.mark.parametrize(
     ("value", "rows"),
-    [(Sparse, [{"n": 1, "note": "a"}]), (Summary | Place, [Summary("x", 1.5), Place("y", 2)])],
+    [(Sparse, [{"n": 1}, {"note": "a"}]), (Summary | Place, [Summary("x", 1.5), Place("y", 2)])],
 )
 def test_copy_of_rows_that_lack_some_columns(cluster, value, rows):
     for key, row in enumerate(rows):

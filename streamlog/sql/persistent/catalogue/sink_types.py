@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog.files.column_types import HEADER, ColumnTypes, decimal_spec, native_headers, types_of
+from streamlog.sql.functions.zone_marks import CLOCK_TYPES
 
 if TYPE_CHECKING:
     from streamlog.record import Headers, Record
@@ -37,17 +38,20 @@ class SinkTypes:
             if type.name == "DOUBLE" and known.is_result
         }
         """The start of each DOUBLE field if it is a string, as the average of decimals is."""
+        self._times = [name for name, type in types.items() if type.name in CLOCK_TYPES]
         self._strings = {name for name, type in types.items() if type.name == "STRING"}
         self._is_result = known.is_result and bool(types)
         self._headers = lru_cache(256)(self._new_headers)
 
     def apply(self, record: Record) -> Record:
-        """Return the record with a header of `files.column_types`, and with numbers in its DOUBLE columns."""
+        """Return the record with a header of `files.column_types`, numbers in its DOUBLE columns and naive times."""
         if (value := record.value) is None:
             return record
         for name, start in self._doubles.items():
             if start in value:
                 value = _with_number(value, name)
+        if self._times and b'Z"' in value:
+            value = _without_zones(value, self._times)
         headers = self._headers(types_of(record.headers))
         if not headers and value is record.value:
             return record
@@ -67,6 +71,17 @@ class SinkTypes:
         specs = {name: spec.partition(":")[0] for name, spec in self._specs.items()}
         specs |= {name: kind for name, kind in given.types.items() if name in specs}
         return ((HEADER, msgspec.json.encode(given.specs | specs)),)
+
+
+def _without_zones(value: bytes, names: list[str]) -> bytes:
+    """Remove the Z of a query's times. The column of a sink has one type, which is naive UTC as in SQL."""
+    with suppress(msgspec.DecodeError):
+        fields = _FIELDS.decode(value)
+        naive = {
+            name: msgspec.Raw(bytes(fields[name]).replace(b'Z"', b'"')) for name in names if name in fields
+        }
+        return msgspec.json.encode(fields | naive)
+    return value
 
 
 def _with_number(value: bytes, name: str) -> bytes:

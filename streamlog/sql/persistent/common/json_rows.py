@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any
 from streamlog.client.serde import Serde
 from streamlog.files.typed_columns import field_reader
 from streamlog.sql.functions.identity import storable
-from streamlog.sql.functions.types import ANY
-from streamlog.sql.functions.zone_marks import with_offsets, with_zones
+from streamlog.sql.functions.zone_marks import CLOCK_TYPES, with_zones
 from streamlog.sql.persistent.common.exact_aggregates import STORED_AS_STRINGS, restored
 from streamlog.sql.persistent.common.row_expressions import RowSchema
 from streamlog.sql.typedefs import Column
@@ -32,29 +31,40 @@ class JsonRows(Format):
         self._json, self._schema = program.format(schema.type, "value").exact, schema
         codec = Serde(lambda row: self.encode([row])[0], lambda data: self.decode([data])[0])
         super().__init__(self._json.name, codec)  # The name is part of a store's signature.
-        self._converted = {name for name, type in schema.columns.items() if type.contains(*STORED_AS_STRINGS)}
+        self._converted = [name for name, type in schema.columns.items() if type.contains(*STORED_AS_STRINGS)]
+        self._parsed = {
+            name for name, type in schema.columns.items() if type.name in STORED_AS_STRINGS
+        } - schema.unsure
+        """The columns that the row type converts by itself, apart from the marks of times."""
 
     def encode(self, column: list[Any]) -> Bytes:
         return self._json.encode(self._mapped(column, self._stored))
 
     def decode(self, column: Bytes) -> list[Any]:
-        types = self._schema.columns
-        return self._mapped(self._json.decode(column), lambda name, values: restored(values, types[name]))
+        return self._mapped(self._json.decode(column), self._restored)
 
     def _stored(self, name: str, values: Column) -> Column:
         type = self._schema.columns[name]
-        if type.name in STORED_AS_STRINGS and name not in self._schema.unsure:  # The row type parses these.
-            return with_zones(values)
-        return values if type.contains(ANY) else storable(with_offsets(values))
+        values = with_zones(values) if type.contains(*CLOCK_TYPES) else values
+        return values if name in self._parsed else storable(values)
+
+    def _restored(self, name: str, values: Column) -> Column:
+        type = self._schema.columns[name]
+        if name in self._parsed and not (
+            type.name in CLOCK_TYPES and any(getattr(value, "tzinfo", None) for value in values)
+        ):
+            return values
+        return restored(values, type)
 
     def _mapped(self, rows: list[Any], convert: Callable[[str, Column], Column]) -> list[Any]:
-        """Return copies of the rows, with a function applied to each column that JSON has no type for."""
+        """Apply a function to each column that JSON has no type for. The rows are copied if that changes one."""
         if not self._converted:
             return rows
-        present = [row for row in rows if row is not None]
-        block = {name: field_reader(field)(present) for name, field in self._schema.fields.items()}
-        columns = [
-            convert(name, values) if name in self._converted else values for name, values in block.items()
-        ]
+        present, fields = [row for row in rows if row is not None], self._schema.fields
+        given = {name: field_reader(fields[name])(present) for name in self._converted}
+        block = {name: convert(name, values) for name, values in given.items()}
+        if all(block[name] is values for name, values in given.items()):
+            return rows
+        columns = [block.get(name) or field_reader(field)(present) for name, field in fields.items()]
         copies = map(self._schema.type, *columns)
         return [None if row is None else next(copies) for row in rows]
