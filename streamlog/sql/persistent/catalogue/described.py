@@ -16,9 +16,9 @@ from streamlog.sql.formats.value_formats import JsonValues, UnwrappedValues, Val
 from streamlog.sql.functions.types import STRING, TEMPORAL, UNKNOWN, SqlType
 from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout
 from streamlog.sql.typedefs import Column
-from streamlog.values.described_values import BINARY_FORMATS, UNDECODABLE, decoder_of, readable
+from streamlog.values.described_values import BINARY_FORMATS, UNDECODABLE, completion, decoder_of, readable
 from streamlog.values.descriptions import Description, Encoding
-from streamlog.values.shapes import TypeShape, to_json, with_defaults
+from streamlog.values.shapes import ANY, TypeShape, to_json
 
 _KEY_FORMATS: Final = {
     "text": "PLAIN",
@@ -76,7 +76,11 @@ class Reading(msgspec.Struct, frozen=True):
     @property
     def has_plain_rows(self) -> bool:
         """Whether the values are JSON whose columns must be inferred, as those of an import are."""
-        return self.description.value == Encoding("json") and self.key_format != "schema"
+        value = self.description.value
+        is_untyped = (
+            value is not None and value.shape.kind == "any" and replace(value, shape=ANY) == Encoding("json")
+        )
+        return is_untyped and self.key_format != "schema"
 
     @property
     def has_binary_values(self) -> bool:
@@ -111,6 +115,11 @@ class Reading(msgspec.Struct, frozen=True):
                 [*columns, *others.columns] if self.description.is_declared else [*others.columns, *columns]
             )
             return ClassValues(encoding, typed, others, order)
+        if encoding.shape.actual.fields and completion(encoding.shape) and others.columns:
+            # The columns of a generic or attrs class are inferred, but its defaults still apply.
+            fields = encoding.shape.actual.fields
+            added = {field.name: UNKNOWN for field in fields if field.name not in others.columns}
+            return ClassValues(encoding, added, others, [*others.columns, *added])
         return others if others.columns else ScalarValues(self._type(encoding.shape))
 
 
@@ -159,9 +168,13 @@ class ClassValues(JsonValues):
         super().__init__({name: columns.get(name) or others.columns[name] for name in order})
         self.described, self._others = JsonValues(columns, True, others.has_cell_types), others
         self._decode = decoder_of(replace(encoding, format="json"))
-        fields = [field for shape in (encoding.shape, *encoding.members.values()) for field in shape.fields]
-        self._with_default = {field.name for field in fields if field.default is not None} | {encoding.tag}
-        self._with_nested_defaults = {field.name for field in fields if with_defaults(field.shape)}
+        fields = [
+            field for shape in (encoding.shape.actual, *encoding.members.values()) for field in shape.fields
+        ]
+        self._with_default = {
+            field.name for field in fields if field.default is not None or field.aliases
+        } | {encoding.tag}
+        self._with_nested_defaults = {field.name for field in fields if completion(field.shape)}
 
     def uses_cell_types(self, name: str) -> bool:
         return (self.described if name in self.described.columns else self._others).uses_cell_types(name)
@@ -169,7 +182,7 @@ class ClassValues(JsonValues):
     def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
         described = [name for name in names if name in self.described.columns]
         others = [name for name in names if name not in self.described.columns]
-        if rows := self._incomplete_rows(part, described):
+        if rows := self._incomplete_rows(part, list(names)):
             part = replace(part, values=_rewritten(part.values or [], rows, self._decode))
         block: dict[str, Column] = {}
         for decoder, some in (self.described, described), (self._others, others):
