@@ -142,6 +142,9 @@ class SqlSink(Sink):
         """Apply `auto_evolve` to the tables that a sink has created."""
         self._definitions.evolves_own_tables = True
 
+    def expect_untyped_decimals(self, fields: set[str]) -> None:
+        self._definitions.untyped_decimals |= fields
+
     def close(self) -> None:
         self._moved_keys = MovedKeys()
         self._database.close()

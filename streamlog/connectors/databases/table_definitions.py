@@ -35,6 +35,8 @@ class TableDefinitions:
         self._auto_evolve = auto_evolve
         self.evolves_own_tables = False
         """Whether the tables that a sink has created evolve even without `auto_evolve`."""
+        self.untyped_decimals: set[str] = set()
+        """The decimal fields that arrive as strings."""
         self._failures: dict[str, str] = {}
         """For each column that the last call of `widened` could not widen, the database's error."""
 
@@ -54,6 +56,7 @@ class TableDefinitions:
             if not types:
                 return None  # only deletions, and nothing to delete
             self._create(connection, name, types, entries)
+            self._warn_of_decimals(name, types)
         target = read_target(self._database, connection, name, self._key, {})
         if target.has_columns_for(entries):
             return target
@@ -68,6 +71,7 @@ class TableDefinitions:
                 f"table {target.table.fullname!r} has no column {next(iter(missing))!r}. "
                 f"Add it, or set auto_evolve=True: {'; '.join(statements)}"
             )
+        self._warn_of_decimals(name, missing)
         self._database.begin(connection)
         for statement in statements:
             self._define(connection, partial(execute_raw, statement))
@@ -75,6 +79,16 @@ class TableDefinitions:
         if target.is_inferred:
             _fill_defaults(connection, target, missing, entries)
         return target
+
+    def _warn_of_decimals(self, name: TableName, new_columns: dict[str, Any]) -> None:
+        for column in sorted(self.untyped_decimals):
+            if isinstance(new_columns.get(column), sa.String):
+                message = (
+                    "its decimals are stored as text, because a generic or attrs class gives no column types"
+                )
+                remedy = f"Use CAST({column} AS DECIMAL(18, 2)) in queries, or create the table with a decimal column"
+                subject = f"column {column!r} of {name.name}"
+                pitfalls.warn("numbers-ordered-as-text", subject, message, count=0, remedy=remedy)
 
     def _may_evolve(self, target: Target) -> bool:
         return self._auto_evolve or (self.evolves_own_tables and target.is_inferred)

@@ -26,11 +26,11 @@ from streamlog.connectors.running.schema_headers import (
 from streamlog.errors import DeserializationError
 from streamlog.files.column_types import SCHEMA_TYPES, native_headers, types_of
 from streamlog.record import Headers, Record
-from streamlog.values.described_values import UNDECODABLE, decoder_of, split_window
+from streamlog.values.described_values import UNDECODABLE, decoder_of, defaults_of, split_window
 from streamlog.values.descriptions import EVENTS, TABLE, Description, Encoding
 from streamlog.values.json_classes import check_json
 from streamlog.values.numbers import DECODER, ENCODER, PRECISION_MAX
-from streamlog.values.shapes import ANY, TypeShape, unexpected
+from streamlog.values.shapes import TypeShape, unexpected
 from streamlog.values.times import date_of, timestamp_of
 
 _TYPES: Final = {**SCHEMA_TYPES, "double": "double", "bytes": "binary"}
@@ -52,11 +52,17 @@ class DescribedRecords:
         schema = _key_schema(description, key)
         self._key_headers = () if schema == KeySchema() else ((KEY_SCHEMA, msgspec.json.encode(schema)),)
         self._converts_keys = bool(self._key_headers) or key.format in ("json", "msgpack", "computed")
-        self._is_plain_json = value.format == "json" and value.shape == ANY
+        self._is_plain_json = value.format == "json" and value.shape.kind == "any"
+        self._has_defaults = defaults_of(value) is not None
         is_text = value.format == "text" and value.shape.kind in ("string", "any")
         is_ready = is_text or (self._is_plain_json and (description.kind is None or key.format == "row"))
         self._decode_value = None if is_ready else decoder_of(value)
         self._shapes = {field.name: field.shape for field in description.columns}
+        self.untyped_decimals = {
+            field.name
+            for field in value.shape.actual.fields
+            if field.shape.kind != field.shape.actual.kind == "decimal"
+        }
         self._headers = lru_cache(256)(self._new_headers)
         self._marks_deletes = omits_keys and description.kind == TABLE
         self.changes_records = self._marks_deletes or self._converts_keys or self._decode_value is not None
@@ -75,6 +81,11 @@ class DescribedRecords:
         if self._decode_value is None or record.value is None or given.value is not stored.value:
             return record
         if (self._is_plain_json or types_of(record.headers)) and record.value[:1] == b"{":
+            if self._is_plain_json and self._has_defaults and record.value == stored.value:
+                with suppress(*UNDECODABLE):  # a generic or attrs class has defaults, but no column types
+                    return msgspec.structs.replace(
+                        record, value=ENCODER.encode(self._decode_value(record.value))
+                    )
             return record
         if record.value == stored.value:
             return self._checked("value", self._with_value, record)

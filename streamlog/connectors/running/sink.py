@@ -62,6 +62,9 @@ class Sink:
     def prepare(self, connector: str, written: Callable[[], Batches]) -> None:
         """Correct the stored positions before they are read. `written` rereads the records before them."""
 
+    def expect_untyped_decimals(self, fields: set[str]) -> None:
+        """Note the decimal fields that arrive as strings, because their class gives them no column type."""
+
     def check_target(self) -> None:
         """Warn if the target has lost records before `positions`. This is not called after a reset."""
 

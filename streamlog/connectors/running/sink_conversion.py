@@ -125,6 +125,8 @@ class SinkConversion:
             else DescribedRecords(now, self._sink.omits_keys)
             for topic, now in self._readings.current({record.topic for record in polled}).items()
         }
+        for described in self._described.values():
+            self._sink.expect_untyped_decimals(described.untyped_decimals)
         return any(described.changes_records for described in self._described.values())
 
     def _with_description(self, stored: Record, record: Record, argument: Record) -> Record:
