@@ -255,17 +255,28 @@ def sql(*statements):
     return lambda scene: scene.run_sql(*statements)
 
 
-def file(name, format):
+def sql_restart(scene):
+    """Keep the items in the buffer of a join, whose other side arrives after the query has been stopped."""
+    signals = scene.cluster.declare_topic("signals", key=str, value=str, partitions=len(scene.source))
+    scene.run_sql(
+        f"CREATE STREAM copies AS SELECT {COLUMNS} FROM items i JOIN signals s WITHIN 1 HOUR ON i.shop = s.key"
+    )
+    scene.sql("PAUSE ALL")
+    signals.write("ready", key="s")
+    scene.run_sql("RESUME ALL")
+
+
+def file(name, format, **options):
     def route(scene):
         scene.run_sink(connectors.file(name, escape_formulas=False))
-        scene.run_source(connectors.files(name, format=format))
+        scene.run_source(connectors.files(name, format=format, **options))
 
     return route
 
 
 def parquet(scene):
     scene.run_sink(connectors.parquet("lake/"))
-    scene.run_source(connectors.files("lake/", format="parquet"))
+    scene.run_source(connectors.files("lake/", format="parquet", key="key"))
 
 
 COLUMNS = "i.n, i.shop, i.detail"
@@ -282,6 +293,8 @@ KEYED_ROUTES = by_name(process, aio_process, stream_unchanged, stream_restart) |
     "stream_foreign_key": through(
         lambda items, app, scene: items.to_table().join(app.table(scene.shops), left, on=col.shop)
     ),
+    "csv": file("items.csv", "csv", key="key"),
+    "parquet": parquet,
     "sql_filter": sql("CREATE STREAM copies AS SELECT * FROM items WHERE n >= 0"),
     "sql_insert": sql("INSERT INTO copies SELECT * FROM items"),
     "sql_columns": sql("CREATE STREAM copies AS SELECT detail, shop, n + 0 AS n FROM items"),
@@ -293,6 +306,8 @@ ROUTES = KEYED_ROUTES | {
     "stream_join": through(by_shop),
     "sql_partition": sql("CREATE STREAM copies AS SELECT n, shop, detail FROM items PARTITION BY shop"),
     "sql_join": sql(f"CREATE STREAM copies AS SELECT {COLUMNS} FROM {JOIN}"),
+    "sql_join_star": sql(f"CREATE STREAM copies AS SELECT i.* FROM {JOIN}"),
+    "sql_restart": sql_restart,
     "sql_insert_join": sql(f"INSERT INTO copies SELECT {COLUMNS} FROM {JOIN}"),
     "sql_join_chain": sql(
         f"CREATE STREAM middle AS SELECT {COLUMNS} FROM {JOIN}",
@@ -313,7 +328,15 @@ ROUTES = KEYED_ROUTES | {
         f"CREATE TABLE copies AS SELECT {COLUMNS} FROM "
         "(SELECT *, ROW_NUMBER() OVER (PARTITION BY n ORDER BY shop) AS place FROM items) i WHERE place = 1"
     ),
-    "csv": file("items.csv", "csv"),
     "jsonl": file("items.jsonl", "json"),
-    "parquet": parquet,
+}
+# These copy a table to a table.
+TABLE_ROUTES = {
+    "stream": lambda scene: scene.run_app(
+        lambda app: app.table(scene.source).map(lambda item: item).to(scene.target)
+    ),
+    "sql_filter": sql("CREATE TABLE copies AS SELECT * FROM items WHERE n >= 0"),
+    "sql_insert": sql("INSERT INTO copies SELECT * FROM items"),
+    "sql_nested": sql("CREATE TABLE copies AS SELECT * FROM (SELECT * FROM items)"),
+    "sql_foreign_key": sql(f"CREATE TABLE copies AS SELECT i.key, {COLUMNS} FROM {JOIN}"),
 }

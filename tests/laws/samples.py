@@ -81,6 +81,8 @@ FIELDS = ORDERED | {
 KEYS = only(FIELDS, "int", "str", "date", "uuid", "enum", "int_enum", "plain_enum") | {
     "new_type": Samples(UserId, [-1, 0, 42]),
 }
+# These keys are stored as JSON, and the others as plain text.
+JSON_KEYS = only(FIELDS, "decimal", "aware", "tuple", "object")
 # The partition counts of the source, the target and the table that is joined.
 PARTITIONS = {"1": (1, 1, 1), "4": (4, 4, 4), "4_to_1": (4, 1, 4), "1_to_3": (1, 3, 1), "unequal": (3, 2, 4)}
 

@@ -10,17 +10,20 @@ from typing import get_args
 import msgspec
 import pytest
 
-from streamlog import col, count_distinct, max_, max_by, min_, sum_
+from streamlog import col, count_distinct, max_, max_by, min_, serde, sum_
 from streamlog.testing import assert_records
 from tests.laws.cells import cells
 from tests.laws.classes import CLASSES, PYDANTIC_FIELDS, UNIONS, dataclass, dataclass_of, pydantic_model
 from tests.laws.queries import FORMS, QUESTIONS, SELECTIONS, in_sql, literal
-from tests.laws.routes import KEYED_ROUTES, READERS, ROUTES, TABLE_READERS
-from tests.laws.samples import DECIMALS, FIELDS, KEYS, LINES, ORDERED, PARTITIONS, Line, only
-from tests.laws.scenes import exists, pairs_of, values_of
+from tests.laws.routes import KEYED_ROUTES, READERS, ROUTES, TABLE_READERS, TABLE_ROUTES
+from tests.laws.samples import DECIMALS, FIELDS, JSON_KEYS, KEYS, LINES, ORDERED, PARTITIONS, Line, only
+from tests.laws.scenes import exists, in_order, pairs_of, values_of
 
 # JSON has no type for these, so a route that loses the declaration gets strings.
 FRAGILE = only(FIELDS, "decimal", "aware")
+FORMATS = {"json": serde.json, "msgpack": serde.msgpack}
+# SQL infers the columns of these classes from their records.
+UNTYPED = only(CLASSES, "generic", "attrs")
 MODES = {"pull": False, "persistent": True}
 
 
@@ -47,7 +50,12 @@ def test_reader_gets_the_declared_class(scene, reader, kind):
     check_reader(scene, reader, kind(Line), KEYS["str"])
 
 
-@cells(kind=CLASSES, by_name={"handle": False, "name": True})
+def knows_types(kind, by_name, **_):
+    """Neither a topic's name nor an instance of a generic dataclass gives the type argument."""
+    return (kind, by_name) != ("generic", "name")
+
+
+@cells(kind=CLASSES, by_name={"handle": False, "name": True}, where=knows_types)
 def test_assert_records_compares_instances(scene, kind, by_name):
     model = kind(Decimal)
     scene.fill(model, DECIMALS)
@@ -68,17 +76,32 @@ def check_copy(scene, route, kind, field):
     assert values_of(scene.target.read()) == [item for _, item in scene.written]
 
 
-@cells(route=ROUTES, field=FIELDS, sample=40)
+def can_carry(route, field="", kind="", **_):
+    """A column of a file has one type, and a query must select the tag of a union."""
+    if kind in UNIONS and route.startswith("sql"):
+        return route in ("sql_filter", "sql_insert", "sql_chain", "sql_join_star")
+    return (route, field) not in {
+        ("csv", "int_or_str"),
+        ("parquet", "int_or_str"),
+        ("parquet", "naive_or_aware"),
+    }
+
+
+@cells(route=ROUTES, field=FIELDS, where=can_carry)
 def test_copy_of_any_field_is_equal(scene, route, field):
     check_copy(scene, route, dataclass, field)
 
 
-@cells(route=ROUTES, kind=CLASSES)
+@cells(route=ROUTES, kind=CLASSES, where=can_carry)
 def test_copy_of_any_class_is_equal(scene, route, kind):
     check_copy(scene, route, kind, FIELDS["object"])
 
 
-@cells(route=only(ROUTES, "stream_restart", "sql_filter", "sql_join", "csv"), field=FIELDS | PYDANTIC_FIELDS)
+@cells(
+    route=only(ROUTES, "stream_restart", "sql_filter", "sql_join", "csv"),
+    field=FIELDS | PYDANTIC_FIELDS,
+    where=can_carry,
+)
 def test_copy_of_pydantic_field_is_equal(scene, route, field):
     check_copy(scene, route, pydantic_model, field)
 
@@ -87,6 +110,53 @@ def test_copy_of_pydantic_field_is_equal(scene, route, field):
 def test_copy_is_equal_with_any_partition_counts(scene, route, partitions):
     scene.partitions = partitions
     check_copy(scene, route, dataclass, FIELDS["object"])
+
+
+@cells(
+    route=only(ROUTES, "process", "stream_reduce", "sql_insert", "sql_chain"),
+    field=only(FIELDS, "int", "str", "decimal", "aware", "enum", "dict", "objects"),
+    where=lambda route, field, **_: (route, field) != ("process", "objects"),  # A list means several outputs.
+)
+def test_copy_of_a_value_without_a_class_is_equal(scene, route, field):
+    scene.declare_source(field.type, zip("pqr", field.values, strict=True))
+    scene.declare_target(field.type)
+    route(scene)
+    assert {record.key: record.value for record in scene.target.read()} == dict(scene.written)
+
+
+@cells(
+    route=only(ROUTES, "process", "stream_unchanged", "sql_filter", "sql_insert_join", "csv"),
+    source_format=FORMATS,
+    target_format=FORMATS,
+)
+def test_copy_between_formats_is_equal(scene, route, source_format, target_format):
+    model = dataclass(Line)
+    scene.fill(model._replace(declared=source_format(model.declared)), LINES)
+    scene.declare_target(target_format(model.declared))
+    route(scene)
+    assert values_of(scene.target.read()) == [item for _, item in scene.written]
+
+
+@cells(route=TABLE_ROUTES, key=KEYS | JSON_KEYS)
+def test_copy_of_a_table_has_its_current_rows(scene, route, key):
+    model = dataclass(Line)
+    scene.fill(model, LINES, key, table=True)
+    scene.source.write(None, key=key.values[1])
+    scene.declare_target(model.declared, key.type, table=True)
+    route(scene)
+    assert in_order(scene.target.items()) == scene.written[::2]
+    assert [scene.target.get(value) for value, _ in scene.written[::2]] == [
+        item for _, item in scene.written[::2]
+    ]
+
+
+@cells(route=KEYED_ROUTES, key=JSON_KEYS)
+def test_copy_keeps_its_json_key(scene, route, key):
+    model = dataclass(int)
+    scene.fill(model, range(3), key)
+    scene.declare_target(model.declared, key.type)
+    route(scene)
+    assert pairs_of(scene.target.read()) == scene.written
 
 
 @cells(route=KEYED_ROUTES, key=KEYS, target_type={"same": None, "bytes": bytes, "text": str})
@@ -163,9 +233,36 @@ def test_answer_is_the_same_with_any_partition_counts(scene, form, partitions, f
     check_answer(scene, form, QUESTIONS["extremes"], True, field)
 
 
-@cells(kind=CLASSES, is_persistent=MODES, field=FRAGILE)
+@cells(kind=CLASSES, is_persistent=MODES, field=FRAGILE, where=lambda kind, **_: kind not in UNTYPED)
 def test_answer_is_the_same_for_any_class(scene, kind, is_persistent, field):
     check_answer(scene, FORMS["join"], QUESTIONS["extremes"], is_persistent, field, kind)
+
+
+@cells(
+    untyped={
+        "generic_decimal": (UNTYPED["generic"], FIELDS["decimal"]),
+        "attrs_decimal": (UNTYPED["attrs"], FIELDS["decimal"]),
+        "attrs_aware": (UNTYPED["attrs"], FIELDS["aware"]),
+        "duration": (dataclass, FIELDS["duration"]),
+    },
+    query={
+        "order": "SELECT n FROM items ORDER BY detail LIMIT 1",
+        "arg_min": "SELECT ARG_MIN(n, detail) AS n, shop FROM items GROUP BY shop",
+        "min": "SELECT n FROM items WHERE detail = (SELECT MIN(detail) FROM items)",
+        "compare": "SELECT i.n FROM items i JOIN items j ON i.detail < j.detail WHERE j.n = 1",
+    },
+    is_persistent=MODES,
+)
+def test_field_that_sql_reads_as_text_is_ordered_rightly_or_warns(
+    scene, warned, untyped, query, is_persistent
+):
+    kind, field = untyped
+    scene.fill(kind(field.type), field.values)
+    if is_persistent:
+        scene.sql(f"CREATE TABLE answer AS {query}")
+    rows = scene.cluster.sql("SELECT n FROM answer" if is_persistent else query)
+    lowest = [row.n for row in rows]
+    assert [*rows.warnings, *warned.take()] or lowest == [0]
 
 
 @cells(form=FORMS, field=FRAGILE)

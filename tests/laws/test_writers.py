@@ -30,6 +30,7 @@ from tests.laws.samples import (
     UNFIT_KEYS,
     UTC,
     Color,
+    Conversion,
     only,
 )
 from tests.laws.scenes import exists, pairs_of, values_of
@@ -71,8 +72,10 @@ def assert_names(message, *patterns):
 
 
 def can_hold(writer, field, backend):
-    """A Parquet column has one type."""
-    return exists(backend, writer=writer) and (writer, field) != ("import_parquet", "int_or_str")
+    """A column of a CSV or Parquet file cannot have both numbers and strings."""
+    return exists(backend, writer=writer) and (
+        field != "int_or_str" or writer not in ("import_csv", "import_parquet")
+    )
 
 
 @cells(writer=WRITERS, field=FIELDS, where=can_hold)
@@ -187,6 +190,23 @@ def test_float_that_json_lacks_is_kept_or_rejected(scene, warned, writer, number
     assert [str(record.value.detail) for record in stored(scene)] == ([] if message else [str(number)])
 
 
+ALTERED = {
+    "secret": Conversion(pydantic.SecretStr, pydantic.SecretStr("word"), pydantic.SecretStr("**********")),
+    "serializer": Conversion(
+        Annotated[float, pydantic.PlainSerializer(lambda number: round(number), return_type=int)], 1.25, 1
+    ),
+}
+
+
+@cells(writer=WITH_CLASS, altered=ALTERED, where=exists)
+def test_value_that_comes_back_different_is_reported(scene, warned, writer, altered):
+    model = classes.pydantic_model(altered.type)
+    scene.declare_target(model.declared)
+    writer(scene, [("k", model.item(altered.given))])
+    assert values_of(stored(scene)) == [model.item(altered.expected)]
+    assert_names("\n".join(warned.take()), "copies", "detail")
+
+
 def check_positive(number):
     if number < 0:
         raise ValueError("must be positive")
@@ -286,7 +306,7 @@ LOOSE_VALUES = {
 
 def takes(writer, loose, **_):
     """Streams take anything that fits, and producers a subclass. The other writers require the class itself."""
-    is_exact = writer.removeprefix("aio_") in ("write", "event_store", "source_function")
+    is_exact = writer.endswith(("write", "event_store", "source_function"))
     return "stream" in writer or (loose == "subclass" and not is_exact)
 
 
@@ -304,6 +324,18 @@ def test_tombstone_is_accepted(scene, writer):
     scene.declare_target(dataclass(int).declared, table=True)
     writer(scene, [("k", None)])
     assert [(record.key, record.value) for record in stored(scene)] == [("k", None)]
+
+
+@cells(writer=WITHOUT_CLASS)
+def test_field_that_a_row_lacks_gets_its_default(scene, writer):
+    defaults = [
+        ("currency", str, "EUR"),
+        ("tags", list[str], dataclasses.field(default_factory=lambda: ["new"])),
+    ]
+    cls = dataclasses.make_dataclass("Item", [*classes.fields(int), *defaults])
+    scene.declare_target(cls)
+    writer(scene, [("k", row(1))])
+    assert values_of(stored(scene)) == [cls(**row(1))]
 
 
 @cells(writer=WITHOUT_CLASS)

@@ -14,6 +14,7 @@ import msgspec
 import pytest
 
 from streamlog import Record, Streams, connectors
+from tests.laws.samples import PARTITIONS
 from tests.laws.scenes import by_name, in_asyncio
 
 POLICIES = {"skip": {"on_error": "skip"}, "dead_letters": {"dead_letters": "dead"}}
@@ -64,6 +65,14 @@ def event_store(scene, pairs):
     store = scene.cluster.event_store("copies", **scene.declarations["copies"])
     for key, value in pairs:
         store.append(key, [value])
+
+
+def batch_event_store(scene, pairs):
+    scene.target.delete()
+    scene.partitions = PARTITIONS["1"]  # `append_many` needs one partition.
+    scene.declare_target(scene.declarations["copies"]["value"], scene.declarations["copies"]["key"])
+    store = scene.cluster.event_store("copies", **scene.declarations["copies"])
+    store.append_many({key: [value] for key, value in pairs})
 
 
 def process(scene, pairs, **policy):
@@ -267,7 +276,7 @@ PIPELINES = by_name(
     *(stream, stream_split, stream_process, stream_table, aio_stream),
 )
 WITH_CLASS = PIPELINES | by_name(
-    *(write, send, send_many, transaction, schedule, event_store),
+    *(write, send, send_many, transaction, schedule, event_store, batch_event_store),
     *(aio_write, aio_send, aio_send_many, aio_schedule, aio_event_store),
 )
 QUERIES = {
