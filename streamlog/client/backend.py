@@ -131,6 +131,9 @@ class Backend(Protocol):
     def topic_views(self, name: str) -> tuple[str, Sequence[ReplicaState]]:
         """Return a topic's ID and the offsets of each partition, which include all acknowledged records."""
 
+    def replica_end_offsets(self, topic: str, number: int) -> Mapping[int, int]:
+        """Return the log end offsets of a partition that are known, by broker ID, without waiting for a leader."""
+
     def leader_of(self, partition: Any) -> Leader:
         """Return the broker that serves a replica obtained from `partition()`."""
 

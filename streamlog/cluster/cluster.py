@@ -529,6 +529,11 @@ class BrokerCluster:
             f"no broker with a replica of {topic}-{number} is running", topic=topic, partition=number
         )
 
+    def replica_end_offsets(self, topic: str, number: int) -> Mapping[int, int]:
+        from streamlog.cluster.replica_logs import end_offsets
+
+        return end_offsets(self, topic, number)
+
     def leader_of(self, partition: Partition) -> Broker:
         """Return the broker that has this replica."""
         return partition.home or self.broker

@@ -596,6 +596,12 @@ class Connection:
     def any_replica(self, topic: str, number: int) -> KafkaPartitionLog:
         return KafkaPartitionLog(self, TopicPartition(topic, number))
 
+    def replica_end_offsets(self, topic: str, number: int) -> dict[int, int]:
+        """Return nothing for a replicated partition, because brokers show clients only its high watermark."""
+        image = self.topic(topic).partition(number)
+        view = self.partition(topic, number).view if image.replicas == (image.leader,) else None
+        return {} if view is None else {image.leader: view.log_end_offset}
+
     def leader_of(self, partition: KafkaPartitionLog) -> Connection:
         """Return the object whose `reader` reads the partition, which is always this connection."""
         return self

@@ -7,7 +7,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast, overload
 
 from streamlog.broker.partitions.reading import corrupt_at, settled_view_of, view_of
+from streamlog.broker.replication.min_isr import check_min_isr
 from streamlog.client.cluster.options import topic_overrides
+from streamlog.client.cluster.replicas import ReplicaStatus, replica_states
 from streamlog.client.handles import DEFAULT_BYTES, DEFAULT_JSON, Formats, Handle, K, T, V
 from streamlog.client.retrying import FAILING_OVER, retried, through_failover
 from streamlog.client.suggestions import check_topic_options
@@ -240,6 +242,15 @@ class Partition(PartitionInfo):
                 break
         return records[:max_records]
 
+    def replica_states(self) -> dict[int, ReplicaStatus]:
+        """Describe each replica, including those on paused and stopped brokers.
+
+        Returns:
+            The `log_end_offset`, `lag` and `in_sync` of each replica, by broker id. For a replicated partition
+            on `kafka://`, only `in_sync` is known.
+        """
+        return replica_states(self._image(), self._backend.replica_end_offsets(self.topic, self.number))
+
     def delete_records(self, before_offset: int) -> int:
         """Delete all records before an offset.
 
@@ -350,7 +361,11 @@ class TopicInfo(Handle[K, V]):
             summary += f" led by {', '.join(map(str, leaders)) or 'no broker'}"
             under_replicated = sum(len(partition.isr) < len(partition.replicas) for partition in partitions)
             leaderless = sum(partition.leader < 0 for partition in partitions)
-            summary += f", {under_replicated} not in sync" if under_replicated else ", all in sync"
+            summary += (
+                f"; {plural(under_replicated, 'partition')} out of sync"
+                if under_replicated
+                else ", all in sync"
+            )
             summary += f", {leaderless} without a leader" if leaderless else ""
         return f"<Topic {self.name!r} {summary}>"
 
@@ -574,6 +589,8 @@ class Topic(TopicInfo[K, V]):
         check_topic_options(self.alter_config, options)
         changes = {**topic_overrides(config, resets=True), **topic_overrides(options, resets=True)}
         self._backend.alter_topic(self.name, changes)
+        if "min.insync.replicas" in changes:
+            check_min_isr(self._backend, self.name, changes)
 
     def to_arrow(
         self,

@@ -382,6 +382,18 @@ class ClusterReader:
         """The timer of fetches, from which consumers take their latency metrics."""
         return RequestTimes(self.runtime.clock)
 
+    def replica_end_offsets(self, topic: str, number: int) -> dict[int, int]:
+        from streamlog.cluster.replica_logs import end_offsets, stored_end_offset
+
+        def read(stores: Stores) -> dict[int, int]:
+            if stores.borrowed:  # the store of a stopped broker is closed
+                return end_offsets(self.owner_here(), topic, number)
+            image = self._refresh(stores).partition(topic, number)
+            readable = set(image.replicas) - stores.unopened.keys()
+            return {replica: stored_end_offset(stores.broker(replica), image.log_id) for replica in readable}
+
+        return self.with_stores(read)
+
     def leader_of(self, partition: Partition) -> ClusterReader:
         """Return `self`, which takes the place of the leader broker for every partition."""
         return self

@@ -89,10 +89,15 @@ def test_topic_and_partition_reprs_show_replica_state() -> None:
         assert repr(first) == f"<Partition t-0 [0, 1) leader={first.leader} isr={replicas} of {replicas}>"
         cluster.brokers[replicas[1]].crash()
         left = sorted(b for b in replicas if b != replicas[1])
-        assert repr(topic) == f"<Topic 't' 3 partitions led by {left[0]}, {left[1]}, 3 not in sync>"
+        assert (
+            repr(topic) == f"<Topic 't' 3 partitions led by {left[0]}, {left[1]}; 3 partitions out of sync>"
+        )
         for broker in left:
             cluster.brokers[broker].crash()
-        assert repr(topic) == "<Topic 't' 3 partitions led by no broker, 3 not in sync, 3 without a leader>"
+        assert (
+            repr(topic)
+            == "<Topic 't' 3 partitions led by no broker; 3 partitions out of sync, 3 without a leader>"
+        )
         assert repr(first).startswith("<Partition t-0 unavailable leader=None isr=[")
         assert repr(cluster.brokers[0]).startswith("<Broker 0 down")
 
