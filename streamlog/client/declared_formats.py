@@ -62,9 +62,16 @@ def _text_serde(cls: type) -> serde.Serde[Any]:
                 declared_class(type(key), [cls])
         return str(key.value if isinstance(key, Enum) else key).encode()
 
-    return serde.TypedSerde(
-        serialize, lambda data: parse(text_of(data).decode()), f"text({cls.__name__})", of_type=cls
-    )
+    def deserialize(data: bytes) -> Any:
+        try:
+            return parse(text_of(data).decode())
+        except ValueError:
+            # A table that was imported before the declaration has keys such as {"id":7}.
+            if not isinstance(row := value_of(data), dict) or len(row) != 1:
+                raise
+            return parse(str(*row.values()))
+
+    return serde.TypedSerde(serialize, deserialize, f"text({cls.__name__})", of_type=cls)
 
 
 def key_parser(codec: serde.Serde[Any]) -> Callable[[bytes], Any]:

@@ -168,6 +168,8 @@ def _is_equal_instance(wanted: Any, value: Any) -> bool:
     try:
         if not has_fields(cls):
             return bool(wanted == msgspec.convert(value, cls))
+        if getattr(cls, "__parameters__", ()) and _is_equal(fields_of_instance(wanted), value):
+            return True  # a generic class does not know the types to decode its fields to
         is_equal = fields_of_instance(wanted) == fields_of_instance(_builder(cls)(value))
         return is_equal and not _is_changed_by_parsing(wanted, value)
     except (ValueError, TypeError, LookupError, AttributeError, msgspec.ValidationError):
@@ -179,7 +181,8 @@ def _is_readable_dump(wanted: Any, value: Any) -> bool:
     with suppress(ValueError, TypeError):
         dumps = [wanted.model_dump(mode="json", by_alias=flag, warnings=False) for flag in (False, True)]
         if value in dumps:
-            decoded = type(wanted).model_validate_json(json.dumps(value))
+            written = wanted.model_dump_json(by_alias=value == dumps[1], round_trip=True, warnings=False)
+            decoded = type(wanted).model_validate_json(written)
             return decoded.model_dump(mode="json", warnings=False) in dumps
     return False
 

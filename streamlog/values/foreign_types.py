@@ -46,6 +46,8 @@ def field_names(cls: type) -> Collection[str] | None:
 
 def is_same_class(cls: type, declared: type) -> bool:
     """Return whether a class is the declared one, or the result of running its definition again, as a notebook does."""
+    if cls is not declared and getattr(declared, "__pydantic_generic_metadata__", {}).get("origin") is cls:
+        return True  # `Box(...)` for `Box[int]`, which pydantic makes a subclass
     return cls is declared or (_is_namesake(cls, declared) and field_names(cls) == field_names(declared))
 
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from streamlog.values.descriptions import Encoding
 
 REFRESH_MS: Final = 1_000
-"""How long a tag that is in no stored union is taken for ordinary data, without another look at the description."""
+"""The time for which a tag that is in no stored union counts as ordinary data, without another check."""
 UNKNOWN_TAGS_MAX: Final = 16
 """The number of such tags in that time, above which their field is taken for ordinary data too."""
 

@@ -188,7 +188,8 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         serializer = self._serializer
         if type(topic) is not str:
             formats, name, key_of, value_of = serializer.shortcut
-            if getattr(topic, "_formats", None) is formats and headers is partition is timestamp is None:
+            is_simple = headers is None and partition is None and timestamp is None
+            if is_simple and getattr(topic, "_formats", None) is formats:
                 # With a name and bytes, the C extension does the rest.
                 key = key if key_of is None else key_of(key)
                 return _send(self, name, value if value_of is None else value_of(value), key)

@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import dataclass, field, make_dataclass
 from datetime import date, datetime, timedelta
 from decimal import Decimal
-from typing import Any, Literal
+from typing import Any, Generic, Literal, TypeVar
 
 import msgspec
 import pydantic
@@ -159,6 +159,17 @@ def test_one_producer_checks_each_record_for_its_own_topic(cluster):
     assert [[value.id for value in values(topic)] for topic in (one, other)] == [[0, 1, 4], [2, 3]]
 
 
+def test_generic_model_needs_no_type_argument(cluster):
+    content = TypeVar("content")
+
+    class Box(BaseModel, Generic[content]):
+        x: content
+
+    topic = cluster.declare_topic("t", value=Box[Decimal])
+    topic.write(Box(x=Decimal("9.50")))
+    assert [box.x for box in values(topic)] == [Decimal("9.50")]
+
+
 def test_class_that_is_defined_again(cluster):
     topic = cluster.declare_topic("t", value=holding(int))
     topic.write(holding(int)(1))
@@ -296,6 +307,13 @@ def test_class_reads_the_rows_of_an_earlier_import(cluster, tmp_path, format, te
         app.table(topic, store="rows").to_stream().map(col).to(copy)
         app.run(stop_at_end=True)
         assert dict(app.store("rows")) == rows == {record.key: record.value for record in copy.read()}
+
+
+def test_key_of_an_imported_table_is_read_as_its_column(cluster):
+    topic = cluster.declare_topic("t", key=int)
+    for key in b'{"id":7}', b'{"id":8,"line":1}':
+        send(cluster, "t", b"", key)
+    assert [record.key for record in topic.read(on_error=lambda *_: None)] == [7]
 
 
 def test_other_records_are_not_converted(cluster):
