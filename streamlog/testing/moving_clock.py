@@ -86,15 +86,14 @@ class MovingClock:
                 value=seconds,
                 allowed="a number >= 0",
             )
-        clusters = list(self.clusters)
-        for cluster in clusters:
-            if cluster.is_replicated:
-                cluster.metadata.controller.leases.set_silent(
-                    cluster.peers.silent_brokers(), self.monotonic_ms()
-                )
+        # A lone broker has no lease, and accessing its controller would make it need one.
+        leased = [cluster for cluster in self.clusters if cluster.is_replicated and cluster.peers.has_members]
+        for cluster in leased:
+            cluster.metadata.controller.leases.set_silent(cluster.peers.silent_brokers(), self.monotonic_ms())
         self._ahead_ns += int(seconds * 1_000_000_000)
-        for cluster in clusters:
+        for cluster in leased:
             _expire_silent_brokers(cluster, self.monotonic_ms())
+        for cluster in list(self.clusters):
             _wake(cluster)
         self._wake_queues()
 

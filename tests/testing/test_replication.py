@@ -67,3 +67,8 @@ def test_clock_expires_only_a_paused_broker(steps, number):
         assert [event.broker for event in cluster.events() if "was fenced" in event.message] == [leader]
         orders.write("a", partition=number)
         assert_records(cluster, orders, ["a"])
+
+
+def test_lone_broker_stays_the_controller(streamlog_cluster, streamlog_clock):
+    streamlog_clock.advance("1d")
+    assert len(streamlog_cluster.declare_topic("orders", value=str, partitions=2)) == 2
