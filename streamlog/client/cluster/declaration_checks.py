@@ -24,6 +24,7 @@ from streamlog.files.change_headers import is_change, is_truncation
 from streamlog.runtime import INFO, Logger
 from streamlog.values.class_changes import MISSING, NARROWED, VARYING, Change, harmful_changes, varying_fields
 from streamlog.values.described_values import UNDECODABLE, decoder_of
+from streamlog.values.json_classes import check_parts
 from streamlog.values.keys import spelling_of
 from streamlog.values.shapes import ANY
 
@@ -64,8 +65,10 @@ class DeclarationCheck:
         missing, is_settled = _fields(changes, MISSING), True
         if self._declared.is_new and not {self._key.format, self._value.format} <= set(_UNCHECKED):
             records, is_settled = _sample(self._cluster, self._topic)
-        # An earlier release has declared the same columns, so this may be no change at all.
-        changes = [] if is_settled or self._declared.is_upgrade else changes
+        if self._declared.is_upgrade:
+            # The class is probably unchanged. Only what an outline omits may differ, such as nulls and enum values.
+            records, is_settled = list(filter(self._fits_outline, records)), True
+        changes = [] if is_settled else changes
         if problem := self._unreadable(records, "key") or self._other_spelling(records):
             self._warn("declared-keys-differ", f"it is declared with keys as {self._key}, but {problem}")
         narrowed = [f"{one.field} no longer accepts {one.lost}" for one in changes if one.kind == NARROWED]
@@ -87,6 +90,15 @@ class DeclarationCheck:
 
     def _warn(self, name: str, message: str, remedy: str | None = None) -> None:
         pitfalls.warn(name, f"topic {self._topic!r}", message, count=0, remedy=remedy)
+
+    def _fits_outline(self, record: Record) -> bool:
+        try:
+            for data, encoding in (record.key, self._key), (record.value, self._value):
+                if data is not None and (decode := decoder_of(encoding)) is not None:
+                    check_parts(decode(data), encoding.shape)
+        except UNDECODABLE:
+            return False
+        return True
 
     def _unreadable(self, records: Sequence[Record], side: str) -> str | None:
         """Describe the first record whose "key" or "value" cannot be decoded."""
