@@ -1,0 +1,496 @@
+"""Law 3: a declaration that cannot read its topic says so when it is made, and a correct one is silent."""
+
+import dataclasses
+import enum
+import itertools
+import sqlite3
+from contextlib import closing
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Generic, Literal, TypeVar
+from unittest.mock import ANY
+from uuid import UUID, uuid4
+
+import attrs
+import msgspec
+import pydantic
+import pytest
+import sqlmodel
+
+from streamlog import connectors, serde
+from streamlog.client.cluster import declaration_checks
+from streamlog.client.cluster.flow_registry import latest_values, write_values
+from streamlog.client.cluster.log_follower import LogFollower
+from streamlog.errors import DeserializationError, TopicAlreadyExistsError
+from tests.laws import stored_classes
+from tests.laws.cells import cells
+
+T = TypeVar("T")
+
+
+# A kind of class takes its required fields, and a type and a factory for each of the others.
+def dataclass(fields, name="Item", bases=(), **optional):
+    others = [(key, kind, dataclasses.field(default_factory=new)) for key, (kind, new) in optional.items()]
+    return dataclasses.make_dataclass(name, [*fields.items(), *others], bases=bases)
+
+
+def struct(fields, **optional):
+    others = [(key, kind, msgspec.field(default_factory=new)) for key, (kind, new) in optional.items()]
+    return msgspec.defstruct("Item", [*fields.items(), *others])
+
+
+def model(fields, base=None, **optional):
+    others = {key: (kind, pydantic.Field(default_factory=new)) for key, (kind, new) in optional.items()}
+    return pydantic.create_model(
+        "Item", __base__=base, **{key: (kind, ...) for key, kind in fields.items()}, **others
+    )
+
+
+def attrs_class(fields, **optional):
+    annotations = fields | {key: kind for key, (kind, _) in optional.items()}
+    defaults = {key: attrs.Factory(new) for key, (_, new) in optional.items()}
+    return attrs.define(type("Item", (), {"__annotations__": annotations, **defaults}))
+
+
+KINDS = {
+    "dataclass": dataclass,
+    "struct": struct,
+    "pydantic": model,
+    "sqlmodel": partial(model, base=sqlmodel.SQLModel),
+    "attrs": attrs_class,
+    "generic": lambda fields, **optional: dataclass(fields, bases=(Generic[T],), **optional)[int],
+}
+Color = enum.Enum("Color", {"BLUE": "blue", "RED": "red"}, type=str)
+Fewer = enum.Enum("Color", {"BLUE": "blue"}, type=str)
+Loose, Tight = dataclass({"y": int | None}), dataclass({"y": int})
+Consent = dataclass({}, channels=(list[str], lambda: ["mail"]))
+
+
+def at_least(bound):
+    return Annotated[int, msgspec.Meta(ge=bound), pydantic.Field(ge=bound)]
+
+
+# A wide type, a value that only it takes, a narrow type, and a value of both.
+CHANGES = {
+    "required": (str | None, None, str, "a"),
+    "member": (Color, "red", Fewer, "blue"),
+    "literal": (Literal["a", "b"], "b", Literal["a"], "a"),
+    "to_enum": (str, "pink", Color, "red"),
+    "to_int": (float, 0.5, int, 1),
+    "from_decimal": (Decimal, "0.5", int, 1),
+    "union": (int | str, "a", int, 1),
+    "items": (list[int | None], [None], list[int], [1]),
+    "entries": (dict[str, int | None], {"a": None}, dict[str, int], {"a": 1}),
+    "nested": (Loose, {"y": None}, Tight, {"y": 1}),
+    "bound": (at_least(0), 0, at_least(1), 1),
+}
+# Whether the old class was declared, and how many other records hide the telling one from the sample.
+HISTORIES = {"declared": (True, 0), "adopted": (False, 0), "long": (True, declaration_checks.SAMPLE_RECORDS)}
+STABLE = {
+    "list": (list[str], lambda: ["a"], ["a"]),
+    "int": (int, int, 0),
+    "enum": (Color, lambda: Color.RED, "red"),
+    "partial": (str, partial(str, 5), "5"),
+    "class": (Consent, Consent, {"channels": ["mail"]}),
+}
+VARYING = {
+    "uuid": (UUID, uuid4),
+    "hex": (str, lambda: uuid4().hex),
+    "today": (date, date.today),
+    "year": (int, lambda: datetime.now(timezone.utc).year),
+    "counter": (int, itertools.count().__next__),
+}
+
+
+def declare(cluster, value, name="items", key=str, **options):
+    return cluster.declare_topic(name, key=key, value=value, partitions=2, **options)
+
+
+def fill(cluster, old, history, telling, usual):
+    was_declared, count = history
+    if was_declared:
+        declare(cluster, old)
+    else:
+        cluster.create_topic("items", partitions=2, retention_ms=-1)
+    with cluster.producer(value_serializer="json") as producer:
+        producer.send_many("items", [(b"k", row) for row in [*[usual] * count, telling, *[usual] * count]])
+
+
+def values(topic):
+    return [record.value for record in topic.read()]
+
+
+def exported(cluster, topic, columns):
+    with connectors.Worker(cluster) as worker:
+        worker.sink("report", connectors.sql("sqlite:///report.db"), topic)
+        worker.run(stop_at_end=True)
+    with closing(sqlite3.connect("report.db")) as database:
+        return database.execute(f"SELECT {columns} FROM {topic.name}").fetchall()
+
+
+@cells(kind=KINDS, change=CHANGES, history=HISTORIES, sample=30)
+def test_narrower_class_gets_one_warning_whose_remedy_works(cluster, warned, kind, change, history):
+    wide, telling, narrow, usual = change
+    fill(cluster, kind({"part": wide}), history, {"part": telling}, {"part": usual})
+    topic = declare(cluster, kind({"part": narrow}))
+    [message] = warned.take()
+    assert "part" in message and "[class-cannot-read-topic]" in message
+    with pytest.raises(DeserializationError):
+        values(topic)
+    assert values(declare(cluster, kind({"part": wide})))
+
+
+@cells(kind=KINDS, change=CHANGES, history=HISTORIES, sample=20)
+def test_wider_class_is_silent(cluster, kind, change, history):
+    wide, _, narrow, usual = change
+    fill(cluster, kind({"x": narrow}), history, {"x": usual}, {"x": usual})
+    assert values(declare(cluster, kind({"x": wide})))
+
+
+def test_narrower_class_is_silent_if_it_reads_every_record_or_replaces(cluster):
+    declare(cluster, Loose).write(Loose(1))
+    declare(cluster, Tight)
+    declare(cluster, Loose, "other").write(Loose(None))
+    declare(cluster, Tight, "other", replace=True)
+    declare(cluster, Tight, "other")
+
+
+@cells(kind=KINDS, history=HISTORIES)
+def test_new_required_field_gets_one_warning(cluster, warned, kind, history):
+    fill(cluster, kind({"x": int}), history, {"x": 1}, {"x": 1})
+    declare(cluster, kind({"x": int, "added": int}))
+    [message] = warned.take()
+    assert "added" in message
+
+
+class Aliased(pydantic.BaseModel):
+    new: int = pydantic.Field(validation_alias=pydantic.AliasChoices("new", "y"))
+
+
+class Migrated(pydantic.BaseModel):
+    new: int
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def rename(cls, row):
+        return {"new": row.get("y"), **row}
+
+
+class Renamed(msgspec.Struct):
+    new: int = msgspec.field(name="y")
+
+
+@cells(new={"alias": Aliased, "validator": Migrated, "struct": Renamed}, history=HISTORIES, sample=9)
+def test_class_that_reads_the_old_name_is_silent(cluster, new, history):
+    fill(cluster, Tight, history, {"y": 1}, {"y": 1})
+    for _ in range(2):
+        topic = declare(cluster, new)
+    assert {value.new for value in values(topic)} == {1}
+    if new is Aliased:
+        assert {row.new for row in cluster.sql("SELECT new FROM items")} == {1}
+
+
+def test_new_validator_is_tried_on_the_records(cluster, warned):
+    def reject(value):
+        raise ValueError("too old")
+
+    fill(cluster, model({"x": int}), HISTORIES["declared"], {"x": 1}, None)
+    declare(cluster, model({"x": Annotated[int, pydantic.AfterValidator(reject)]}))
+    assert "too old" in warned.take()[0]
+
+
+@cells(kind=KINDS)
+def test_sample_is_bounded_and_an_unchanged_declaration_reads_nothing(cluster, monkeypatch, kind):
+    fill(cluster, None, (False, 2_000), {"x": 1}, {"x": 1})
+    counts, read = [], LogFollower.read
+
+    def counting(self, ranges, apply):
+        counts.extend(map(len, ranges.values()))
+        read(self, ranges, apply)
+
+    monkeypatch.setattr(LogFollower, "read", counting)
+    declare(cluster, kind({"x": int}))
+    assert 0 < sum(counts) <= declaration_checks.SAMPLE_RECORDS
+    counts.clear()
+    declare(cluster, kind({"x": int}))
+    assert counts == []
+
+
+# -- Defaults ----------------------------------------------------------------------------------------------
+
+
+@cells(kind=KINDS, default=STABLE, history=HISTORIES)
+def test_stable_factory_is_a_default_for_every_reader(cluster, kind, default, history):
+    fill(cluster, kind({"x": int}), history, {"x": 1}, {"x": 1})
+    topic = declare(cluster, kind({"x": int}, y=default[:2]))
+    assert msgspec.to_builtins(values(topic)[0].y) == default[2]
+    assert cluster.sql("SELECT y FROM items")[0].y == default[2]
+    assert topic.to_arrow().column("y")[0].as_py() == default[2]
+    [(cell,)] = exported(cluster, topic, "DISTINCT y")
+    assert cell in (default[2], msgspec.json.encode(default[2]).decode())
+
+
+@cells(kind=KINDS, default=VARYING, history=HISTORIES)
+def test_varying_factory_warns_if_old_records_lack_its_field(cluster, warned, kind, default, history):
+    new = kind({"x": int}, y=default)
+    complete = msgspec.json.decode(serde.json(new).serialize(new(x=1)))
+    fill(cluster, kind({"x": int}), history, {"x": 1}, complete)
+    declare(cluster, new)
+    [message] = warned.take()
+    assert "'y'" in message and "[new-field-without-default]" in message
+    fixed = declare(cluster, kind({"x": int}, y=(default[0] | None, lambda: None)))
+    assert values(fixed) == values(fixed)
+    declare(cluster, new, "complete").write(new(x=1))
+    declare(cluster, kind({"x": float}, y=default), "complete")
+
+
+def test_declaring_does_not_advance_a_counter(cluster):
+    numbers = itertools.count()
+    cls = dataclass({}, id=(int, lambda: next(numbers)))
+    declare(cluster, cls)
+    assert cls().id == 0
+
+
+# -- The rows of "Changing a class" ------------------------------------------------------------------------
+
+A, B, C = (dataclass({"x": int}, name) for name in "ABC")
+Defaulted, Longer = dataclass({"x": int}, y=(int, int)), dataclass({"x": int, "y": int})
+Fraction, Exact = dataclass({"x": float}), dataclass({"x": Decimal})
+Stamped = dataclass({"x": int}, id=(UUID, uuid4))
+FAILS = DeserializationError
+# The old type and a value, the new type and a value, and then whether the new declaration warns, what the new
+# class reads of the old value, and what the old class reads of the new one.
+ROWS = {
+    "with_default": (A, A(1), Defaulted, Defaulted(2, 3), False, Defaulted(1, 0), A(2)),
+    "without_default": (A, A(1), Longer, Longer(2, 3), True, FAILS, A(2)),
+    "varying_default": (A, A(1), Stamped, Stamped(2), True, Stamped(1, ANY), A(2)),
+    "renamed": (A, A(1), Tight, Tight(2), True, FAILS, FAILS),
+    "aliased": (Tight, Tight(1), Aliased, Aliased(new=2), False, Aliased(new=1), FAILS),
+    "removed": (Longer, Longer(1, 3), A, A(2), False, A(1), FAILS),
+    "removed_default": (Defaulted, Defaulted(1, 3), A, A(2), False, A(1), Defaulted(2, 0)),
+    "to_float": (A, A(1), Fraction, Fraction(0.5), False, Fraction(1.0), FAILS),
+    "to_decimal": (A, A(1), Exact, Exact(Decimal("0.5")), False, Exact(Decimal(1)), FAILS),
+    "wider": (Tight, Tight(1), Loose, Loose(None), False, Loose(1), FAILS),
+    "narrower": (Loose, Loose(None), Tight, Tight(2), True, FAILS, Loose(2)),
+    "to_union": (A, A(1), A | B, A(2), False, A(1), A(2)),
+    "to_union_other": (A, A(1), A | B, B(2), False, A(1), FAILS),
+    "new_member": (A | B, B(1), A | B | C, C(2), False, B(1), FAILS),
+    "renamed_member": (A | B, B(1), A | C, C(2), True, FAILS, FAILS),
+    "removed_member": (A | B, B(1), A, A(2), True, FAILS, A(2)),
+}
+
+
+@cells(row=ROWS, is_sampled={"sampled": True, "compared": False}, sample=32)
+def test_change_in_both_directions(cluster, warned, monkeypatch, row, is_sampled):
+    old, old_value, new, new_value, warns, forward, backward = row
+    if not is_sampled:
+        monkeypatch.setattr(declaration_checks, "_sample", lambda *_: ([], False))
+
+    def outcomes(topic):
+        found = []
+        for record in topic.read(on_error=lambda record, error: found.append(type(error))):
+            found.append(record.value)
+        return found
+
+    declare(cluster, old).write(old_value, key="k")
+    declare(cluster, new).write(new_value, key="k")
+    assert outcomes(declare(cluster, new)) == [forward, new_value]
+    assert outcomes(declare(cluster, old)) == [old_value, backward]
+    assert len(warned.take()) == warns
+
+
+@cells(change={"type": {"value": dataclass({"x": str})}, "key": {"key": int}, "table": {"table": True}})
+def test_other_changes_are_rejected_in_both_directions(cluster, change):
+    for name, (first, second) in zip(
+        "ab", itertools.permutations([{"value": A}, {"value": A, **change}]), strict=True
+    ):
+        declare(cluster, name=name, **first)
+        with pytest.raises(TopicAlreadyExistsError):
+            declare(cluster, name=name, **second)
+
+
+# -- Adopting a topic --------------------------------------------------------------------------------------
+
+# A key, the format in which it is stored, and a declaration that would write other bytes.
+KEYS = {
+    "quoted": ("bolt", "json", str),
+    "quoted_uuid": (UUID(int=1), serde.json(UUID), UUID),
+    "binary": (7, "int64", int),
+    "binary_as_text": (7, "int64", str),
+    "text": ("7", "str", "int64"),
+    "padded": ("007", "str", int),
+    "msgpack": ("bolt", "msgpack", str),
+    "spaces": (b'{"x": 1}', "bytes", A),
+}
+
+
+@cells(keys=KEYS)
+def test_keys_in_another_format_are_noticed(cluster, warned, keys):
+    key, stored, wrong = keys
+    for name in "items", "right":
+        cluster.create_topic(name, partitions=2, cleanup_policy="compact")
+        with cluster.producer(key_serializer=stored, value_serializer="json") as producer:
+            producer.send(name, {"x": 1}, key=key)
+    declare(cluster, A, "right", key=stored, table=True)
+    declare(cluster, A, key=wrong, table=True)
+    [message] = warned.take()
+    assert "'items'" in message and "[declared-keys-differ]" in message
+    declare(cluster, A, key=stored, table=True, replace=True).write(A(2), key=key)
+    assert [row.x for row in cluster.sql("SELECT x FROM items")] == [2]
+
+
+@cells(limit={"time": {"retention_ms": "30d"}, "size": {"retention_ms": -1, "retention_bytes": 10**9}})
+def test_table_that_expires_is_noticed(cluster, warned, limit):
+    for name in "items", "intended", "compacted":
+        cluster.create_topic(name, partitions=2, **limit)
+    declare(cluster, A, table=True)
+    assert "[table-topic-expires]" in warned.take()[0]
+    declare(cluster, A, "intended", table=True, **limit)
+    cluster.topic("compacted").alter_config(cleanup_policy="compact")
+    declare(cluster, A, "compacted", table=True)
+
+
+@cells(kind=KINDS, is_declared_first={"declared": True, "imported": False})
+def test_imported_rows_are_read_whichever_came_first(cluster, kind, is_declared_first):
+    cls = kind({"id": int, "code": str, "day": date})
+    cluster.create_topic("items", partitions=2, retention_ms=-1)
+    if is_declared_first:
+        declare(cluster, cls, key=int)
+    Path("rows.csv").write_text("id,code,day\n1,007,2026-01-05\n")
+    with connectors.Worker(cluster) as worker:
+        worker.source("rows", connectors.files("rows.csv", format="csv", key="id"), to="items")
+        worker.run(stop_at_end=True)
+    topic = declare(cluster, cls, key=int)
+    assert values(topic) == [cls(id=1, code="007", day=date(2026, 1, 5))]
+    assert topic.to_arrow().select(["id", "code"]).to_pylist() == [{"id": 1, "code": "007"}]
+    assert tuple(cluster.sql("SELECT id, code FROM items")[0]) == (1, "007")
+
+
+def test_dead_letters_are_not_checked(cluster, warned):
+    items = declare(cluster, A)
+    items.write(A(0), key="k")
+    cluster.topic("items").write(b"unreadable", key=b"\xff")
+    cluster.consumer_group("g", [items]).run(
+        lambda record: 1 / record.value.x, stop_at_end=True, dead_letters="dead"
+    )
+    warned.take()
+    letters = cluster.declare_topic("dead", key=str, value=A)
+    assert [letter.value for letter in letters.read(on_error="skip")] == [A(0)]
+
+
+# -- The description follows what a class writes -----------------------------------------------------------
+
+NOON = datetime(2026, 3, 1, 12, tzinfo=timezone.utc)
+
+
+def serialized(annotation, serialize, parse=lambda value: value):
+    return Annotated[annotation, pydantic.BeforeValidator(parse), pydantic.PlainSerializer(serialize)]
+
+
+def day_first(value):
+    return datetime.strptime(value, "%d/%m/%Y").date() if isinstance(value, str) else value
+
+
+# A type, a value, and the cell that Arrow and a database get.
+WRITTEN = {
+    "url": (pydantic.HttpUrl, "https://example.org/a", "https://example.org/a"),
+    "path": (Path | None, Path("a"), "a"),
+    "duration": (timedelta, timedelta(minutes=5), "PT5M"),
+    "seconds": (serialized(datetime, lambda at: at.timestamp()), NOON, NOON),
+    "milliseconds": (serialized(datetime, lambda at: int(at.timestamp() * 1000)), NOON, NOON),
+    "iso": (serialized(datetime, lambda at: at.isoformat()), NOON, NOON),
+    "day_first": (serialized(date, lambda day: f"{day:%d/%m/%Y}", day_first), NOON.date(), "01/03/2026"),
+    "digits": (serialized(int, lambda number: str(number)), 7, 7),
+    "float": (serialized(Decimal, lambda number: float(number)), Decimal("9.5"), Decimal("9.5")),
+    "joined": (
+        serialized(list[str], lambda items: "".join(items), lambda text: list(text)),
+        ["a", "b"],
+        "ab",
+    ),
+}
+
+
+@cells(field=WRITTEN)
+def test_readers_without_the_class_get_what_it_writes(cluster, field):
+    annotation, value, cell = field
+    cls = model({"x": annotation})
+    topic = declare(cluster, cls)
+    topic.write(cls(x=value))
+    assert topic.to_arrow().column("x").to_pylist() == [cell]
+    assert cluster.sql("SELECT x FROM items")[0].x == (NOON.replace(tzinfo=None) if cell is NOON else cell)
+    [(stored,)] = exported(cluster, topic, "x")
+    assert "12:00" in stored if cell is NOON else stored == cell
+
+
+def test_aliases_methods_and_computed_fields(cluster):
+    class Parcel(pydantic.BaseModel, extra="forbid"):
+        grams: int = pydantic.Field(serialization_alias="weight")
+        sent: datetime
+
+        @pydantic.field_serializer("sent")
+        def seconds(self, value):
+            return value.timestamp()
+
+        @pydantic.computed_field
+        def price(self) -> Decimal:
+            return Decimal(self.grams) / 100
+
+    declare(cluster, Parcel).write(Parcel(grams=250, sent=NOON), key="k")
+    [row] = cluster.sql("SELECT * FROM items")
+    assert (row.weight, row.sent, row.price) == (250, NOON.replace(tzinfo=None), Decimal("2.5"))
+    assert row.grams == 250
+
+
+@cells(kind={name: KINDS[name] for name in ("attrs", "generic")})
+def test_untyped_decimal_warns_only_in_a_database(cluster, warned, kind):
+    cls = kind({"x": Decimal})
+    topic = declare(cluster, cls)
+    topic.write(cls(x=Decimal("9.50")))
+    assert (cluster.sql("SELECT x FROM items")[0].x, warned.take()) == ("9.50", [])
+    assert exported(cluster, topic, "x") == [("9.50",)]
+    [message] = warned.take()
+    assert "'x'" in message and "[numbers-ordered-as-text]" in message
+    assert exported(cluster, topic, "CAST(x AS DECIMAL(18, 2))") == [(9.5,)]
+
+
+def test_classes_that_refer_to_each_other(cluster):
+    classes = [
+        dataclass({"id": int}, **{f"to{n}": (None, lambda: None) for n in range(12)}) for _ in range(12)
+    ]
+    for cls in classes:
+        cls.__annotations__.update({f"to{n}": other | None for n, other in enumerate(classes)})
+    value = classes[0](1, to1=classes[1](2, to2=classes[2](3, to3=classes[3](4))))
+    declare(cluster, classes[0]).write(value)
+    assert tuple(cluster.sql("SELECT to1->id, to1->to2->to3->id FROM items")[0]) == (2, 4)
+
+
+# -- Earlier releases --------------------------------------------------------------------------------------
+
+
+def remove_accepted_types(cluster):
+    """Leave only the records that f7d9e60a writes."""
+    write_values(cluster, {key: None for key in latest_values(cluster) if key.count(b":") == 4})
+
+
+def test_unchanged_class_has_the_outline_that_f7d9e60a_stores(cluster):
+    expected = msgspec.json.decode(Path(stored_classes.__file__).with_suffix(".json").read_bytes())
+    assert stored_classes.declare_all(cluster) == expected
+    remove_accepted_types(cluster)
+    assert stored_classes.declare_all(cluster) == expected
+
+
+def test_record_that_was_never_readable_is_no_change_during_the_upgrade(cluster):
+    declare(cluster, Tight)
+    for data in b"junk", b"{}", b'{"y": "many"}':
+        cluster.topic("items").write(data)
+    remove_accepted_types(cluster)
+    declare(cluster, Tight)
+
+
+def test_class_that_narrows_during_the_upgrade_is_noticed(cluster, warned):
+    declare(cluster, Loose).write(Loose(None))
+    remove_accepted_types(cluster)
+    declare(cluster, Tight)
+    assert "[class-cannot-read-topic]" in warned.take()[0]
