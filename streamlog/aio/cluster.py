@@ -45,6 +45,7 @@ from streamlog.client.cluster.internals import (
     runs_of,
     runtime_of,
 )
+from streamlog.client.cluster.replicas import ReplicaStatus
 from streamlog.client.cluster.topic import Partition as BlockingPartition
 from streamlog.client.cluster.topic import PartitionInfo, TopicInfo, records_of
 from streamlog.client.cluster.topic import Topic as BlockingTopic
@@ -926,6 +927,10 @@ class Partition(PartitionInfo):
             LeaderNotAvailableError: The partition had no leader for a minute.
         """
         return await self._workers.call(self._blocking.read, offset, max_records)
+
+    async def replica_states(self) -> dict[int, ReplicaStatus]:
+        """Return the `log_end_offset`, `lag` and `in_sync` of each replica, by broker id."""
+        return await self._workers.call(self._blocking.replica_states)
 
     async def delete_records(self, before_offset: int) -> int:
         """Delete all records before an offset.

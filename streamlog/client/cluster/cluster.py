@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.broker.replication.min_isr import check_min_isr
 from streamlog.client import signatures
 from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
@@ -200,6 +201,7 @@ class Cluster(
         """
         self._check_open()
         self._admin.reassign(name_of(topic), assignment)
+        check_min_isr(self._backend, name_of(topic), {})
 
     def elect_leaders(
         self,
@@ -210,6 +212,7 @@ class Cluster(
         """Trigger a leader election (KIP-460).
 
         If the election fails for some of the specified partitions, the error for the first one is raised.
+        Without `partitions`, those that need no election are ignored, unless that is all of `topic`.
 
         Args:
             topic: The topic name. Defaults to all topics.
@@ -247,6 +250,9 @@ class Cluster(
         """
         self._check_open()
         self._admin.alter_config(config, broker)
+        if not {"min.insync.replicas", "min_insync_replicas"}.isdisjoint(config):
+            for name in self.topics:
+                check_min_isr(self._backend, name, {})
 
     # -- topics ----------------------------------------------------------------------------------------------
 
@@ -396,6 +402,7 @@ class Cluster(
             if not exist_ok:
                 raise
             return self._existing(name, partitions, replication_factor, overrides)
+        check_min_isr(self._backend, name, overrides)
         return self._topic(name)
 
     def _existing(
@@ -404,6 +411,8 @@ class Cluster(
         from streamlog.client.cluster.declarations import check_declaration
 
         check_declaration(self, name, partitions, replication_factor, overrides)
+        if "min.insync.replicas" in overrides:
+            check_min_isr(self._backend, name, {})
         return self._topic(name)
 
     def delete_topic(self, name: str | Handle) -> None:
