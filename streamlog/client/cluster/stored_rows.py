@@ -124,6 +124,7 @@ class StoredRows:
         number = self._header_numbers.setdefault(headers, len(self._headers))
         if number == len(self._headers):
             self._headers.append(headers)
+            self.size_bytes += sum(ROW_BYTES + len(value or b"") for _, value in headers)
         return number
 
     def _aliases_of(self, spelling: Spelling) -> dict[bytes | None, set[bytes]]:

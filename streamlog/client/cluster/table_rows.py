@@ -18,7 +18,6 @@ from streamlog.client.groups.processing import ProcessWorker
 from streamlog.client.groups.worker import current_worker
 from streamlog.client.record_serdes import needs_record
 from streamlog.columns import columns_of
-from streamlog.errors import SerializationError
 from streamlog.record import Record
 
 if TYPE_CHECKING:
@@ -45,11 +44,8 @@ class TableRows:
         return default if record is None else self._decoder.decoded(record, _REMEDY).value
 
     def contains(self, key: Any) -> bool:
-        """Return whether a key has a row, which need not be readable. A key of another type has none."""
-        try:
-            return self._row(key) is not None
-        except SerializationError:
-            return False
+        """Return whether a key has a row, which need not be readable."""
+        return self._row(key) is not None
 
     def items(self) -> list[tuple[Any, Any]]:
         """Implement `Topic.items`."""

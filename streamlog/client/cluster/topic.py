@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast, overload
 
+from streamlog import pitfalls
 from streamlog.broker.partitions.reading import corrupt_at, settled_view_of, view_of
 from streamlog.broker.replication.min_isr import check_min_isr
 from streamlog.client.cluster.options import topic_overrides
@@ -22,6 +23,7 @@ from streamlog.errors import (
     InvalidRecordError,
     LeaderNotAvailableError,
     OffsetNotAvailableError,
+    SerializationError,
     StoreForkedError,
     UnknownTopicOrPartitionError,
     UnsupportedOperationError,
@@ -454,9 +456,18 @@ class Topic(TopicInfo[K, V]):
 
     def __contains__(self, item: object) -> bool:
         """Return whether `item` is one of the partitions, or a key that has a row in this table."""
-        if isinstance(item, PartitionInfo) or self._formats is None or not self._formats.is_table:
+        if isinstance(item, PartitionInfo):
             return item in self.partitions
-        return records_of(self).rows.contains(item)
+        try:
+            return records_of(self).rows.contains(item)
+        except (
+            SerializationError,
+            UnsupportedOperationError,
+        ) as error:  # as for a dict, `in` accepts any object
+            pitfalls.warn(
+                "key-never-matches", f"topic {self.name!r}", f"`in` is always false: {error}", count=0
+            )
+            return False
 
     @property
     def partitions(self) -> tuple[Partition, ...]:

@@ -8,6 +8,7 @@ from inspect import iscoroutine
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog import pitfalls
 from streamlog.client.cluster.duplicates import without_duplicates
 from streamlog.client.cluster.internals import check_open, runtime_of
 from streamlog.client.cluster.latest import selected, selected_records
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
 POLL_SECONDS: Final = 1.0
 BATCH_RECORDS: Final = 500
 """The number of records that are decoded together. More objects than this make the garbage collector slower."""
+SECONDS_MAX: Final = 10**10
+"""Above any present time in seconds, and below any in milliseconds."""
 Batch = list[Record] | DeserializationError
 """Decoded records, or the error of the record that comes next."""
 
@@ -50,6 +53,7 @@ class TopicReading:
         if last is not None and (isinstance(last, bool) or not isinstance(last, int) or last < 0):
             raise invalid_argument("last", last, "an integer >= 0")
         self._cluster, self._decoder, self._last, self._on_error = cluster, decoder, last, on_error
+        self._may_be_seconds = isinstance(since, int) and 0 < since < SECONDS_MAX
         self._key = None if key is None else decoder.canonical_key(key)
         self._since_ms = 0 if since is None else _since_ms(since, runtime_of(cluster).clock.wall_ms())
 
@@ -132,6 +136,11 @@ class TopicReading:
         return sorted(records, key=attrgetter("timestamp", "offset", "partition"))[-count:]
 
     def _matching(self, part: Columns) -> Columns:
+        if self._may_be_seconds and min(part.timestamps or [0]) > SECONDS_MAX:
+            message = (
+                f"read(since={self._since_ms}) starts in 1970, because a number counts milliseconds from then"
+            )
+            pitfalls.warn("since-in-seconds", f"topic {self._decoder.topic!r}", message, count=0)
         if (wanted := self._key) is not None:
             part = selected(part, _indexes_of(wanted, self._decoder.canonical_keys(part)))
         if self._since_ms > 0:  # timestamps can be out of order

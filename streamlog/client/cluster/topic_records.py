@@ -140,7 +140,7 @@ class TopicRecords:
 
         if not self._formats.is_table:
             raise UnsupportedOperationError(
-                f"get() and items() need the result of declare_topic({self._name!r}, table=True); for the records "
+                f"get(), items() and `in` need the result of declare_topic({self._name!r}, table=True); for the records "
                 "of any other topic, use read(), as in read(key=..., last=1)",
                 topic=self._name,
             )

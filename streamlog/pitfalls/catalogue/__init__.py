@@ -23,7 +23,7 @@ from streamlog.pitfalls.catalogue import (
 
 AREAS: Final = {
     "Topics and clusters": topics.PITFALLS,
-    "Tables": tables.PITFALLS,
+    "Reading by key and time": tables.PITFALLS,
     "Retention and mirroring": retention.PITFALLS,
     "Producers": producers.PITFALLS,
     "Consumers": consumers.PITFALLS,

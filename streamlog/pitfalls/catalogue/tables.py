@@ -1,4 +1,4 @@
-"""Warnings about reading the rows of tables."""
+"""Warnings about reading by key and time."""
 
 from __future__ import annotations
 
@@ -7,6 +7,16 @@ from typing import Final
 from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
 PITFALLS: Final = (
+    Pitfall(
+        "key-never-matches",
+        "A lookup finds nothing whatever the topic holds, because the key has another type or the topic is no table.",
+        "Use a key of the declared type, on a topic that was declared with `table=True`.",
+    ),
+    Pitfall(
+        "since-in-seconds",
+        "`read` yields all records, because `since` is a number of seconds instead of milliseconds since the epoch.",
+        'Pass a duration such as `since="1h"`, or an aware `datetime`.',
+    ),
     Pitfall(
         "query-reads-current-rows",
         "A window function such as LAG is partitioned by a table's key, but the query reads one row for each key.",

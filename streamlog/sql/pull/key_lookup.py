@@ -32,6 +32,8 @@ from streamlog.sql.columns.coercion import parse_constant
 from streamlog.sql.columns.membership import InSet
 from streamlog.sql.columns.ranges import constant_of
 from streamlog.sql.columns.time_strings import is_time_string
+from streamlog.sql.execution import warn_by_name
+from streamlog.sql.formats.column_decoders import strings
 from streamlog.sql.functions.types import ANY, STRING, SqlType
 from streamlog.sql.parsing.tree_transforms import conditions_of
 from streamlog.sql.persistent.catalogue.keys import KeyLayout
@@ -113,6 +115,14 @@ class KeyLookup:
             [self._value(node, type) for node in nodes if not self._is_null(node)]
             for nodes, type in zip(self._listed, self._types, strict=True)
         ]
+        if self._spelling is None and any(
+            type(value) is bytes and strings([value]) != [value] for value in columns[0]
+        ):
+            name, message = (
+                self._topic.name,
+                "SQL reads a key that is valid UTF-8 as a string, which equals no bytes",
+            )
+            warn_by_name("key-never-matches", f"topic {name!r}", message, name, "Pass key.decode() instead")
         if prod(map(len, columns)) > KEYS_MAX or any(
             is_time_string(value) for some in columns for value in some
         ):

@@ -48,7 +48,7 @@ def test_lookups_follow_writes_and_a_recreated_topic(kind, tmp_path):
         assert (table.get("a"), table.get("a", 5), table.get(None), table.items()) == (None, 5, None, [])
         table.write(0, key="a")
         snapshot = table.items()
-        assert table.get("a", 5) == 0 and "a" in table and table[1] in table and 7 not in table
+        assert table.get("a", 5) == 0 and "a" in table and table[1] in table
         table.write(None, key="a")
         table.write(2, key="")
         assert ("a" in table, table.get(""), table.items(), snapshot) == (False, 2, [("", 2)], [("a", 0)])
@@ -95,6 +95,20 @@ def test_deleted_table_is_freed_when_another_is_loaded(cluster):
     other.delete()
     declare(cluster).get("a")
     assert table_replica.replica_of(cluster, "other")._rows is None
+
+
+@pytest.mark.parametrize(("is_table", "key"), [(True, "7"), (False, 7)])
+def test_in_warns_if_it_cannot_be_true(cluster, is_table, key):
+    topic = cluster.declare_topic("t", key=int, value=int, table=is_table)
+    topic.write(1, key=7)
+    with warnings_as_errors("key-never-matches"):
+        assert key not in topic
+
+
+def test_imported_rows_are_read_through_their_class(cluster):
+    table = declare(cluster, value=Seat)
+    cluster.topic("t").write(b'{"ROW":"1","letter":"a"}', b"k", {"file": b"seats.csv"})
+    assert table.get("k") == table.items()[0][1] == next(table.read()).value == Seat(1, "a")
 
 
 def test_mistakes_are_reported(cluster):

@@ -9,6 +9,7 @@ import pytest
 from streamlog import aio, serde
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from tests.backend_kinds import KINDS, cluster_of_kind
+from tests.named_warnings import warnings_as_errors
 
 
 def values(records):
@@ -31,6 +32,15 @@ def test_filters_combine(kind, tmp_path):
         topic.write(100)
         for since in ("1h", timedelta(hours=1), datetime(2000, 1, 1, tzinfo=timezone.utc)):
             assert values(topic.read(since=since)) == [100]
+
+
+def test_since_in_seconds_gets_a_warning(cluster):
+    topic, now = cluster.declare_topic("t", value=int, partitions=2), datetime.now(timezone.utc)
+    topic.write(1, timestamp=now - timedelta(days=1))
+    with warnings_as_errors():
+        assert (values(topic.read(since="1h")), values(topic.read(since=0))) == ([], [1])
+    with warnings_as_errors("since-in-seconds"):
+        assert values(topic.read(since=int(now.timestamp()) - 3600)) == [1]
 
 
 def test_only_the_results_are_decoded(cluster):

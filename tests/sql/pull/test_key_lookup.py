@@ -64,7 +64,7 @@ KEYS = {
     "uuid": (UUID, [str(ID).encode(), b"b"], [ID, str(ID)]),
     "json": ("json", [b'"a"', b"a", b"1"], ["a", "1", 1]),
     "msgpack": (serde.msgpack(int), [b"\x01", b"\xcc\x01", b"\x02"], [1, 2]),
-    "bytes": (bytes, [b"a", b"\xff"], ["a", b"a", b"\xff"]),
+    "bytes": (bytes, [b"a", b"\xff"], ["a", "b", b"\xff"]),
 }
 
 
@@ -143,6 +143,13 @@ def test_lookups_neither_scan_nor_plan(tmp_path, monkeypatch, key):
             assert list(guest.sql("SELECT * FROM t WHERE key = ?", key)) == [(key, count)]
             if count == 1:
                 forbid(monkeypatch, Statement, "validated")
+
+
+def test_bytes_that_cannot_equal_a_key_get_a_warning(cluster):
+    cluster.declare_topic("t", key=bytes, value=Item, table=True, partitions=2).write(Item(1), b"a")
+    rows = cluster.sql("SELECT n FROM t WHERE key = ?", b"a")
+    assert not rows and "key.decode()" in rows.warnings[0].message
+    assert check(cluster, "SELECT n FROM t WHERE key = ?", b"a".decode()) == [(1,)]
 
 
 def test_windows_of_a_key(cluster):
