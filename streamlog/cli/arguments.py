@@ -311,7 +311,7 @@ def _add_shared(parser: Parser, *, first: bool) -> None:
         "-q",
         action="store_true",
         default=default(False),
-        help="hide progress and notes on stderr",
+        help="hide progress and notes on stderr, but not named warnings",
     )
     shared.add_argument(
         "--debug", action="store_true", default=default(False), help="show tracebacks for errors"

@@ -49,17 +49,33 @@ class CsvBatch(NamedTuple):
     """The last row that was consumed, as it appears in the file."""
 
 
+class Exclusion(NamedTuple):
+    """The columns whose cells are read as empty."""
+
+    matches: Callable[[str], bool]
+    skip: Callable[[str], object]
+    """Called for each irregular row, which is skipped because such a cell may be in another column."""
+
+
 class CsvReader:
     """A reader of one CSV file."""
 
-    def __init__(self, state: dict[str, Any], options: CsvOptions, warn: Callable[[str], object]) -> None:
+    def __init__(
+        self,
+        state: dict[str, Any],
+        options: CsvOptions,
+        warn: Callable[[str], object],
+        exclusion: Exclusion | None = None,
+    ) -> None:
         """Create a reader.
 
         Args:
             state: Empty for a new file. The reader sets `layout`, `types`, `lines` and `options`.
             options: The user's options.
             warn: Called with each warning, a predicate to be shown after the file's name.
+            exclusion: The columns to leave empty, if any.
         """
+        self._exclusion = exclusion
         self._state, self._options, self._warn = state, options, warn
         self._warned: set[str] = set()
         given = options._replace(encoding=None)._asdict()
@@ -103,7 +119,17 @@ class CsvReader:
             if start <= index < len(rows):
                 problem = "has an unclosed quote, text after a closing quote or a stray carriage return"
                 self._warn_once("malformed", f"{problem} {self._at(lines[index])}; check that row's cells")
+        if self._exclusion is not None:
+            width = len(layout.columns)
+            for index, cells in enumerate(table[start:], start):
+                if any(cells) and (index in malformed or len(cells) < width or any(cells[width:])):
+                    self._exclusion.skip(f"the cells {self._at(lines[index])} do not match the header")
+                    table[index] = []
         table, lines = self._data_rows(table[start:], lines[start:], layout.columns)
+        for index, name in enumerate(layout.columns):
+            if self._exclusion is not None and self._exclusion.matches(name):
+                for cells in table:
+                    cells[index] = ""
         if nulls := self._options.null_values:
             table = [["" if cell in nulls else cell for cell in cells] for cells in table]
         columns = list(zip(*table, strict=False))[: len(layout.columns)]

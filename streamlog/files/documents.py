@@ -133,6 +133,11 @@ def is_json(text: bytes) -> bool:
     return not _syntax_error(text)
 
 
+def is_truncated(content: bytes) -> bool:
+    """Return whether content is the start of a single document. It may end anywhere, even in a number."""
+    return "truncated" in _syntax_error(content.rstrip(b"0123456789+-.eE"))
+
+
 def _is_beginning(text: bytes) -> bool:
     """Return whether further lines can complete text to an object or array."""
     # The padding keeps a short invalid word from being reported as a truncated `false`.

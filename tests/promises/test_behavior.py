@@ -44,7 +44,12 @@ def expected(release: str) -> Observations:
     results = recorded(release)
     for correction in CORRECTIONS.get(release, []):
         results = corrected(results, correction)
-    return results | {name: ["logged"] for name in NEW_WARNINGS.get(release, {})}
+    return results | {
+        f"{run}/warning {warning.name} for {subject}": ["logged"]
+        for warning in NEW_WARNINGS.get(release, [])
+        for run in warning.runs
+        for subject in warning.subjects
+    }
 
 
 def as_lines(results: Observations, prefix: str) -> list[str]:

@@ -88,7 +88,10 @@ COLLECTION_OBJECTS: Final = 100_000
 _NEEDS: Final = {
     "key": "input files or a database to write to, or --poll",
     "replace": "input files",
+    "append": "input files",
+    "exclude": "input files, or a database as the first endpoint",
     "strip_cr": "input files",
+    "include_keys": "a CSV or JSON Lines file to write to",
     "poll": "a database as the first endpoint",
     "items": "JSON files or an HTTP source",
     "parse_logs": "a sink, as in `streamlog connect lines sqlite:///logs.db --parse-logs`",
@@ -112,7 +115,7 @@ def add_parser(commands: Commands) -> None:
     add_table_arguments(parser)
     parser.add_argument(
         "--key",
-        type=lambda text: [name.strip() for name in text.split(",")],
+        type=_column_names,
         metavar="COLUMN,...",
         help="the columns that identify a row: the record key for input files, and the primary key for a database",
     )
@@ -132,6 +135,11 @@ def add_parser(commands: Commands) -> None:
         action="store_true",
         help="write strings such as =1+1 to a CSV file without the leading ' that keeps spreadsheets "
         "from evaluating them",
+    )
+    parser.add_argument(
+        "--include-keys",
+        action=argparse.BooleanOptionalAction,
+        help="whether to write record keys to a CSV or JSON Lines file (default: only a declared topic's, to CSV)",
     )
     parser.add_argument(
         "--dead-letters",
@@ -177,8 +185,24 @@ def _add_input_arguments(parser: argparse.ArgumentParser) -> None:
         help="the input files are the whole table: update the rows that have changed, and delete missing ones",
     )
     parser.add_argument(
+        "--append",
+        action="store_true",
+        help="each input file has only new or corrected rows, even if it has the name of an earlier file",
+    )
+    parser.add_argument(
+        "--exclude",
+        type=_column_names,
+        action="extend",
+        metavar="COLUMN,...",
+        help="columns of the input files or tables that must not be stored; TABLE.COLUMN selects one table",
+    )
+    parser.add_argument(
         "--strip-cr", action="store_true", help="remove the carriage returns of Windows line endings"
     )
+
+
+def _column_names(text: str) -> list[str]:
+    return [name.strip() for name in text.split(",")]
 
 
 def _add_shared(parser: argparse.ArgumentParser) -> None:
@@ -251,7 +275,7 @@ def _copy(
         for end in ends:
             if interrupts.requested is not None and isinstance(end, Source):
                 end.report_unread()
-        _report_skipped(ends, terminal, is_fatal=not worker.failures and not interrupts.exit_code)
+        _report_skipped(ends, is_fatal=not worker.failures and not interrupts.exit_code)
         worker.check()
         return interrupts.exit_code
 
@@ -269,15 +293,11 @@ def _reject_running(cluster: Any, steps: list[Step]) -> None:
             )
 
 
-def _report_skipped(ends: list[Any], terminal: Terminal, is_fatal: bool) -> None:
+def _report_skipped(ends: list[Any], is_fatal: bool) -> None:
     """Fail the command if a file source has skipped any input. Its warnings have named each item."""
     from streamlog.connectors.files.file_source import FileSource
 
     sources = [end for end in ends if isinstance(end, FileSource) and end.skipped]
-    if terminal.quiet:  # the warnings were suppressed
-        for source in sources:
-            for item in source.details()["skipped"]:
-                terminal.warn(f"streamlog: skipped {item}")
     if sources and is_fatal:
         count = sum(source.skipped for source in sources)
         items = "1 file or line was" if count == 1 else f"{count} files or lines were"
@@ -371,7 +391,8 @@ def _printing_warnings(terminal: Terminal) -> Iterator[None]:
     class Notes(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             if record.msg != FAILURE_MESSAGE:
-                terminal.note(f"streamlog: {record.getMessage()}")
+                show = terminal.warn if record.name == pitfalls.LOGGER else terminal.note
+                show(f"streamlog: {record.getMessage()}")
 
     notes = Notes(logging.WARNING)
     loggers = {
@@ -418,11 +439,15 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
             options = {"first_line": arguments.first_line, "complete": arguments.complete}
             options.update(format=arguments.format, pattern=arguments.pattern)
             options.update(file_options(arguments), key=arguments.key)
-            options.update(replace=arguments.replace, strip_cr=arguments.strip_cr)
+            options.update(replace=arguments.replace, append=arguments.append, strip_cr=arguments.strip_cr)
         elif arguments.poll and not steps and "://" in source:
             options = {"poll": arguments.poll, "key": arguments.key}
         elif source.startswith(("http://", "https://")) and arguments.items is not None:
             options["items"] = arguments.items
+        if arguments.exclude and endpoints.takes(source, "exclude", is_source=True):
+            options["exclude"] = arguments.exclude
+        if arguments.include_keys is not None and endpoints.takes(target, "include_keys"):
+            options["include_keys"] = arguments.include_keys
         if arguments.key and endpoints.takes(target, "key"):
             options["key"] = arguments.key
         if arguments.no_escape_formulas and endpoints.takes(target, "escape_formulas"):

@@ -147,6 +147,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         Interrupts() as interrupts,
     ):
         _check_topic(cluster, topic, arguments)
+        is_new = arguments.create and not any(partition.log_end_offset for partition in topic)
         maker.needs_keys = "compact" in config_of(topic)["cleanup.policy"]
         maker.encode_key, maker.encode_value = (
             encoder(cluster, arguments, is_key) for is_key in (True, False)
@@ -158,7 +159,20 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         with terminal.progress("producing", total, "bytes") as progress:
             production.run(sources, progress.advance)
         production.report()
+        if is_new:
+            _state_expiry(topic, arguments, terminal)
     return interrupts.exit_code
+
+
+def _state_expiry(topic: Topic, arguments: argparse.Namespace, terminal: Terminal) -> None:
+    """Say when the records of a new topic expire, unless the user has chosen that."""
+    config = config_of(topic)
+    days = int(config["retention.ms"]) / 86_400_000
+    if days > 0 and "delete" in config["cleanup.policy"] and "retention.ms" not in dict(arguments.config):
+        command = f"streamlog topics alter {topic.name} --config retention.ms=-1 --dir {arguments.dir}"
+        terminal.note(
+            f"streamlog: the records expire after {days:g} day{'s' * (days != 1)}; to keep them, run `{command}`"
+        )
 
 
 class _Report:

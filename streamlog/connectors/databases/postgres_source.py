@@ -28,7 +28,7 @@ from streamlog import pitfalls
 from streamlog.connectors.databases import postgres_checks as checks
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
-from streamlog.connectors.databases.postgres_changes import Changes, Relation, TextRowDecoder
+from streamlog.connectors.databases.postgres_changes import TABLE, Changes, Relation, TextRowDecoder
 from streamlog.connectors.databases.postgres_log import ChangeLog, format_lsn, parse_lsn
 from streamlog.connectors.databases.postgres_publications import Publications, publishes_updates
 from streamlog.connectors.databases.postgres_rows import complete
@@ -46,10 +46,12 @@ from streamlog.connectors.databases.postgres_values import OPTIONS, adapt
 from streamlog.connectors.databases.postgresql import PostgreSql
 from streamlog.connectors.databases.source_dialects import source_dialect
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
+from streamlog.connectors.running.excluded_columns import NO_COLUMNS, ExcludedColumns
 from streamlog.connectors.running.row_descriptions import described_rows
 from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.files.column_types import types_of
+from streamlog.record import Record
 from streamlog.runtime import ThreadedRuntime
 
 TRANSACTION_ROWS_MAX: Final = ROWS_MAX // 2
@@ -93,7 +95,12 @@ _NEW_SNAPSHOT: Final = f"To correct the copy, {checks.NEW_SNAPSHOT}"
 
 
 def postgres(
-    url: str, tables: str | Iterable[str], *, topic_per_table: bool = False, publication: str | None = None
+    url: str,
+    tables: str | Iterable[str],
+    *,
+    topic_per_table: bool = False,
+    publication: str | None = None,
+    exclude: str | Iterable[str] | None = None,
 ) -> PostgresSource:
     """Create a source that reads a snapshot of PostgreSQL tables and then every change to them.
 
@@ -120,6 +127,7 @@ def postgres(
         publication: An existing publication that includes all the tables. Its column lists and row
             filters apply, and its other tables are ignored. By default a publication is created, which
             requires the user to own the tables. A user with column privileges also needs `SELECT (ctid, xmin)`.
+        exclude: The column, or list of columns, to leave out of all tables. `"users.password"` names one table's.
 
     Raises:
         ConfigError: `url` or `tables` is invalid, or a required package is not installed.
@@ -136,7 +144,7 @@ def postgres(
         raise ConfigError(
             "change data capture requires a postgresql:// URL and the psycopg driver", option="url"
         )
-    return PostgresSource(database, names, topic_per_table, publication)
+    return PostgresSource(database, names, topic_per_table, publication, ExcludedColumns(exclude))
 
 
 def slot_name(name: str, cluster: str) -> str:
@@ -158,8 +166,14 @@ class PostgresSource(Source):
     """A paused connector must not hold table locks, a transaction or a replication connection."""
 
     def __init__(
-        self, database: Database, names: list[str], topic_per_table: bool, publication: str | None
+        self,
+        database: Database,
+        names: list[str],
+        topic_per_table: bool,
+        publication: str | None,
+        excluded: ExcludedColumns = NO_COLUMNS,
     ) -> None:
+        self._excluded = excluded
         self.names_topics = topic_per_table
         self._database = database
         self._names = names
@@ -205,9 +219,25 @@ class PostgresSource(Source):
 
     def __call__(self, position: Position | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
+        with closing(self._batches(position)) as batches:
+            for records, reached in batches:
+                yield list(map(self._without_excluded, records)) if self._excluded else records, reached
+
+    def _without_excluded(self, record: Record) -> Record:
+        return self._excluded.removed_from(record, (dict(record.headers)[TABLE] or b"").decode())
+
+    def _check_excluded(self, catalog: Catalog) -> None:
+        relations = [table.relation for table in catalog.referenced_first()]
+        self._excluded.check_found((relation.name, relation.columns) for relation in relations)
+        for relation in relations:
+            self._excluded.check_needed((relation.columns[index] for index in relation.keys), relation.name)
+
+    def _batches(self, position: Position | None) -> Generator[Batch]:
         with self._database.errors(), self._connected() as connection:
             checks.check_server(connection)
             catalog = self._catalog(connection, self._names, position)
+            if self._excluded:
+                self._check_excluded(catalog)
             if position is None:
                 position = self._begin(connection, catalog)
             else:

@@ -17,7 +17,7 @@ UTC offset at which they were read. It stores that offset; a position without on
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from tempfile import SpooledTemporaryFile
 from typing import Any, Final, NamedTuple
@@ -36,10 +36,11 @@ from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
 from streamlog.connectors.running.connector import IS_STOPPING
 from streamlog.connectors.running.destination import TABLE_TOPIC
+from streamlog.connectors.running.excluded_columns import NO_COLUMNS, ExcludedColumns
 from streamlog.connectors.running.row_descriptions import described_rows
 from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConfigError, ConnectorError
-from streamlog.files.column_types import native_headers
+from streamlog.files.column_types import DATES, native_headers
 from streamlog.record import Record
 from streamlog.runtime import ThreadedRuntime
 from streamlog.values.descriptions import Description
@@ -48,6 +49,8 @@ from streamlog.values.numbers import ENCODER
 ROWS_MAX: Final = 2_000
 EQUAL_ROWS_MAX: Final = 1_000_000
 """The maximum number of rows with the same value, which bounds the size of the position."""
+KEY_SAMPLE_ROWS: Final = 10_000
+"""The number of rows that decide whether a key without a unique index identifies rows."""
 SPOOL_BYTES_MAX: Final = 16 * 1024 * 1024
 SETTLE_MS: Final = 1_000
 WRITER_POLL_MS: Final = 100
@@ -69,7 +72,13 @@ class _Surroundings(NamedTuple):
 
 
 def query(
-    url: str, select: str, *, column: str = ID, key: str | None = None, settle_ms: Duration = SETTLE_MS
+    url: str,
+    select: str,
+    *,
+    column: str = ID,
+    key: str | Sequence[str] | None = None,
+    settle_ms: Duration = SETTLE_MS,
+    exclude: str | Iterable[str] | None = None,
 ) -> QuerySource:
     """Create a source that polls for new rows and emits them as JSON objects.
 
@@ -78,9 +87,11 @@ def query(
         select: A table name, optionally with its schema, or a SELECT statement.
         column: A column whose value never decreases from one new row to the next, such as a serial ID or a
             modification time.
-        key: The column to use as the record key. Defaults to `column`.
+        key: The column, or list of columns, to use as the record key. Defaults to `column`, with a warning if
+            that may not identify a row.
         settle_ms: The longest time that a transaction writing these rows may take, in milliseconds. On
             PostgreSQL, the source waits for longer ones too.
+        exclude: The column, or list of columns, to leave out.
 
     Raises:
         ConfigError: `url` is invalid, `select` is empty, or a required package is not installed.
@@ -93,8 +104,9 @@ def query(
         database_for(url),
         select.strip().rstrip(";"),
         column,
-        [key or column],
+        [key] if key and isinstance(key, str) else list(key or ()),
         in_unit_of("settle_ms", settle_ms),
+        excluded=ExcludedColumns(exclude),
     )
 
 
@@ -105,13 +117,20 @@ def polled_table(
     table: str | None = None,
     key: str | list[str] | None = None,
     settle_ms: Duration = SETTLE_MS,
+    exclude: str | Iterable[str] | None = None,
 ) -> QuerySource:
     """Create the source for an endpoint with the option `poll`. The key defaults to the table's primary key."""
     if table == "*" or isinstance(table, list):
         raise ConfigError("poll reads a single table; use one connector for each", option="poll")
-    keys = [key] if isinstance(key, str) else key
+    keys = [key] if isinstance(key, str) else key or None
     return QuerySource(
-        database_for(url), table or select, poll, keys, in_unit_of("settle_ms", settle_ms), stores_column=True
+        database_for(url),
+        table or select,
+        poll,
+        keys,
+        in_unit_of("settle_ms", settle_ms),
+        stores_column=True,
+        excluded=ExcludedColumns(exclude),
     )
 
 
@@ -128,7 +147,10 @@ class QuerySource(Source):
         key: list[str] | None,
         settle_ms: int,
         stores_column: bool = False,
+        excluded: ExcludedColumns = NO_COLUMNS,
     ) -> None:
+        """Create the source. A `key` of None selects the primary key, and an empty one selects `column`."""
+        self._excluded = excluded
         self._stored = {"column": column.lower()} if stores_column else {}
         """Extra fields of the position. Commands that poll different columns have the same connector name."""
         self._database = database
@@ -147,7 +169,9 @@ class QuerySource(Source):
                 raise ConnectorError(f"the topic was filled {how}; to poll {self._column!r}, use a new topic")
         pause = ThreadedRuntime().waiter()
         try:
-            reader = _Reader(self._database, self._select, self._column, self._key, position or {})
+            reader = _Reader(
+                self._database, self._select, self._column, self._key, position or {}, self._excluded
+            )
             while True:
                 reader.follow_time_zone()
                 end = reader.end()
@@ -174,6 +198,8 @@ class QuerySource(Source):
                 is_idle = True
                 for records in reader.batches(end):
                     is_idle = False
+                    if self.destination is not None and not self.destination.is_transformed:
+                        reader.check_default_key(records)
                     yield records, reader.position() | self._stored
                 if is_idle:
                     yield [], reader.position() | self._stored
@@ -185,8 +211,18 @@ class _Reader:
     """The state of one run of a query source."""
 
     def __init__(
-        self, database: Database, select: str, column: str, key: list[str] | None, position: dict[str, Any]
+        self,
+        database: Database,
+        select: str,
+        column: str,
+        key: list[str] | None,
+        position: dict[str, Any],
+        excluded: ExcludedColumns,
     ) -> None:
+        self._excluded = excluded
+        self._table_name = ""
+        self._primary_key: list[str] = []
+        self._has_default_key = not key
         self._database = database
         self._dialect = source_dialect(database)
         self._dialect.check_exists()
@@ -220,7 +256,8 @@ class _Reader:
                 inspector = sa.inspect(connection)
                 if inspector.has_table(table.name, table.schema):
                     keys = inspector.get_pk_constraint(table.name, table.schema)["constrained_columns"]
-                    self._key = key or keys or [column]
+                    self._table_name, self._primary_key = table.name, keys
+                    self._key = keys if key is None and keys else self._key
                     if self._dialect.hides_rows(connection, self._from):
                         message = (
                             "row-level security applies, so only the rows that this role may see are copied"
@@ -301,7 +338,10 @@ class _Reader:
         with self._database.transaction() as connection:
             end = _as_position(connection.scalar(self._query(sa.func.max(self._column), self._is_new())))
             if end is not None or not self._types:
-                self._types = self._dialect.column_types(connection, self._from, self._invisible)
+                types = self._dialect.column_types(connection, self._from, self._invisible)
+                self._excluded.check_found([(self._table_name, types)])
+                self._excluded.check_needed([self._name, *self._key], self._table_name)
+                self._types = self._excluded.without(types, self._table_name)
                 self.description = self._describe(connection)
             if end is not None:
                 self._writers = self._dialect.writers(connection, end, self._types.get(self._name))
@@ -323,12 +363,40 @@ class _Reader:
             is_unique = self._dialect.is_unique(connection, self._from, keys) and not connection.scalar(
                 keyless
             )
-        return described_rows(
+        rows = described_rows(
             {key: self._types[key] for key in keys},
             is_object=len(keys) > 1,
             is_unique=is_unique,
             location=location,
         )
+        # An update is copied only if it changes the column, and has the same key only if that is another column.
+        if is_unique or self._is_unique or self._name.lower() in map(str.lower, keys):
+            return rows
+        sample = connection.execute(
+            sa.select(*map(sa.column, keys)).select_from(self._from).limit(KEY_SAMPLE_ROWS)
+        )
+        found = [as_key(tuple(row)) for row in sample if None not in row]
+        return msgspec.structs.replace(rows, has_row_keys=len(set(found)) == len(found))
+
+    def check_default_key(self, records: list[Record]) -> None:
+        """Warn if the key is the polled column only by default, and that may not identify a row."""
+        is_table = self.description is not None and self.description.kind is not None
+        if not self._has_default_key or self._key != [self._name] or is_table:
+            return
+        may_change = not self._is_unique and (self._primary_key or self._types.get(self._name) in DATES)
+        if may_change or len(self._seen) > 1 or len({record.key for record in records}) < len(records):
+            message = (
+                f"the key defaults to {self._name!r}, so rows with equal values replace each other in a database or "
+                "search sink, and an updated row appears twice"
+            )
+            remedy = f"Poll into a new topic with key={self._primary_key}, or confirm with key={self._name!r}"
+            pitfalls.warn(
+                "query-key-not-unique",
+                self._subject,
+                message,
+                count=0,
+                remedy=remedy if self._primary_key else None,
+            )
 
     def open_writers(self) -> list[int | None]:
         """Return the process IDs of the transactions that may still add rows up to the last `end`."""
@@ -450,6 +518,10 @@ class _Reader:
     def _encoded(self, names: list[str], rows: list[Any]) -> list[_Row]:
         if not rows:
             return []
+        if self._excluded:
+            self._excluded.check_found([(self._table_name, names)])
+            kept = self._excluded.without({name: at for at, name in enumerate(names)}, self._table_name)
+            names, rows = list(kept), [[row[at] for at in kept.values()] for row in rows]
         _index_of(names, self._name)  # SQLite reads a quoted name that matches no column as a string
         keys, encode = [_index_of(names, name) for name in self._key], ENCODER.encode
         names = [*map(str, names)]

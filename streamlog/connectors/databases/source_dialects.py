@@ -160,7 +160,10 @@ class _Sqlite(SourceDialect):
             columns = execute_raw("PRAGMA temp.table_info(streamlog_types)", connection).all()
         finally:
             execute_raw("DROP VIEW temp.streamlog_types", connection)
-        return {column.name: _sqlite_type(column.type) for column in columns}
+        # A view renames columns that are called `true` or `false`, so the names come from the query.
+        with execute_raw(f"{select} LIMIT 0", connection) as result:
+            names = [column[0] for column in result.cursor.description]
+        return {name: _sqlite_type(column.type) for name, column in zip(names, columns, strict=True)}
 
     @contextmanager
     def snapshot(self, connection: Any, table: Any) -> Iterator[Any]:
@@ -169,8 +172,9 @@ class _Sqlite(SourceDialect):
             return
         # Without WAL, a reader blocks all writers. SQLite copies rows many times faster than they are encoded.
         quote = connection.dialect.identifier_preparer.quote_identifier
-        # The unary plus removes a column's affinity, so that the copy converts no value.
-        columns = ", ".join(f"+{name} AS {name}" for name in map(quote, self.column_types(connection, table)))
+        # The columns have no types, so that the copy converts no value.
+        columns = ", ".join(map(quote, self.column_types(connection, table)))
+        execute_raw(f"CREATE TEMP TABLE streamlog_rows ({columns})", connection)
         clock, driver = SystemClock(), connection.connection.driver_connection
         deadline_ms = clock.monotonic_ms() + LOCK_MS_MAX
 
@@ -181,9 +185,7 @@ class _Sqlite(SourceDialect):
 
         driver.set_progress_handler(check_duration, _LOCK_CHECK_STEPS)
         try:
-            execute_raw(
-                f"CREATE TEMP TABLE streamlog_rows AS SELECT {columns} FROM {quote(table.name)}", connection
-            )
+            execute_raw(f"INSERT INTO temp.streamlog_rows SELECT * FROM {quote(table.name)}", connection)
         finally:
             driver.set_progress_handler(None, 0)
         yield sa.table("streamlog_rows", schema="temp")

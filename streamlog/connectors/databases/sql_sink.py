@@ -276,6 +276,24 @@ class SqlSink(Sink):
             f"transform=. If one row per key is intended, set key={','.join(target.keys)!r}"
         )
 
+    def has_appended_rows(self, places: list[str]) -> bool:
+        tables = {table for place, table in refills.written_tables(self._positions) if place in places}
+        with suppress(ConnectorError), self._database.transaction() as connection:  # it may only have INSERT
+            targets = (
+                self._definitions.target_for(connection, table, []) for table in tables & self._own_tables
+            )
+            return any(one and not one.keys and not is_empty(connection, one.name) for one in targets)
+        return True
+
+    def has_key_as_text(self, record: Record) -> bool:
+        entry = entry_of(record)
+        target = self._targets.get(self._table or entry.table or record.topic)
+        return target is not None and any(
+            name not in target.by_column(entry.fields or {})
+            and isinstance(target.table.columns[name].type, sa.String)
+            for name in ([target.event_key] if target.event_key else target.keys)
+        )
+
     def row_fields(self, record: Record) -> list[str] | None:
         entry = entry_of(record)
         target = self._targets.get(self._table or entry.table or record.topic)

@@ -40,6 +40,7 @@ from streamlog.connectors.databases.source_dialects import correct_types, source
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_names import NameSource, resolve
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
+from streamlog.connectors.running.excluded_columns import NO_COLUMNS, ExcludedColumns
 from streamlog.connectors.running.positions import TrackedPosition
 from streamlog.connectors.running.row_descriptions import described_rows
 from streamlog.connectors.running.source import Batch, Source
@@ -69,13 +70,16 @@ class _Table(NamedTuple):
     headers: Headers
 
 
-def tables(url: str, table: str | Iterable[str] = ALL) -> TableSource:
+def tables(
+    url: str, table: str | Iterable[str] = ALL, *, exclude: str | Iterable[str] | None = None
+) -> TableSource:
     """Create a source that imports tables, keyed by their primary keys, and later the rows that have changed.
 
     Args:
         url: A database URL, as for `sql`.
         table: A table or view, which is written to the connector's topic. With a list of names, or `"*"` for
             all tables, each gets its own topic: `to="shop"` writes the table `orders` to `shop.orders`.
+        exclude: The column, or list of columns, to leave out of all tables. `"users.password"` names one table's.
 
     Raises:
         ConfigError: `url` or `table` is invalid, or a required package is not installed.
@@ -85,12 +89,19 @@ def tables(url: str, table: str | Iterable[str] = ALL) -> TableSource:
         raise ConfigError(
             f"table={table!r:.80}; allowed: a table name, a list of names, or '*'", option="table"
         )
-    return TableSource(database_for(url), names, table == ALL or not isinstance(table, str))
+    return TableSource(
+        database_for(url),
+        names,
+        table == ALL or not isinstance(table, str),
+        excluded=ExcludedColumns(exclude),
+    )
 
 
-def named_table(url: str, select: str) -> TableSource:
+def named_table(url: str, select: str, exclude: str | Iterable[str] | None = None) -> TableSource:
     """Create the source for an endpoint without options, which polls a table by its `id` column if it has one."""
-    return TableSource(database_for(url), [select], names_topics=False, prefers_id=True)
+    return TableSource(
+        database_for(url), [select], names_topics=False, prefers_id=True, excluded=ExcludedColumns(exclude)
+    )
 
 
 class TableSource(Source):
@@ -100,13 +111,20 @@ class TableSource(Source):
     has_own_schedule = True
 
     def __init__(
-        self, database: Database, names: list[str], names_topics: bool, prefers_id: bool = False
+        self,
+        database: Database,
+        names: list[str],
+        names_topics: bool,
+        prefers_id: bool = False,
+        excluded: ExcludedColumns = NO_COLUMNS,
     ) -> None:
         self.names_topics = names_topics
         self._database, self._dialect = database, source_dialect(database)
         self._names, self._prefers_id = names, prefers_id
         self._topic = ""
-        self._by_id = QuerySource(database, names[0], ID, [ID], SETTLE_MS)  # also configures the connections
+        self._excluded = excluded
+        # This also configures the connections.
+        self._by_id = QuerySource(database, names[0], ID, [ID], SETTLE_MS, excluded=excluded)
 
     def attach(self, destination: Destination) -> None:
         super().attach(destination)
@@ -153,6 +171,9 @@ class TableSource(Source):
                 if self._names == [ALL] and current != previous:
                     self._warn_of_missing_tables(current, position)
                 previous = current
+                if self._excluded:
+                    found = list(map(self._table, current.values()))
+                    self._excluded.check_found((table.clause.name, table.types) for table in found)
                 for topic, name in current.items():
                     yield from self._copy(self._table(name), topic, position)
                 next_ms = now_ms() + max(PAUSE_MS, PAUSE_FACTOR * (now_ms() - began_ms))
@@ -215,6 +236,7 @@ class TableSource(Source):
                 name = next((other for other in known if other.lower() == name.lower()), name)
             clause = sa.table(sa.quoted_name(name, True), schema=schema)
             keys = inspector.get_pk_constraint(name, schema)["constrained_columns"]
+            self._excluded.check_needed(keys, name)
             invisible = self._dialect.invisible_columns(connection, clause, keys)
             types = self._dialect.column_types(connection, clause, invisible)
             schema = schema or str(inspector.default_schema_name)
@@ -243,7 +265,7 @@ class TableSource(Source):
         is_first = not missing
 
         def batch(changes: list[_Change]) -> Batch:
-            types = native_headers(table.types)
+            types = native_headers(self._excluded.without(table.types, table.clause.name))
             headers = {
                 operation: types if is_by_id else (("__op", operation), *table.headers, *types)
                 for operation in (READ, UPDATED, DELETED)
@@ -265,6 +287,8 @@ class TableSource(Source):
             self._describe(table, topic, is_by_id)
             if is_first and sizes and not is_by_id:
                 missing = self._left_over(topic, spooled())
+            if self._has_newly_hidden_rows(table, topic, position, is_first and not missing):
+                missing = {}
             deleted = [key for key in missing if key[:1] == b"{"] if table.keys and not is_by_id else []
             if count := len(missing) - len(deleted):
                 message = f"it keeps {plural(count, 'row')} that the table {table.clause.name} no longer has"
@@ -273,6 +297,25 @@ class TableSource(Source):
             for start in range(0, len(deleted), ROWS_MAX):
                 yield batch([(key, None, DELETED, None) for key in deleted[start : start + ROWS_MAX]])
             yield from map(batch, spooled())
+
+    def _has_newly_hidden_rows(
+        self, table: _Table, topic: str, position: TrackedPosition, is_empty: bool
+    ) -> bool:
+        """Warn of row-level security, and return whether the topic has rows that were read without it.
+
+        Missing rows may then still exist. An import that has always had it copies deletions of the visible rows.
+        """
+        with self._database.transaction() as connection:
+            hides_rows = self._dialect.hides_rows(connection, table.clause)
+        field = f"unrestricted {topic}"
+        if is_empty or not hides_rows:
+            position[field] = not hides_rows
+            position.changed.add(field)
+        if hides_rows:
+            message = "row-level security applies, so only the rows that this role may see are copied"
+            message += ", and no rows are deleted" if position.get(field) else ""
+            pitfalls.warn("query-lacks-privilege", f"table {table.qualified_name!r}", message, count=0)
+        return hides_rows and bool(position.get(field))
 
     def _left_over(self, topic: str, pages: Iterator[list[_Change]]) -> dict[bytes, int]:
         """Return the topic's rows that the table no longer has, when an import starts over after a reset or a move."""
@@ -310,13 +353,17 @@ class TableSource(Source):
             connection.execute(select.select_from(rows), execution_options={"yield_per": ROWS_MAX}) as result,
         ):
             names = [*map(str, result.keys())]
+            excluded = [name for name in names if self._excluded.matches(name, table.clause.name)]
             for page in result.partitions():
                 changes: list[_Change] = []
                 correct_types(table.types, names, page)
                 for values in page:
                     row = dict(zip(names, values, strict=True))
+                    nulls = values.count(None)
+                    for name in excluded:
+                        nulls -= row.pop(name) is None
                     value = ENCODER.encode(row)
-                    if value.count(b"null") > values.count(None):
+                    if value.count(b"null") > nulls:
                         value = ENCODER.encode(with_finite_numbers(row))
                     digest = _digest(value)
                     if not table.keys:

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from streamlog.files.column_types import HEADER
 from streamlog.files.csv_options import CsvOptions
-from streamlog.files.csv_reader import BATCH_BYTES, CsvReader
+from streamlog.files.csv_reader import BATCH_BYTES, CsvReader, Exclusion
 from streamlog.record import Headers, Record
 
 FINISHED_MS: Final = 10_000
@@ -31,6 +31,7 @@ class CsvRecords:
         options: CsvOptions,
         warn: Callable[[str], object],
         is_finished: bool = False,
+        exclusion: Exclusion | None = None,
     ) -> None:
         """Create a splitter.
 
@@ -40,9 +41,11 @@ class CsvRecords:
             options: The user's options.
             warn: A callback for warnings about the file.
             is_finished: Whether the file has not changed for `FINISHED_MS`.
+            exclusion: The columns whose cells must not be stored, not even in `open_row`.
         """
         self._log, self._warn, self._is_finished = log, warn, is_finished
-        self._reader = CsvReader(log, options, warn)
+        self._reader = CsvReader(log, options, warn, exclusion)
+        self._open_row_bytes_max = OPEN_ROW_BYTES_MAX if exclusion is None else 0
 
     def __call__(
         self, content: bytes, headers: Headers, takes_line: bool, takes_record: bool
@@ -63,7 +66,7 @@ class CsvRecords:
             outcome = "it was copied again in full" if start else "the rest became a separate record"
             self._warn(f"continued its last row after that row was copied without a newline; {outcome}")
         elif takes_open_row and content[batch.size - 1] not in b"\r\n":
-            is_short = len(batch.last_row) <= OPEN_ROW_BYTES_MAX
+            is_short = len(batch.last_row) <= self._open_row_bytes_max
             self._log["open_row"] = batch.last_row.decode("latin-1") if is_short else ""
         elif open_row is not False:
             self._log.pop("open_row", None)

@@ -12,6 +12,7 @@ import os
 import re
 from typing import Final
 
+CSV_NAME: Final = re.compile(r"\.(csv|tsv)(\.[^/]*)?$", re.IGNORECASE)
 COMPRESSED: Final = (".gz", ".zst", ".bz2", ".xz")
 _NUMBERS: Final = re.compile(r"(?<![0-9a-f])[0-9a-f]+(?![0-9a-f])(?<=[0-9a-f]{4})|\d+")
 _BOUNDARY: Final = re.compile(r"[\W_]")

@@ -11,6 +11,7 @@ from streamlog.connectors.files.file_listing import Listing
 from streamlog.connectors.files.file_source import LAKE_HIDDEN, FileOptions, FileSource
 from streamlog.connectors.files.pattern_records import compile_pattern
 from streamlog.connectors.files.table_files import TableFiles
+from streamlog.connectors.running.excluded_columns import ExcludedColumns
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath, local_path
 from streamlog.files.binary_files import implied_format
@@ -40,6 +41,8 @@ def files(
     replace: bool = False,
     null_values: str | Sequence[str] | None = None,
     strip_cr: bool = False,
+    exclude: str | Iterable[str] | None = None,
+    append: bool = False,
 ) -> FileSource:
     """Create a source that tails files.
 
@@ -79,6 +82,10 @@ def files(
             are deleted. Without `key`, a row's number is its key. It requires a format, and implies `complete`.
         null_values: The CSV cells or groups of a pattern that mean null in every column, such as `["NULL"]`.
         strip_cr: Whether to remove the carriage return from lines that have Windows line endings.
+        exclude: The column, or list of columns, to leave out. It requires a format or a pattern. A line whose
+            columns cannot be told apart is then skipped.
+        append: Whether each file has only new or corrected rows, even if it has the name of an earlier file. This
+            silences the warnings that the topic keeps earlier rows.
 
     Raises:
         ConfigError: An option is invalid or conflicts with another, or a CSV path names a spreadsheet.
@@ -125,8 +132,18 @@ def files(
         raise ConfigError(
             "replace needs files with rows; set a format, such as --format csv", option="replace"
         )
+    if replace and append:
+        raise ConfigError("replace and append contradict each other; choose one", option="append")
+    excluded = ExcludedColumns(exclude)
+    if excluded and (not (format or pattern) or any(map(excluded.matches, keys))):
+        message = (
+            f"exclude={exclude!r}: it needs a format, such as --format csv, and cannot name a key column"
+        )
+        raise ConfigError(message, option="exclude")
     envelopes = envelopes and items is None and not replace
-    options = FileOptions(format, complete or replace, start, groups, csv, envelopes, items, keys, strip_cr)
+    options = FileOptions(
+        format, complete or replace, start, groups, csv, envelopes, items, keys, strip_cr, excluded, append
+    )
     return TableFiles(names, options) if replace else FileSource(names, options)
 
 

@@ -20,7 +20,7 @@ from streamlog.connectors.files.file_identity import Logs
 from streamlog.connectors.files.file_listing import ListedFile
 from streamlog.connectors.files.file_records import Split, lines
 from streamlog.connectors.files.file_reports import Reports, warn_of_content
-from streamlog.errors import StreamlogError
+from streamlog.errors import StreamlogError, UnsupportedOperationError
 from streamlog.files.binary_files import reject_known_formats
 from streamlog.record import Record
 from streamlog.runtime import platform
@@ -41,6 +41,8 @@ class Rules(NamedTuple):
     is_quiet: bool
     """Whether the file has stopped growing, so that its last multiline record is complete."""
     skips_holes: bool
+    needs_whole_documents: bool = False
+    """Whether a JSON document of more than `bytes_max` is an error. Otherwise it is divided at a line."""
 
 
 class Segment(NamedTuple):
@@ -116,7 +118,7 @@ class FileReader:
 
         Raises:
             FileNotFoundError: The file was rotated or truncated in the meantime.
-            UnsupportedOperationError: The file is not text.
+            UnsupportedOperationError: The file is not text, or has a document that is too large.
         """
         conversions: list[str] = []
         with open_listed(self._file, lambda _, done: conversions.append(done)) as file:
@@ -132,7 +134,10 @@ class FileReader:
             has_more = True
             while has_more:
                 # Double the buffer so that a long record is not rescanned many times.
-                has_more = self._fill(file, max(CHUNK_BYTES, len(self._buffer)))
+                size = max(CHUNK_BYTES, len(self._buffer))
+                if self._rules.needs_whole_documents:
+                    size = min(size, max(1, self._rules.bytes_max + 1 - len(self._buffer)))
+                has_more = self._fill(file, size)
                 if not self.position:
                     reject_known_formats(self._buffer)
                 # Compressed files are never appended to.
@@ -143,6 +148,11 @@ class FileReader:
                 takes_record = takes_line or (self._rules.is_quiet and not has_more)
                 yield from self._split(self._buffer, takes_line, takes_record)
                 if len(self._buffer) > self._rules.bytes_max:  # end the record at its last complete line
+                    if self._rules.needs_whole_documents:
+                        limit = f"{self._rules.bytes_max >> 20} MiB"
+                        raise UnsupportedOperationError(
+                            f"has a JSON document of more than {limit}; export it as JSON Lines"
+                        )
                     yield from self._split(self._buffer[: self._buffer.rfind(b"\n") + 1], True, True)
                 if len(self._buffer) > self._rules.bytes_max:
                     has_more = self._skip_line(file, is_complete)

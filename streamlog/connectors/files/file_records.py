@@ -12,15 +12,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from copy import deepcopy
 from functools import partial
 from itertools import pairwise
 from typing import Final
 
 from msgspec.structs import replace
 
+from streamlog.connectors.files.file_content import CHUNK_BYTES
+from streamlog.connectors.files.file_identity import Log
+from streamlog.errors import StreamlogError
 from streamlog.files.csv_options import DELIMITERS
 from streamlog.files.csv_rows import split_lines, split_rows
-from streamlog.files.documents import Documents, Entries, is_json
+from streamlog.files.documents import Documents, Entries, is_json, is_truncated
 from streamlog.files.json_records import BadLine, parse_json
 from streamlog.record import Headers, Record
 
@@ -68,6 +72,23 @@ def lines_from(first_line: re.Pattern[bytes]) -> Split:
     return split
 
 
+def refined(split: Split, refine: Callable[[list[Record]], list[Record]], log: Log) -> Split:
+    """Return a splitter that also calls `refine`. If that rejects a file, the log's parser state stays as it was."""
+
+    def split_and_refine(
+        content: bytes, headers: Headers, takes_line: bool, takes_record: bool
+    ) -> tuple[list[Record], int]:
+        before = deepcopy(log.parser)
+        records, size = split(content, headers, takes_line, takes_record)
+        try:
+            return refine(records), size
+        except StreamlogError:
+            log.parser = before
+            raise
+
+    return split_and_refine
+
+
 def without_returns(records: list[Record]) -> list[Record]:
     """Remove the carriage return at the end of each line of the values."""
     return [
@@ -76,12 +97,17 @@ def without_returns(records: list[Record]) -> list[Record]:
     ]
 
 
-def json_documents(warn: Callable[[str], object], envelopes: bool = True, items: str | None = None) -> Split:
+def json_documents(
+    warn: Callable[[str], object],
+    envelopes: bool = True,
+    items: str | None = None,
+    reports_invalid: bool = True,
+) -> Split:
     """Return a splitter for JSON documents and array elements.
 
     Invalid JSON becomes a record value unchanged. `warn` is called once per file for that, and once for
     objects that were read as whole records but look like data; see `parse_json` for `envelopes`, and
-    `Documents` for `items`.
+    `Documents` for `items`. A caller that skips invalid JSON turns off `reports_invalid`.
     """
     warned: set[tuple[str, Headers]] = set()
 
@@ -93,6 +119,8 @@ def json_documents(warn: Callable[[str], object], envelopes: bool = True, items:
     def split(
         content: bytes, headers: Headers, takes_line: bool, takes_record: bool
     ) -> tuple[list[Record], int]:
+        if not takes_line and len(content) > CHUNK_BYTES and is_truncated(content):
+            return [], 0  # the lines of a large document would need many times its memory
         whole, size = split_lines(content, takes_line)
         left = content[size:]
         splitter = Documents(items)
@@ -111,7 +139,8 @@ def json_documents(warn: Callable[[str], object], envelopes: bool = True, items:
         try:
             record = parse_json(text, envelopes, warn_of_envelope)
         except BadLine as error:
-            warn_once("invalid", headers, f"has a line that was stored unchanged as a value: {error}")
+            if reports_invalid:
+                warn_once("invalid", headers, f"has a line that was stored unchanged as a value: {error}")
             return Record(value=text, headers=headers)
         return Record("", -1, -1, record.timestamp, record.key, record.value, record.headers + headers)
 

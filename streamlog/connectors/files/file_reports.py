@@ -20,6 +20,16 @@ def warn_of_content(path: str, problem: str) -> None:
     pitfalls.warn("file-misread", f"{path} {problem}", "its records may not be what you expect")
 
 
+def warn_of_new_export(path: str, effect: str, has_key: bool) -> None:
+    """Warn that a file of rows was replaced, while the topic keeps the earlier ones."""
+    if not pitfalls.is_ignored("log-lines-lost"):  # programs know this warning by that name too
+        remedy = (
+            f"If the file is the whole table, import it{'' if has_key else ' into a new topic'} with --replace "
+            "(replace=True). If it has only new or corrected rows, add --append (append=True)"
+        )
+        pitfalls.warn("import-keeps-old-rows", f"{path} was replaced", effect, count=0, remedy=remedy)
+
+
 def _log_skipped(description: str) -> None:
     """Log a skipped file or line. Unlike other warnings, they are all named, so that they can be recovered."""
     origin, _, reason = description.partition(": ")

@@ -15,6 +15,7 @@ from __future__ import annotations
 import csv
 import os
 from collections.abc import Mapping
+from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -40,8 +41,10 @@ from streamlog.errors.redacting import without_passwords
 from streamlog.errors.wording import invalid_argument
 from streamlog.files import FilePath, local_path, open_binary, open_text
 from streamlog.files.change_headers import is_change, warn_of_exported_history
+from streamlog.files.column_types import converter
 from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_rows
 from streamlog.files.json_numbers import LOSSLESS
+from streamlog.files.json_paths import fields_of
 from streamlog.files.typed_columns import examples, read_cells
 from streamlog.record import Record
 from streamlog.values.numbers import ENCODER
@@ -53,7 +56,13 @@ _SEPARATORS: Final = {"csv": (",", "\r\n"), "tsv": ("\t", "\n")}
 FORMATS: Final = ("jsonl", *_SEPARATORS, "text")
 
 
-def file(path: FilePath, format: str | None = None, *, escape_formulas: bool = True) -> FileSink | LakeSink:
+def file(
+    path: FilePath,
+    format: str | None = None,
+    *,
+    escape_formulas: bool = True,
+    include_keys: bool | None = None,
+) -> FileSink | LakeSink:
     """Create a sink that appends records to a file.
 
     Args:
@@ -64,10 +73,12 @@ def file(path: FilePath, format: str | None = None, *, escape_formulas: bool = T
             follows the extension: CSV for `.csv`, TSV for `.tsv`, text for `.log` and `.txt`, and JSON Lines otherwise.
         escape_formulas: Whether to prefix a CSV or TSV cell with `'` if a spreadsheet would evaluate it, such as
             `=1+1` or `@ann`. Turn it off for files that only programs read.
+        include_keys: Whether to write record keys, in the column or field `key`. By default, only CSV and TSV files
+            of a declared topic have them.
 
     Raises:
         ConfigError: `format` is unknown, or is omitted for a path with a spreadsheet extension, or
-            `path` is a URL with another scheme.
+            `path` is a URL with another scheme, or keys are requested for a text file.
     """
     if not isinstance(escape_formulas, bool):
         raise invalid_argument("escape_formulas", escape_formulas, "True or False")
@@ -86,13 +97,15 @@ def file(path: FilePath, format: str | None = None, *, escape_formulas: bool = T
         raise ConfigError(
             f"format={format!r}; allowed: {allowed}", option="format", value=format, allowed=allowed
         )
+    if include_keys not in (None, True, False) or (include_keys and chosen == "text"):
+        raise invalid_argument("include_keys", include_keys, "False, or True for CSV, TSV and JSON Lines")
     if ending in UNSUPPORTED and format is None:
         message = f"the file sink cannot write {ending} files, so it writes JSON Lines"
         remedy = "Use a name such as .jsonl, .csv or .csv.gz"
         pitfalls.warn("output-format-differs", without_passwords(name), message, count=0, remedy=remedy)
-    named = OutputFormat(chosen, compression, escape_formulas)
+    named = OutputFormat(chosen, compression, escape_formulas, include_keys)
     earlier = OutputFormat(
-        format or ("jsonl" if compression or chosen == "tsv" else chosen), "", escape_formulas
+        format or ("jsonl" if compression or chosen == "tsv" else chosen), "", escape_formulas, include_keys
     )
     if name.startswith(S3):
         return BucketSink(name, named, earlier, may_be_parquet=format is None)
@@ -114,6 +127,13 @@ class BucketSink(LakeSink):
         self._url, self._named, self._earlier = url, named, earlier
         ending = os.path.splitext(url.partition("?")[0])[1]
         self._may_be_parquet = may_be_parquet and ending not in ("", ".csv", ".jsonl")
+        self.include_keys = named.include_keys
+
+    def has_key_as_text(self, record: Record) -> bool:
+        return self.stores_keys_as_text or _has_keys(self._named, [record])
+
+    def loses_key(self, record: Record) -> bool:
+        return self.include_keys is None and self.reads is not None and not self.has_key_as_text(record)
 
     def positions(self) -> Mapping[str, int]:
         positions, named = super().positions(), _WholeFiles(self._named)
@@ -154,6 +174,20 @@ class FileSink(Sink):
         self.reads = _reads(named)
         self._output = OutputFile(path)
         self._named, self._earlier = named, earlier
+        self.include_keys = named.include_keys
+
+    def has_key_as_text(self, record: Record) -> bool:
+        return _has_keys(self._format, [record]) and not self._lacks_key_column
+
+    def loses_key(self, record: Record) -> bool:
+        return self.include_keys is None and self.reads is not None and not self.has_key_as_text(record)
+
+    @cached_property
+    def _lacks_key_column(self) -> bool:
+        """Whether the file was started with a header that has no column for keys."""
+        return self._format.name in _SEPARATORS and {KEY, ALTERNATE_KEY}.isdisjoint(
+            _header(self._format, self._output.path)
+        )
 
     @property
     def _format(self) -> OutputFormat:
@@ -215,7 +249,17 @@ def _encoded(format: OutputFormat, records: list[Record], path: str, is_new: boo
         return _csv_rows(format, records, path, is_new).encode()
     if format.name == "text":
         return b"".join((record.value or b"") + b"\n" for record in records)
+    if format.include_keys:
+        return b"".join(_keyed_line(record) + b"\n" for record in records)
     return b"".join(_json_line(record.value) + b"\n" for record in records)
+
+
+def _keyed_line(record: Record) -> bytes:
+    """Return a JSON object of a record's key and fields. Any other value goes in the field `value`."""
+    line = _json_line(record.value).strip()
+    fields = fields_of(line) if line.startswith(b"{") else {"value": msgspec.Raw(line)}
+    [(name, [key])] = _key_column([record], set(fields)).items()
+    return ENCODER.encode({name: converter(key_schema(record).types.get("", "string"))(key), **fields})
 
 
 def _json_line(value: bytes | None) -> bytes:
@@ -229,11 +273,13 @@ def _json_line(value: bytes | None) -> bytes:
     return ENCODER.encode(decoded) if is_multiline else value
 
 
+def _header(format: OutputFormat, path: str) -> list[str]:
+    with open_text(path, errors="replace", newline="") as file:
+        return next(filter(None, csv.reader(file, delimiter=_SEPARATORS[format.name][0])), [])
+
+
 def _csv_rows(format: OutputFormat, records: list[Record], path: str, is_new: bool) -> str:
-    (delimiter, end), header = _SEPARATORS[format.name], list[str]()
-    if not is_new:
-        with open_text(path, errors="replace", newline="") as file:
-            header = next(filter(None, csv.reader(file, delimiter=delimiter)), [])
+    (delimiter, end), header = _SEPARATORS[format.name], [] if is_new else _header(format, path)
     # The deletion of a database row has no cells. The sink warns that the file keeps the row.
     records = [record for record in records if record.value is not None or not is_change(record.headers)]
     rows = (value if isinstance(value, dict) else {"value": value} for value in map(value_of, records))
@@ -241,7 +287,11 @@ def _csv_rows(format: OutputFormat, records: list[Record], path: str, is_new: bo
     described = [
         name for schema in map(value_schema, examples(records)) if schema for name in schema.described
     ]
-    keys = _key_column(records, {*described, *cells.columns})
+    keys = _key_column(records, {*described, *cells.columns}) if _has_keys(format, records) else {}
+    if format.include_keys and records and header and keys.keys().isdisjoint(header):
+        raise OutputChangedError(
+            f"{path} has no column for keys; delete it to write all records again with theirs"
+        )
     fields = {csv_cell(name, format.escape_formulas): name for name in (*keys, *described, *cells.columns)}
     unknown = {
         row: title
@@ -267,9 +317,13 @@ def _csv_rows(format: OutputFormat, records: list[Record], path: str, is_new: bo
     return csv_rows(columns, end, delimiter, format.escape_formulas)
 
 
+def _has_keys(format: OutputFormat, records: list[Record]) -> bool:
+    """Return whether to write keys. A declared topic has them by default, since its class need not repeat them."""
+    if format.include_keys is not None:
+        return format.include_keys and bool(records)
+    return format.name in _SEPARATORS and any(key_schema(record).is_declared for record in examples(records))
+
+
 def _key_column(records: list[Record], fields: set[str]) -> dict[str, list[Any]]:
-    """Return the column for the keys of a declared topic, whose class need not repeat them."""
-    if not any(key_schema(record).is_declared for record in examples(records)):
-        return {}
     keys = [None if record.key is None else key_spellings(record)[0] for record in records]
     return {ALTERNATE_KEY if KEY in fields else KEY: keys}

@@ -20,14 +20,17 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from streamlog import pitfalls
 from streamlog.client.cluster.descriptions import descriptions_of
 from streamlog.connectors.files.csv_records import FINISHED_MS, CsvRecords
 from streamlog.connectors.files.earlier_reads import EarlierReads
+from streamlog.connectors.files.excluded_fields import ExcludedFields
 from streamlog.connectors.files.file_content import CHUNK_BYTES, is_prefix, open_listed
 from streamlog.connectors.files.file_identity import Log, Logs
 from streamlog.connectors.files.file_listing import ListedFile, Listing, reading_order, reason_of
-from streamlog.connectors.files.file_names import stem_of
+from streamlog.connectors.files.file_names import CSV_NAME, stem_of
 from streamlog.connectors.files.file_reader import FileReader, Rules, Segment
 from streamlog.connectors.files.file_records import (
     DOCUMENT_BYTES_MAX,
@@ -36,22 +39,31 @@ from streamlog.connectors.files.file_records import (
     json_documents,
     lines,
     lines_from,
+    refined,
     rows,
     without_returns,
 )
-from streamlog.connectors.files.file_reports import SKIPPED_FIELD, Reports, warn_of_content
+from streamlog.connectors.files.file_reports import (
+    SKIPPED_FIELD,
+    Reports,
+    warn_of_content,
+    warn_of_new_export,
+)
 from streamlog.connectors.files.parquet_reader import RowSegment, parquet_segments
 from streamlog.connectors.files.pattern_records import PatternRecords
 from streamlog.connectors.files.repeated_keys import RepeatedKeys
 from streamlog.connectors.files.rotated_files import RotatedFiles
-from streamlog.connectors.files.row_keys import keyed
+from streamlog.connectors.files.row_keys import with_keys
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
+from streamlog.connectors.running.excluded_columns import ExcludedColumns
+from streamlog.connectors.running.replaced_rows import has_row_keys
 from streamlog.connectors.running.row_descriptions import FILES, described_files
 from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConnectorError, StreamlogError
 from streamlog.files import line_ending_warning
 from streamlog.files.binary_files import NUL_WARNING
 from streamlog.files.csv_options import CsvOptions
+from streamlog.files.csv_reader import Exclusion
 from streamlog.record import Record
 from streamlog.runtime.clock import SystemClock
 
@@ -60,7 +72,6 @@ QUIET_MS: Final = 2_000
 BATCH_FILES_MAX: Final = 1_000
 LAKE_HIDDEN: Final = "._"
 """In a directory of Parquet files, names such as `_SUCCESS` and `_positions` are not data."""
-_CSV: Final = re.compile(r"\.(csv|tsv)(\.[^/]*)?$", re.IGNORECASE)
 
 
 class FileOptions(NamedTuple):
@@ -75,6 +86,8 @@ class FileOptions(NamedTuple):
     items: str | None
     key: tuple[str, ...]
     strip_cr: bool
+    excluded: ExcludedColumns
+    append: bool
 
     def holds_table(self, path: str) -> bool:
         """Return whether a file is probably an export. JSON Lines without a key may also be a log."""
@@ -86,6 +99,7 @@ class FileOptions(NamedTuple):
     def parsing(self) -> str:
         """A description of the options that decide what a record is."""
         given = {"format": self.format, "items": self.items, "key": ",".join(self.key)}
+        given["exclude"] = ",".join(sorted(self.excluded.names))
         return " ".join(f"{name}={value}" for name, value in given.items() if value) or "no format"
 
 
@@ -98,6 +112,8 @@ class FileSource(Source):
         has_generated_name: Whether `streamlog connect` has named the connector after its paths.
         topic_config: The options for a new topic. Rows of a table do not expire, unlike log lines.
     """
+
+    _needs_whole_documents = False
 
     def __init__(self, paths: list[str], options: FileOptions) -> None:
         self.unfinished: set[str] = set()
@@ -112,6 +128,9 @@ class FileSource(Source):
         self._options = options
         self._clock = SystemClock()
         self._reports = Reports()
+        self._excluded = ExcludedFields(
+            options.excluded, self._reports, are_optional=options.format == "json"
+        )
         self._logs = Logs({})
         self._rotated_files = RotatedFiles()
         self._files: dict[str, ListedFile] = {}
@@ -143,9 +162,11 @@ class FileSource(Source):
             raise ConnectorError(
                 f"topic {topic!r} was imported with --replace (replace=True); repeat its options, or use a new topic"
             )
-        destination.describe(topic, described_files(key, is_table=table is not None) if has_rows else None)
+        described = described_files(key, is_table=table is not None)
         if has_rows and key and table is None and not destination.is_transformed:
-            self._repeated_keys = RepeatedKeys(cluster, topic)
+            described = replace(described, has_row_keys=has_row_keys(cluster, topic))
+            self._repeated_keys = RepeatedKeys(destination, described)
+        destination.describe(topic, described if has_rows else None)
 
     def report_unread(self) -> None:
         for path in sorted(self.unfinished):
@@ -185,6 +206,7 @@ class FileSource(Source):
                 position or {}, listing, self._options.parsing, self.has_generated_name
             )
         self._logs = Logs(position or {})
+        self._excluded.has_found = any(log.last_mark.position for log in self._logs.by_number.values())
         self._done, self._copies, self._segments, self._missing = {}, {}, [], set()
         try:
             listing = self._scan()
@@ -250,6 +272,8 @@ class FileSource(Source):
         if is_stable:
             self._report_missing(listing)
         if is_idle and is_stable and not self._missing:
+            if self._repeated_keys is not None and not self._options.append:
+                self._repeated_keys.report()
             self._logs.evict(unreadable=tuple(listing.unreadable))
             yield [], self._position()
 
@@ -304,7 +328,7 @@ class FileSource(Source):
                 )
             if not may_have_more:
                 continue
-            if path in listing and self._options.holds_table(path):
+            if path in listing and (self._options.append or self._options.holds_table(path)):
                 self._report_new_export(path)
             elif path in listing:
                 pitfalls.warn(
@@ -322,11 +346,9 @@ class FileSource(Source):
         self._idle &= self._missing
 
     def _report_new_export(self, path: str) -> None:
-        if not pitfalls.is_ignored("log-lines-lost"):  # programs know this warning by that name too
-            where = "" if self._options.key else " into a new topic"
-            remedy = f"If the file is the whole table, import it{where} with --replace (replace=True)"
-            message = "it is copied from its start, and the topic also keeps the earlier rows"
-            pitfalls.warn("import-keeps-old-rows", f"{path} was replaced", message, count=0, remedy=remedy)
+        if not (self._options.append or (self._repeated_keys and self._repeated_keys.knows_rows)):
+            effect = "it is copied from its start, and the topic also keeps the earlier rows"
+            warn_of_new_export(path, effect, has_key=bool(self._options.key))
 
     def _flush(self) -> Iterator[Batch]:
         """Yield the buffered records, if there are any: an empty batch would signal the end of the data."""
@@ -379,22 +401,30 @@ class FileSource(Source):
             if original is None or self._logs.is_copy(file):
                 self._done[path] = file
             return
+        log = self._logs[number]
+        if self._repeated_keys is not None and not log.last_mark.position:
+            self._repeated_keys.start_file(path)
+        refine = partial(self._refined, path, log)
         if options.format == "parquet":
-            yield from parquet_segments(file, self._logs, number, options.key)
+            yield from parquet_segments(file, self._logs, number, refine)
             self._reports.clear_file(path)
             self._done[path] = file
             return
         is_quiet, is_finished = self._is_older(file, QUIET_MS), self._is_older(file, FINISHED_MS)
-        log = self._logs[number]
         has_moved = log.name != path
         # A writer may complete its line just after the rename, which sets only the status change time.
         is_closed = has_moved and is_finished and self._age_ms(os.stat(path).st_ctime_ns) >= FINISHED_MS
         split = self._splitter(file, log, is_finished)
-        if options.key:
-            split = keyed(split, options.key, path, log)
+        if options.key or options.excluded:
+            split = refined(split, refine, log)
         bytes_max = DOCUMENT_BYTES_MAX if options.format == "json" else LINE_BYTES_MAX
         rules = Rules(
-            split, bytes_max, options.complete or is_closed, is_quiet, skips_holes=options.format != "csv"
+            split,
+            bytes_max,
+            options.complete or is_closed,
+            is_quiet,
+            skips_holes=options.format != "csv",
+            needs_whole_documents=self._needs_whole_documents and options.format == "json",
         )
         reader = FileReader(file, self._logs, number, rules, self._reports)
         is_first = not reader.start
@@ -420,22 +450,38 @@ class FileSource(Source):
         if not reader.remainder or not may_wait or (is_finished if options.format == "csv" else is_quiet):
             self._done[path] = file
 
+    def _refined(self, path: str, log: Log, records: list[Record]) -> list[Record]:
+        """Return the next records of a file with their keys, and without the excluded columns."""
+        records = self._excluded.removed_from(records, path)
+        return with_keys(records, self._options.key, path, is_first=not log.last_mark.position)
+
     def _splitter(self, file: ListedFile, log: Log, is_finished: bool) -> Split:
         options, warn = self._options, partial(warn_of_content, file.path)
         if options.format == "json":
-            return json_documents(warn, options.envelopes, options.items)
+            return json_documents(
+                warn, options.envelopes, options.items, reports_invalid=not options.excluded
+            )
         if options.format == "csv":
-            records = CsvRecords(log.parser, options.csv, warn, is_finished)
+            exclusion = Exclusion(options.excluded.matches, partial(self._excluded.skip, file.path))
+            records = CsvRecords(
+                log.parser, options.csv, warn, is_finished, exclusion if options.excluded else None
+            )
             if log.last_mark.position and "layout" not in log.parser:  # it was read as plain lines so far
                 with open_listed(file) as content:
                     records.look(content.read(CHUNK_BYTES))
             return records
-        split: Split = rows if _CSV.search(file.path) else lines
+        split: Split = rows if CSV_NAME.search(file.path) else lines
         if options.first_line is not None:
             split = lines_from(options.first_line)
         if options.pattern is not None:
             return PatternRecords(
-                split, options.pattern, log.parser, options.csv, warn, file.modified_ns // 1_000_000
+                split,
+                options.pattern,
+                log.parser,
+                options.csv,
+                warn,
+                file.modified_ns // 1_000_000,
+                reports_unmatched=not options.excluded,
             )
         return split
 

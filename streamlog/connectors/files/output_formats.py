@@ -27,11 +27,12 @@ _MODULES: Final = {"bzip2": "bz2", "xz": "lzma", "zstd": "zstandard"}
 
 
 class OutputFormat(NamedTuple):
-    """The name of a format, the ending of its compression or an empty string, and its option for CSV."""
+    """The name of a format, the ending of its compression or an empty string, and the sink's options."""
 
     name: str
     compression: str = ""
     escape_formulas: bool = True
+    include_keys: bool | None = None
 
     def compress(self, content: bytes) -> bytes:
         """Return a complete member or frame. Readers treat several in one file as one stream."""

@@ -7,7 +7,7 @@ parser state counts the rows that have been read. A file that is written again i
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
 from itertools import chain
@@ -16,7 +16,6 @@ from typing import NamedTuple
 from streamlog.connectors.files.file_content import CHUNK_BYTES, MARK_BYTES, checksum_of, head_of, open_listed
 from streamlog.connectors.files.file_identity import Logs
 from streamlog.connectors.files.file_listing import ListedFile
-from streamlog.connectors.files.row_keys import with_keys
 from streamlog.files.parquet_rows import ParquetRows, spooled
 from streamlog.record import Record
 
@@ -37,8 +36,10 @@ class RowSegment(NamedTuple):
         return f"{self.path}, row {self.rows_before + index + 1}"
 
 
-def parquet_segments(file: ListedFile, logs: Logs, number: str, key: Sequence[str]) -> Iterator[RowSegment]:
-    """Yield the rows that have not been read. The log is advanced before each segment."""
+def parquet_segments(
+    file: ListedFile, logs: Logs, number: str, refine: Callable[[list[Record]], list[Record]]
+) -> Iterator[RowSegment]:
+    """Yield the rows that have not been read, after `refine`. The log is advanced before each segment."""
     start = logs[number].parser.get("rows", 0)
     with ExitStack() as stack:
         conversions: list[str] = []  # they are reported by the first read
@@ -51,7 +52,7 @@ def parquet_segments(file: ListedFile, logs: Logs, number: str, key: Sequence[st
         rows = ParquetRows(content, file.path)
         headers = (("file", os.fsencode(file.path)), *rows.headers)
         for values in rows.batches(start):
-            records = with_keys([Record(value=value, headers=headers) for value in values], key, file.path)
+            records = refine([Record(value=value, headers=headers) for value in values])
             if not start:
                 logs.advance(number, size, tail, head_of(file), checksum_of(file, size), file.modified_ns)
             logs.edit(number).parser["rows"] = start + len(values)

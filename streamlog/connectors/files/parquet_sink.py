@@ -12,6 +12,7 @@ Sources: Apache Parquet and pyarrow; Hive's `field=value` directories and its na
 
 from __future__ import annotations
 
+import os
 from array import array
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -30,6 +31,7 @@ from streamlog.config.durations import Duration, in_unit_of
 from streamlog.connectors.databases.column_values import json_text, warn_of_text
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, fields_of, hides_key
 from streamlog.connectors.files import parquet_columns
+from streamlog.connectors.files.file_names import CSV_NAME
 from streamlog.connectors.files.lake_sink import FILES, Encoded, LakeSink, WideningError
 from streamlog.connectors.files.parquet_columns import (
     BOOLEAN,
@@ -52,12 +54,14 @@ from streamlog.connectors.files.parquet_columns import (
 from streamlog.connectors.files.stores import store_at
 from streamlog.connectors.running.extras import library
 from streamlog.connectors.running.refusals import Refused
+from streamlog.connectors.running.row_descriptions import file_of
 from streamlog.connectors.running.schema_headers import ValueSchema, key_schema, key_versions, value_schema
 from streamlog.connectors.running.sink import BatchLimits
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath
 from streamlog.files.arrow_columns import text_arrays, typed_array
-from streamlog.files.column_types import ARROW_TYPES, ColumnTypes, converter
+from streamlog.files.change_headers import is_change
+from streamlog.files.column_types import ARROW_TYPES, ColumnTypes, converter, types_of
 from streamlog.files.json_numbers import LOSSLESS, may_be_inexact
 from streamlog.files.typed_columns import (
     BatchTypes,
@@ -167,14 +171,14 @@ class ParquetFormat:
         for name in self._partition_by:
             by_name.pop(name, None)
             omitted.pop(name, None)
-        arrays = {}
+        arrays, is_table = {}, all(map(_is_table_row, examples(records)))
         for name in dict.fromkeys(chain(columns, [_key_column(kinds)], by_name, omitted)):
             if name in ORIGIN:
                 refused.update(dict.fromkeys(fields.rows_with(name), _reserved(name)))
                 continue
             cells = by_name.get(name) or [None] * len(records)
             known = None if kinds.get(name) == UNTYPED else kinds.get(name)
-            column = self._column(name, cells, types, schemas, known, name in fixed, refused)
+            column = self._column(name, cells, types, schemas, known, name in fixed, is_table, refused)
             if column is not None:
                 kinds[name], arrays[name] = column
             elif name in kinds or _is_field(name, records, fields):
@@ -308,6 +312,7 @@ class ParquetFormat:
         schemas: list[ValueSchema],
         known: str | None,
         is_fixed: bool,
+        is_table: bool,
         refused: dict[int, ValueError],
     ) -> tuple[str, Any] | None:
         """Return a column's type and array, or `None` if it has only ever been null.
@@ -322,6 +327,7 @@ class ParquetFormat:
         values, applied = _typed_values(name, cells, types, known)
         native = next((header_type(header, name) for header in reversed(applied) if header.is_native), None)
         is_typed = bool(applied) or any(name in schema.described for schema in schemas)
+        is_typed = is_typed or (is_table and str in map(type, cells))  # headers do not list text columns
         if native == INT64 and known in (None, BOOLEAN) and kinds_of(cells) == {"integer"}:
             values, known = cells, INT64  # a BOOLEAN of MySQL or SQLite may hold any integer
         kind = known if known and is_fixed else inferred_type(values, known)
@@ -391,6 +397,14 @@ def _warn_of_similar_names(kinds: Mapping[str, str], topic: str) -> None:
         if kind != UNTYPED and (first := first_names.setdefault(name.lower(), name)) != name:
             message = f"the files also have the column {first!r}"
             pitfalls.warn("parquet-names-differ", f"column {name!r} of topic {topic!r}", message, count=0)
+
+
+def _is_table_row(record: Record) -> bool:
+    """Return whether a record is from a database or a file with columns. With only text, it has no type header."""
+    is_csv = CSV_NAME.search(os.fsdecode(file_of(record) or b""))
+    return bool(
+        is_csv or is_change(record.headers) or (types_of(record.headers) and not value_schema(record))
+    )
 
 
 def _schemas(records: list[Record]) -> list[ValueSchema]:

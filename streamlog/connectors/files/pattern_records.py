@@ -56,6 +56,7 @@ class PatternRecords:
         options: CsvOptions,
         warn: Callable[[str], object],
         modified_ms: int,
+        reports_unmatched: bool = True,
     ) -> None:
         """Create a splitter.
 
@@ -67,10 +68,11 @@ class PatternRecords:
             options: The user's `types`, `decimal` and `date_order`.
             warn: A callback for warnings about the file.
             modified_ms: The file's modification time, which supplies the year if timestamps have none.
+            reports_unmatched: Whether to warn of lines that do not match, and quote one.
         """
         self._split, self._pattern, self._log, self._options = split, pattern, log, options
         self._is_multiline = bool(pattern.flags & re.DOTALL) or "\\n" in pattern.pattern
-        self._warn = warn
+        self._warn, self._reports_unmatched = warn, reports_unmatched
         self._warned: set[str] = set()
         self._today: date = datetime.fromtimestamp(modified_ms / 1000, timezone.utc).date()
 
@@ -92,7 +94,7 @@ class PatternRecords:
         line, _, rest = (text, "", "") if self._is_multiline else text.partition("\n")
         found = self._pattern.search(line)
         if found is None:
-            if text:
+            if text and self._reports_unmatched:
                 message = (
                     f"has lines that do not match the pattern and were copied unchanged, such as {line!r:.80}"
                 )

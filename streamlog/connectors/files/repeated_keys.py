@@ -1,60 +1,102 @@
-"""Warn when a file corrects a row of an earlier file, in a topic that is not known to be a table.
+"""Notice when a file corrects the rows of an earlier file, in a topic that is not known to be a table.
 
-If keys first repeat within one file, they identify something else than a row, such as a customer.
+The topic's description then says that its keys identify rows, so that queries and exports warn if they include the
+earlier versions. The import itself warns only if the new file lacks some rows, which may have been deleted.
+If keys repeat within one file, they identify something else than a row, such as a customer.
 """
 
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.client.cluster.descriptions import description_of
+from streamlog.connectors.files.file_reports import warn_of_new_export
+from streamlog.connectors.running.destination import Destination
 from streamlog.connectors.running.row_descriptions import file_of
 from streamlog.errors import StreamlogError
+from streamlog.errors.wording import plural
 from streamlog.record import Record
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+from streamlog.values.descriptions import Description
 
 KEYS_MAX: Final = 1_000_000
 """The number of keys whose repetition is noticed."""
 
+_Version = tuple[bytes | None, int]
+"""A file's path, and the number of times that this run has read it from its start."""
+
 
 class RepeatedKeys:
-    """The keys of one topic, up to the first one that repeats."""
+    """The keys of one topic, until one repeats within a file."""
 
-    def __init__(self, cluster: Cluster, topic: str) -> None:
-        self._cluster, self._topic = cluster, topic
-        self._files: dict[bytes | None, bytes | None] = {}
-        """The file from which each key came."""
+    def __init__(self, destination: Destination, rows: Description) -> None:
+        self._destination, self._rows = destination, rows
+        self._cluster, self._topic = destination.cluster, destination.topic
+        self._versions: dict[bytes | None, _Version] = {}
+        """The current version of each file."""
+        self._files: dict[bytes | None, _Version] = {}
+        """The file from which each key came last."""
+        self._corrected: dict[_Version, bytes | None] = {}
+        """The files whose keys were repeated since the last report, each with the path of the later file."""
         self._are_unique: bool | None = None
+
+    @property
+    def knows_rows(self) -> bool:
+        """Whether the keys show if a file has new rows or replaces earlier ones."""
+        return bool(self._are_unique) and len(self._files) < KEYS_MAX
+
+    def start_file(self, path: str) -> None:
+        """Note that a file is read from its start."""
+        name = os.fsencode(path)
+        self._versions[name] = name, self._versions.get(name, (name, 0))[1] + 1
 
     def check(self, records: list[Record]) -> None:
         """Inspect records before they are written. The first call reads the topic."""
         if self._are_unique is None:
-            self._are_unique = (
-                self._first_repeated(islice(self._cluster.topic(self._topic).read(), KEYS_MAX)) is None
-            )
-        if self._are_unique and (record := self._first_repeated(records)):
-            self._are_unique, path = False, file_of(record)
-            if self._files[record.key] != path and not self._is_declared():
-                name, key = os.fsdecode(path or b""), (record.key or b"").decode(errors="replace")
-                message = (
-                    f"{name} repeats the key {key!r:.60} of an earlier file, and queries count both rows"
-                )
-                pitfalls.warn("import-repeats-key", f"topic {self._topic!r}", message, count=0)
+            # Stored records do not show which version of a file they came from.
+            stored = islice(self._cluster.topic(self._topic).read(), KEYS_MAX)
+            self._are_unique = self._add(stored, {}, may_repeat=self._rows.has_row_keys)
+            self._corrected.clear()
+        if self._are_unique:
+            self._are_unique = self._add(records, self._versions, may_repeat=False)
+            if self._are_unique and self._corrected:
+                self._destination.describe(self._topic, replace(self._rows, has_row_keys=True))
 
-    def _first_repeated(self, records: Iterable[Record]) -> Record | None:
+    def _add(
+        self, records: Iterable[Record], versions: dict[bytes | None, _Version], may_repeat: bool
+    ) -> bool:
+        """Note the file of each key. Return False if a key repeats within a file, unless it may."""
         for record in records:
-            if record.key in self._files:
-                return record
-            if record.key is not None and len(self._files) < KEYS_MAX:
-                self._files[record.key] = file_of(record)
-        return None
+            path, earlier = file_of(record), self._files.get(record.key)
+            version = versions.setdefault(path, (path, 0))
+            if earlier == version and not may_repeat:
+                return False
+            if earlier is not None:
+                self._corrected[earlier] = path
+            if record.key is not None and (earlier is not None or len(self._files) < KEYS_MAX):
+                self._files[record.key] = version
+        return True
+
+    def report(self) -> None:
+        """Warn of the rows that a corrected file had and its successor lacks. Call this once the files are read."""
+        corrected, self._corrected = self._corrected, {}
+        remaining = Counter(self._files.values() if corrected and self._are_unique else ())
+        for earlier, path in corrected.items():
+            if not remaining[earlier]:
+                continue
+            name, rows = os.fsdecode(path or b""), plural(remaining[earlier], "row")
+            if earlier[0] == path:
+                warn_of_new_export(name, f"the topic keeps {rows} that the file no longer has", has_key=True)
+            elif not self._is_declared():
+                message = f"{name} repeats keys of an earlier file, and lacks {rows} of it; the topic keeps them all"
+                pitfalls.warn("import-repeats-key", f"topic {self._topic!r}", message, count=0)
 
     def _is_declared(self) -> bool:
         """Return whether the user has stated how the topic is to be read."""

@@ -7,38 +7,18 @@ in another are the same key. Several columns form a JSON object.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from copy import deepcopy
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from streamlog.connectors.files.file_identity import Log
-from streamlog.connectors.files.file_records import Split
 from streamlog.connectors.files.file_reports import warn_of_content
 from streamlog.errors import UnsupportedOperationError
 from streamlog.files.column_types import types_of
 from streamlog.files.json_numbers import LOSSLESS
-from streamlog.record import Headers, Record
+from streamlog.record import Record
 from streamlog.values.keys import written_key
 from streamlog.values.numbers import trimmed
-
-
-def keyed(split: Split, columns: Sequence[str], path: str, log: Log) -> Split:
-    """Return a splitter that also sets keys. If it rejects a file, the log's parser state stays as it was."""
-
-    def split_with_keys(
-        content: bytes, headers: Headers, takes_line: bool, takes_record: bool
-    ) -> tuple[list[Record], int]:
-        before = deepcopy(log.parser)
-        records, size = split(content, headers, takes_line, takes_record)
-        try:
-            return with_keys(records, columns, path, not log.last_mark.position), size
-        except UnsupportedOperationError:
-            log.parser = before
-            raise
-
-    return split_with_keys
 
 
 def with_keys(

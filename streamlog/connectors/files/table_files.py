@@ -9,6 +9,7 @@ next one. Nothing is written unless every file was read to its end, and did not 
 from __future__ import annotations
 
 import os
+from collections import deque
 from collections.abc import Iterator, Mapping
 from hashlib import blake2b
 from itertools import count
@@ -21,6 +22,7 @@ from msgspec.structs import replace
 from streamlog import pitfalls
 from streamlog.client.cluster.descriptions import description_of
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.connectors.files.failed_exports import check_first_rows, check_header, check_items, columns_of
 from streamlog.connectors.files.file_identity import Logs
 from streamlog.connectors.files.file_listing import ListedFile, Listing
 from streamlog.connectors.files.file_reader import Segment
@@ -32,9 +34,12 @@ from streamlog.connectors.running.row_descriptions import described_files, file_
 from streamlog.connectors.running.source import Batch
 from streamlog.errors import ConfigError, ConnectorError, SerializationError, StreamlogError
 from streamlog.files.column_types import HEADER, NATIVE_HEADER
+from streamlog.files.csv_layout import Layout
 from streamlog.files.documents import is_json
 from streamlog.record import Record
+from streamlog.values.described_values import readable
 
+SAMPLE_ROWS: Final = 1_000
 TOMBSTONES_MAX: Final = 10_000
 """The number of deletions per batch."""
 
@@ -43,6 +48,7 @@ class TableFiles(FileSource):
     """A source that reads its files completely whenever they change, and emits the differences."""
 
     has_own_schedule = True
+    _needs_whole_documents = True
     needs_conversion = False
     """The rows are converted before they are compared with those of the topic."""
 
@@ -81,7 +87,8 @@ class TableFiles(FileSource):
             subject = f"{', '.join(listing.unmatched or self._paths)} cannot be read"
             pitfalls.warn("file-not-read", subject, "the topic keeps its rows", count=0)
             return
-        earlier, numbers = self._topic_rows(destination), count(1)
+        (earlier, columns), numbers, skipped = self._topic_rows(destination), count(1), self.skipped
+        self._excluded.has_found = bool(earlier)
         destination.refresh_declarations()
         misfits: list[Refusal] = []
         keys: set[bytes] = set()
@@ -89,7 +96,7 @@ class TableFiles(FileSource):
             sizes = []
             for file in sorted(listing.files, key=lambda file: file.path):
                 try:
-                    for rows in self._file_rows(file, numbers):
+                    for rows in self._file_rows(file, numbers, columns):
                         stored = self._converted(destination, rows, misfits)
                         if changed := list(_changed(stored, earlier, keys)):
                             sizes.append(spool.write(msgspec.msgpack.encode(changed)))
@@ -107,7 +114,8 @@ class TableFiles(FileSource):
             # A rejected row keeps its earlier version.
             rejected_keys = [Record(key=row.key) for row, _ in misfits]
             keys.update(row.key for row in self._converted(destination, rejected_keys, []))
-            deleted = [key for key in earlier if key not in keys]
+            # The key of a skipped line is unknown, so any missing row may still be in the files.
+            deleted = [key for key in earlier if key not in keys] if self.skipped == skipped else []
             for start in range(0, len(deleted), TOMBSTONES_MAX):
                 yield [
                     Record(key=key, headers=(("__op", b"d"),))
@@ -134,12 +142,19 @@ class TableFiles(FileSource):
                 misfits.append((row, error))
         return converted
 
-    def _topic_rows(self, destination: Destination) -> dict[bytes, bytes]:
-        """Return a digest of the topic's current row for each key. Raise if it has records that are not such rows."""
+    def _topic_rows(self, destination: Destination) -> tuple[dict[bytes, bytes], set[str]]:
+        """Return a digest of the topic's current row for each key, and the columns of its rows.
+
+        Raises:
+            ConnectorError: The topic has records that are not such rows.
+        """
         cluster, topic = destination.cluster, destination.topic
         described = description_of(cluster, topic)
         has_other_key = described and not described.is_declared and described.key_columns != self._options.key
         rows: dict[bytes, bytes] = {}
+        columns: set[str] = set()
+        # The last rows are a sample, because decoding all of them would slow down each run.
+        latest: deque[bytes] = deque(maxlen=SAMPLE_ROWS)
         for record in cluster.topic(topic).read():
             if record.value is None:
                 rows.pop(record.key, None)
@@ -150,22 +165,37 @@ class TableFiles(FileSource):
                 )
             else:
                 rows[record.key] = _digest(record)
-        return rows
+                latest.append(record.value)
+        for value in latest if rows else ():
+            columns |= columns_of(readable(value, described.value if described else None))
+        return rows, columns
 
-    def _file_rows(self, file: ListedFile, numbers: Iterator[int]) -> Iterator[list[Record]]:
+    def _file_rows(
+        self, file: ListedFile, numbers: Iterator[int], columns: set[str]
+    ) -> Iterator[list[Record]]:
         """Yield all rows of a file with their keys. Raise `ValueError` if the export seems to have failed."""
         self._logs = Logs({})  # so that the file is neither resumed nor taken for a copy
-        is_empty = True
+        is_empty, has_rows, skipped = True, False, self.skipped
         for segment in self._read(file):
             is_empty = is_empty and isinstance(segment, Segment) and not segment.content.strip()
             rows = segment.records
             if self._options.format == "json" and not all(is_json(row.value or b"") for row in rows):
                 raise ValueError("has incomplete or invalid JSON, so no rows were replaced")
+            if rows and not has_rows:
+                check_first_rows(rows, self._options, columns)
+                has_rows = True
+            elif not rows and self._options.items and isinstance(segment, Segment):
+                check_items(segment.content[: segment.size], self._options.items)
             if not self._options.key:
                 rows = [replace(row, key=b"%d" % next(numbers)) for row in rows]
             for keyless in (row for row in rows if row.key is None):
                 raise ValueError(f"{segment.origin(keyless)}: a row has no key, so no rows were replaced")
             yield rows
+        if self.skipped > skipped and not self._options.key:  # the later rows would get other numbers
+            raise ValueError("has a line that cannot be read, so no rows were replaced")
+        for log in self._logs.by_number.values():
+            if not has_rows and "layout" in log.parser:
+                check_header(Layout(*log.parser["layout"]).columns, self._options, columns)
         if not file.size or (is_empty and self._options.format != "parquet"):
             raise ValueError("is empty, so no rows were replaced")
 

@@ -15,7 +15,7 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import readable_config
-from streamlog.client.cluster.descriptions import description_of
+from streamlog.client.cluster.descriptions import description_of, descriptions_of
 from streamlog.client.cluster.flow_registry import components
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.errors import StreamlogError
@@ -102,6 +102,11 @@ def row_id(record: Record, fields: list[str]) -> bytes | None:
     return None
 
 
+def has_row_keys(cluster: Cluster, topic: str) -> bool:
+    """Return whether an import has found that a topic's keys identify rows."""
+    return any(source.has_row_keys for source in descriptions_of(cluster, topic))
+
+
 def _is_row_change(record: Record) -> bool:
     """Return whether a record is a tombstone or comes from change data capture."""
     return record.value is None or (bool(record.headers) and "__op" in dict(record.headers))
@@ -112,6 +117,8 @@ def _holds_updates(cluster: Cluster, topic: str) -> bool:
     with suppress(StreamlogError):  # if that cannot be determined, do not warn
         if (description := description_of(cluster, topic)) and description.kind:
             return description.kind == TABLE
+        if has_row_keys(cluster, topic):
+            return True
         writers = [writer for writer in components(cluster).values() if topic in writer.outputs]
         return any(
             "compact" in readable_config(cluster, name).get("cleanup.policy", "")

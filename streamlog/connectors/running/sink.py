@@ -39,7 +39,9 @@ class Sink:
     only_appends = False
     """Whether the target keeps every version of a row."""
     omits_keys = False
-    """Whether the target has only the values of records."""
+    """Whether the target has only the values of records by default."""
+    include_keys: bool | None = None
+    """Whether the user has asked such a sink for keys, or None if there was no choice."""
     records_max = 2_000
     """The maximum number of records per poll."""
     first_records_max: int | None = None
@@ -80,6 +82,18 @@ class Sink:
     def remedy_for_replacing(self, record: Record) -> str | None:
         """Return the advice for a written record whose key was written before, or `None` if none is needed."""
         return None
+
+    def has_appended_rows(self, places: list[str]) -> bool:
+        """Return whether the target has rows from these places that no later record can replace."""
+        return self.only_appends
+
+    def has_key_as_text(self, record: Record) -> bool:
+        """Return whether the target has the key of a written record as text."""
+        return self.stores_keys_as_text
+
+    def loses_key(self, record: Record) -> bool:
+        """Return whether a written record's row lacks its key, although the user has not asked for that."""
+        return False
 
     def row_fields(self, record: Record) -> list[str] | None:
         """Return the fields that select the row which a rejected record would replace.

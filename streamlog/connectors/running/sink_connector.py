@@ -33,6 +33,7 @@ from streamlog.client.groups.resent_copies import records_for
 from streamlog.client.handles import Handle, name_of
 from streamlog.connectors.running.appended_rows import AppendedRows
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
+from streamlog.connectors.running.recreated_topics import IDLE_MS, RecreatedTopics
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
 from streamlog.connectors.running.replaced_rows import ReplacedRows, row_id
 from streamlog.connectors.running.sink import BatchLimits, CustomSink, Sink
@@ -40,6 +41,7 @@ from streamlog.connectors.running.sink_conversion import SinkConversion
 from streamlog.connectors.running.sink_history import POLL_SECONDS, SinkHistory
 from streamlog.connectors.running.sink_positions import SinkPositions
 from streamlog.connectors.running.sink_readings import SinkReadings
+from streamlog.connectors.running.written_keys import WrittenKeys
 from streamlog.errors import CommitFailedError, IllegalStateError
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import WARNING
@@ -86,6 +88,10 @@ class SinkConnector(Connector):
         self._consumer: Consumer | None = None
         self._sql: SqlExport | None = None
         self._appended_rows: list[AppendedRows] = []
+        self._written_keys: WrittenKeys | None = None
+        self._recreated = RecreatedTopics(self, self._sink)
+        self._written_ms: int | None = None
+        """The time of the latest write."""
         self._cancellation = Cancellation()
         self._group_id = SINK_PREFIX + name
         self._own_count = 0
@@ -167,8 +173,7 @@ class SinkConnector(Connector):
             return
         self._has_checked_start = False
         self._sql, self._cancellation = sql_export(self.cluster, self.topics), Cancellation()
-        if self._sql is not None:
-            self._prepare_export(self._sql)
+        self._prepare_export(self._sql)
         with closing(self._sink), ExitStack() as stack:
             if not self._sink.keeps_positions:
                 self._history.check(self.topics)
@@ -192,13 +197,22 @@ class SinkConnector(Connector):
             )
             self._copy(self._consumer, letters)
 
-    def _prepare_export(self, sql: SqlExport) -> None:
+    def _prepare_export(self, sql: SqlExport | None) -> None:
         """Start the queries that feed the topics, and check that the target can hold their tables."""
-        self._cancellation.run(sql.start_queries)
-        if self._sink.only_appends:
-            self._appended_rows = [AppendedRows(self.cluster, *names) for names in sql.tables().items()]
-        if self._sink.omits_keys and self._options.transform is None:
-            sql.check_key_columns()
+        sink, is_transformed = self._sink, self._options.transform is not None
+        if sql is not None:
+            self._cancellation.run(sql.start_queries)
+            if sink.omits_keys and sink.include_keys is None and not is_transformed:
+                sql.check_key_columns()
+        tables = sql.tables() if sql is not None and sink.only_appends else {}
+        if sink.only_appends:
+            self._appended_rows = [
+                AppendedRows(self.cluster, topic, tables.get(topic)) for topic in self.topics
+            ]
+        if not isinstance(sink, CustomSink):
+            self._written_keys = WrittenKeys(
+                self.cluster, sink, self.topics, self.topics if is_transformed else tables
+            )
 
     def _wait_for_topics(self) -> bool:
         """Return whether the topics exist, or `False` if stopped. Fail if the sources end without creating them."""
@@ -253,6 +267,8 @@ class SinkConnector(Connector):
                     with suppress(CommitFailedError):  # no record depends on it
                         self._commit_idle(consumer, has_missed=self.missed > missed)
                     missed = self.missed
+                if self._recreated.replaced and (is_at_end or self._is_idle()):
+                    self._recreated.check_end(self._records.batches(only_written=False))
                 if is_at_end:
                     return
                 continue
@@ -261,6 +277,11 @@ class SinkConnector(Connector):
             self._write(self._batch, letters)
             self._commit(consumer)
             self.succeed(self._own_count)
+
+    def _is_idle(self) -> bool:
+        return (
+            self._written_ms is not None and self._runtime.clock.monotonic_ms() - self._written_ms >= IDLE_MS
+        )
 
     def _commit(self, consumer: Consumer) -> None:
         if self._sink.keeps_positions:
@@ -366,8 +387,17 @@ class SinkConnector(Connector):
                 refused = _with_originals(error, made, originals)
                 self._refuse(letters, refused, PUT, zip(originals, made, strict=True))
             else:
-                self._replaced_rows.on_written(made)
+                self._on_written(made, originals)
         return True
+
+    def _on_written(self, made: list[Record], originals: list[Record]) -> None:
+        """Check whether the target still equals the topics."""
+        self._written_ms = self._runtime.clock.monotonic_ms()
+        self._replaced_rows.on_written(made)
+        for table in self._appended_rows:
+            table.on_written(originals)
+        if self._written_keys is not None:
+            self._written_keys.on_written(made)
 
     def _write_with_positions(
         self,
@@ -388,9 +418,7 @@ class SinkConnector(Connector):
                     self._sink.write(needed, positions)
                 elif not self._sink.write_if_complete(needed, positions):
                     return False
-                self._replaced_rows.on_written(made)
-                for table in self._appended_rows:
-                    table.on_written(originals)
+                self._on_written(made, originals)
                 return True
             except Refused as error:
                 refused = _with_originals(error, made, originals)
@@ -485,6 +513,13 @@ class SinkConnector(Connector):
             if not resets:
                 self._sink.check_target()
             self._has_checked_start = True
+        if partitions and not isinstance(self._sink, CustomSink):
+            # A mirror gives its topics new IDs, and resets their sinks.
+            moved = {tp.topic for tp, commit in commits.items() if commit.metadata.startswith(RESET)}
+            started = {tp.topic for tp in partitions if self._positions.stored_offset(tp)}
+            if topics := list(filter(self._has_started, {tp.topic for tp in partitions} - moved - started)):
+                self._recreated.check_start(topics, self._sink.positions())
+                self._positions.load()  # the sink fences other workers by the positions that it read last
         self._positions.resume(self._consumer, partitions, commits)
 
     def _prepared(self, polled: list[Record]) -> list[Record]:

@@ -338,7 +338,7 @@ def add(
             factory = polled_table
         elif factory is query and "table" in options:
             factory = tables
-        elif factory is query and options.keys() <= set(Options.__struct_fields__):
+        elif factory is query and options.keys() <= {"exclude", *Options.__struct_fields__}:
             factory = named_table
         own, others = _split_options(name, factory, {"select": target_topic}, options)
         subject = factory(source, **own)
@@ -377,9 +377,9 @@ def _factory(place: str, is_source: bool) -> Callable[..., Any]:
     )
 
 
-def takes(target: str, option: str) -> bool:
-    """Return whether the sink for `target` accepts `option`. Raise `ConfigError` if there is no such sink."""
-    return topic_of(target) is None and option in signature(_factory(target, is_source=False)).parameters
+def takes(place: str, option: str, is_source: bool = False) -> bool:
+    """Return whether the sink or source for an endpoint accepts `option`. Raise `ConfigError` if there is none."""
+    return topic_of(place) is None and option in signature(_factory(place, is_source)).parameters
 
 
 def _split_options(

@@ -12,6 +12,17 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Check the target: it keeps the lost records, and may receive older ones twice.",
     ),
     Pitfall(
+        "sink-topic-recreated",
+        "A topic was deleted and created again, and a sink's target still has rows from the deleted one.",
+        "For an exact copy, drop the table or delete the output, and run the sink again.",
+    ),
+    Pitfall(
+        "sink-has-binary-keys",
+        "A sink stores binary keys as text, because it does not know their format.",
+        'Declare the topic with its format, such as `key="int64"`, or convert the keys with `transform=`. Then write '
+        "to a new target with a new connector.",
+    ),
+    Pitfall(
         "input-skipped",
         "A source could not read a file, or a line is too large for its topic.",
         "Repair the file, which is then read again, or raise `max.message.bytes` for such lines.",
@@ -40,7 +51,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "file-options-changed",
         "A file source has another `format`, `items` or `key` than before, but does not read copied data again.",
-        "To apply the options to all data, copy the files to a new topic, or delete this topic first.",
+        "To apply the options to all data, copy the files to a new topic, or first delete this topic and its copies.",
     ),
     Pitfall(
         "log-not-parsed",
@@ -83,8 +94,9 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "export-omits-key",
-        "The file sink writes only values, and a SQL table has its grouping columns in the record key.",
-        'Create the table `WITH (key_in_value=true)`, or run `streamlog sql "SELECT * FROM name" --format csv`.',
+        "The file sink omits keys that the values do not repeat, such as the grouping columns of a table.",
+        "Export to a new file with `--include-keys`. Alternatively, create a SQL table `WITH (key_in_value=true)`, or "
+        'run `streamlog sql "SELECT * FROM name" --format csv`.',
     ),
     Pitfall(
         "sink-replaces-rows",
@@ -148,6 +160,7 @@ PITFALLS: tuple[Pitfall, ...] = (
         "import-repeats-key",
         "The keys of imported files were unique until a later file repeated one, probably to correct its row.",
         "If each file is the whole table, import the latest with `--replace`. Otherwise declare the topic in SQL: with "
-        "`CREATE TABLE` and a `PRIMARY KEY` for the latest rows, or with `CREATE STREAM` for all of them.",
+        "`CREATE TABLE` and a `PRIMARY KEY` for the latest rows, or with `CREATE STREAM` for all of them. If no row "
+        "was deleted, `--append` confirms that.",
     ),
 )

@@ -24,6 +24,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "`pg_read_all_stats`, the source does not wait for transactions that began after those rows.",
     ),
     Pitfall(
+        "query-key-not-unique",
+        "The key of a polling source defaults to its column, such as a time, which does not identify a row.",
+        "Poll into a new topic with `key=` (`--key`) set to a unique column. To keep the key, name the polled column.",
+    ),
+    Pitfall(
         "query-ids-reused",
         "The IDs of a polled table have fallen below the connector's position, so rows that reuse them are not "
         "copied.",
@@ -45,7 +50,7 @@ PITFALLS: tuple[Pitfall, ...] = (
         "import-keeps-old-rows",
         "Rows of an imported file, or of a table without a primary key, were updated or deleted, and the topic keeps "
         "their old versions.",
-        "Delete the topic and import the table again, or give the table a primary key.",
+        "Delete the topic and its copies and import the table again, or give the table a primary key.",
     ),
     Pitfall(
         "imported-table-missing",
@@ -80,7 +85,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "query-lacks-privilege",
-        "A polled PostgreSQL table has row-level security, which may hide rows from the connector's role.",
+        "An imported or polled PostgreSQL table has row-level security, which may hide rows from the connector's role.",
         "Give the role `BYPASSRLS`. If the visible rows are enough, poll a `SELECT` statement instead of the table.",
     ),
 )

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog.client.cluster.derived_topics import readable_config
+from streamlog.client.cluster.descriptions import descriptions_of
 from streamlog.client.cluster.flow_registry import components
 from streamlog.columns import Columns
 from streamlog.errors import StreamlogError
@@ -160,8 +161,10 @@ def _column_list(types: dict[str, str], keys: Container[str]) -> str:
 
 
 def _holds_table(cluster: Cluster, topic: str) -> bool:
-    """Return whether a topic is compacted, or an application writes a table to it."""
+    """Return whether a topic is compacted, or an application or import writes a table to it."""
     with suppress(StreamlogError):  # The user may not be allowed to read the descriptions.
+        if any(source.has_row_keys for source in descriptions_of(cluster, topic)):
+            return True
         return "compact" in readable_config(cluster, topic).get("cleanup.policy", "") or any(
             topic in component.tables for component in components(cluster).values()
         )

@@ -149,3 +149,32 @@ def test_topic_may_be_named_like_a_folder(cli, endpoints):
 def test_formulas_can_be_exported_unchanged(load):
     load("a.csv", "id,n\n1,=A1\n", "./out.csv", "--no-escape-formulas")
     assert Path("out.csv").read_text().split()[-1] == "1,=A1"
+
+
+def test_quiet_shows_named_warnings(load):
+    done = load("a.csv", "id,n\n1,5\n2,6", "--quiet")
+    assert not done.text and done.err.strip().endswith("[file-not-read]")
+
+
+def test_keys_are_not_added_to_a_file_that_has_no_column_for_them(load):
+    load("a.csv", "id,n\n1,5\n", "./out.csv", "--key", "id")
+    arguments = "b.csv", "id,n\n2,6\n", "./out.csv", "--key", "id", "--include-keys"
+    assert "no column for keys; delete it" in load(*arguments).err
+    Path("out.csv").unlink()
+    load(*arguments)
+    assert Path("out.csv").read_text().split() == ["key,id,n", "1,1,5", "2,2,6"]
+
+
+@pytest.mark.parametrize("journal", ["delete", "wal"])
+def test_sqlite_columns_may_be_named_true_and_false(cli, journal):
+    in_database(f"PRAGMA journal_mode={journal}")
+    in_database('CREATE TABLE t ("true" TEXT PRIMARY KEY, "false" NUMERIC(8, 2))')
+    in_database("INSERT INTO t VALUES ('cat', 4.5)")
+    assert not cli("connect", "sqlite:///copy.db", "t", "--table", "t").err
+    assert query(cli, 'SELECT "true", "false" FROM t') == ["cat,4.50"]
+
+
+def test_polars_reads_the_directory_by_a_pattern(load):
+    polars = pytest.importorskip("polars")
+    load("a.csv", "id,n\n1,5\n", "lake/")
+    assert polars.read_parquet("lake/**/*.parquet", hive_partitioning=True)["n"].to_list() == [5]

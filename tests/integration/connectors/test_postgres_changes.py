@@ -382,3 +382,15 @@ def test_capture_is_a_table_while_its_keys_identify_rows(cluster, tables, statem
     assert described(cluster, connectors.postgres(tables.url, "t")).kind == "table"
     tables.run(statement, "UPDATE t SET patient = 8")
     assert described(cluster, connectors.postgres(tables.url, names)).kind == kind
+
+
+def test_excluded_column_is_in_neither_the_snapshot_nor_the_changes(cluster, tables: Tables) -> None:
+    tables.run("CREATE TABLE people (id INT PRIMARY KEY, pin INT)", "INSERT INTO people VALUES (1, 1234)")
+    for column, problem in {"id": "identifies", "pim": "no column 'pim'"}.items():
+        with pytest.raises(ConnectorError, match=problem):
+            copy(cluster, tables.url, "people", exclude=column)
+    records = copy(cluster, tables.url, "people", exclude="pin")
+    tables.run("UPDATE people SET pin = 4321", "DELETE FROM people")
+    records += copy(cluster, tables.url, "people", exclude="people.pin")
+    assert [record.value for record in records] == [b'{"id":1}', b'{"id":1}', None]
+    assert not any(b"pin" in value for record in records for _, value in record.headers)

@@ -126,3 +126,24 @@ def test_reused_ids_are_noticed_despite_cached_statistics(url, caplog):
     run(url, "TRUNCATE t", "INSERT INTO t VALUES ()")
     next(connectors.query(url, "t")({"after": 3}))
     assert "query-ids-reused" in caplog.text
+
+
+@only_postgresql
+@pytest.mark.parametrize("is_restricted_first", [False, True])
+def test_rows_that_a_new_policy_hides_are_not_deleted(cluster, url, caplog, is_restricted_first):
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1), (2), (3)")
+    reader = reader_of(url)
+
+    def imported(*statements):
+        run(url, *statements)
+        with connectors.Worker(cluster) as worker:
+            worker.source("import", connectors.tables(reader, "t"), to="t")
+            worker.run(stop_at_end=True)
+        return sorted(row.id for row in cluster.sql("SELECT id FROM t"))
+
+    if not is_restricted_first:
+        assert imported("SELECT 1") == [1, 2, 3] and not caplog.text
+    imported("ALTER TABLE t ENABLE ROW LEVEL SECURITY", "CREATE POLICY low ON t USING (id < 3)")
+    assert imported("DELETE FROM t WHERE id = 1") == ([2] if is_restricted_first else [1, 2, 3])
+    assert "BYPASSRLS" in caplog.text
+    assert imported("ALTER ROLE reader BYPASSRLS") == [2, 3]

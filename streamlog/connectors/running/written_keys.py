@@ -1,0 +1,83 @@
+"""Warn when a sink loses the keys of a described topic, or stores binary keys as text.
+
+Only the first records of each topic in a batch are checked.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container, Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog import pitfalls
+from streamlog.client.cluster.descriptions import description_of
+from streamlog.connectors.running.schema_headers import key_spellings
+from streamlog.files.change_headers import is_change
+from streamlog.values.described_values import UNDECODABLE
+from streamlog.values.numbers import DECODER
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.connectors.running.sink import Sink
+    from streamlog.record import Record
+
+SAMPLE_RECORDS: Final = 20
+_BINARY: Final = re.compile("[\x00-\x08\x0e-\x1a\udc80-\udcff]")
+"""Matches invalid UTF-8, and the control characters that are neither whitespace nor separators."""
+
+
+class WrittenKeys:
+    """The checks of one connector."""
+
+    def __init__(self, cluster: Cluster, sink: Sink, topics: Iterable[str], may_omit: Container[str]) -> None:
+        """Create the checks. `may_omit` has the topics whose missing keys are intended, or are reported by SQL."""
+        self._cluster, self._sink = cluster, sink
+        self._unreported = {topic for topic in topics if topic not in may_omit}
+
+    def on_written(self, records: list[Record]) -> None:
+        """Check a batch that the sink has stored."""
+        for topic in {record.topic for record in records}:
+            sample = islice((record for record in records if record.topic == topic), SAMPLE_RECORDS)
+            for record in sample:
+                if isinstance(record.key, bytes) and record.value is not None:
+                    self._check(record)
+
+    def _check(self, record: Record) -> None:
+        subject = f"topic {record.topic!r}"
+        if _BINARY.search(record.key.decode(errors="surrogateescape")) and self._sink.has_key_as_text(record):
+            message = f"its keys are binary, such as {record.key[:20]!r}, and the sink stores them as text"
+            pitfalls.warn("sink-has-binary-keys", subject, message, count=0)
+        if (
+            record.topic in self._unreported
+            and self._sink.loses_key(record)
+            and not _has_key_in_value(record)
+        ):
+            self._unreported.remove(record.topic)
+            description = description_of(self._cluster, record.topic)
+            if description and description.key and not description.key_columns:
+                message = f"the file lacks the record keys, such as {key_spellings(record)[0]!r:.60}"
+                remedy = (
+                    "Export to a new file with --include-keys (include_keys=True), or confirm with "
+                    "--no-include-keys (include_keys=False)"
+                )
+                pitfalls.warn("export-omits-key", subject, message, count=0, remedy=remedy)
+
+
+def _has_key_in_value(record: Record) -> bool:
+    """Return whether a record's value repeats its key, or each part of a composite key."""
+    if is_change(record.headers):  # an imported row has its key columns, or only a number as its key
+        return True
+    with suppress(*UNDECODABLE):
+        cells = set(_scalars(DECODER.decode(record.value)))
+        return key_spellings(record)[0] in cells or cells.issuperset(_scalars(DECODER.decode(record.key)))
+    return False
+
+
+def _scalars(value: Any) -> Iterator[str]:
+    if isinstance(value, (dict, list)):
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from _scalars(item)
+    else:
+        yield str(value)

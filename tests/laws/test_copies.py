@@ -1,0 +1,277 @@
+"""Law 5: a copy equals its source, keys included, after every run. A source that cannot be read deletes nothing.
+
+Where the sink or SQL differs from the source, a named warning gives a remedy, and the test follows it. Polling is
+documented to miss deletes. The cases that need PostgreSQL are in `tests/integration/connectors`.
+"""
+
+from __future__ import annotations
+
+import csv
+import json
+import re
+import shutil
+from pathlib import Path
+
+import pyarrow.parquet
+import pytest
+
+from streamlog import Streams, col, connectors, pitfalls, sum_
+from streamlog.connectors.databases.query_source import polled_table
+from streamlog.connectors.files import file_source
+from tests.laws.cells import cells
+from tests.promises.archives import execute
+
+URL, SELECT = "sqlite:///source.db", "SELECT id, n, at FROM t"
+COLUMNS = ("id", "n", "at")
+MONDAY, TUESDAY, FRIDAY = (f"2026-01-0{day} 10:00:00" for day in (5, 6, 9))
+FIRST_ROWS = [(1, 10, MONDAY), (2, 20, TUESDAY)]
+
+SOURCES = {
+    "csv": (connectors.files, {"paths": "in.csv", "format": "csv"}),
+    "keyed_csv": (connectors.files, {"paths": "in.csv", "format": "csv", "key": "id"}),
+    "keyed_parquet": (connectors.files, {"paths": "in.parquet", "key": "id"}),
+    "replaced_csv": (connectors.files, {"paths": "in.csv", "format": "csv", "replace": True}),
+    "replaced_json": (connectors.files, {"paths": "in.json", "format": "json", "key": "id", "replace": True}),
+    "table": (connectors.tables, {"url": URL, "table": "t"}),
+    "poll": (polled_table, {"url": URL, "select": "t", "poll": "at", "settle_ms": 0}),
+    "poll_default_key": (connectors.query, {"url": URL, "select": "t", "column": "at", "settle_ms": 0}),
+    "poll_select": (
+        connectors.query,
+        {"url": URL, "select": SELECT, "column": "at", "key": "id", "settle_ms": 0},
+    ),
+}
+SINKS = {name: name for name in ("sqlite", "csv", "jsonl", "parquet")}
+SECOND_RUNS = {
+    "unchanged": (FIRST_ROWS, False),
+    "update": ([(1, 11, FRIDAY), FIRST_ROWS[1]], False),
+    "delete_first": (FIRST_ROWS[1:], False),
+    "delete_last": (FIRST_ROWS[:1], False),
+    "equal_times": ([*FIRST_ROWS, (3, 30, TUESDAY), (4, 40, TUESDAY)], False),
+    "new_type": ([(1, "10", MONDAY), (2, "20", TUESDAY), (3, "12b", FRIDAY)], False),
+    "recreated": (FIRST_ROWS, True),
+    "recreated_shorter": (FIRST_ROWS[1:], True),
+}
+"""The rows of the source, and whether the topic is deleted before they are copied."""
+ABOUT_TYPES = {"column-became-text", "file-misread"}
+"""The warnings that report a new column type. The rows are still equal."""
+
+
+def save(rows):
+    """Write a table as each kind of source."""
+    objects = [dict(zip(COLUMNS, row, strict=True)) for row in rows]
+    Path("in.csv").write_text("".join(",".join(map(str, row)) + "\n" for row in [COLUMNS, *rows]))
+    Path("in.json").write_text(json.dumps(objects))
+    pyarrow.parquet.write_table(pyarrow.Table.from_pylist(objects), "in.parquet")
+    column_type = "TEXT" if isinstance(rows[0][1], str) else "INTEGER"
+    execute("source.db", "DROP TABLE IF EXISTS t")
+    execute("source.db", f"CREATE TABLE t (id INTEGER PRIMARY KEY, n {column_type}, at TIMESTAMP)")
+    execute("source.db", f"INSERT INTO t VALUES {', '.join(map(str, rows))}")
+
+
+def sink_for(kind, name, **options):
+    if kind == "sqlite":
+        return connectors.sql(f"sqlite:///{name}.sqlite", name, auto_evolve=True)
+    return (connectors.parquet if kind == "parquet" else connectors.file)(f"{name}.{kind}", **options)
+
+
+def exported(kind, name, columns=COLUMNS[:2]):
+    """Return some columns of a sink's rows as text."""
+    path = Path(f"{name}.{kind}")
+    if kind == "sqlite":
+        return as_text(execute(str(path), f"SELECT {', '.join(columns)} FROM {name}"))
+    if kind == "parquet":
+        rows = pyarrow.parquet.read_table(path).to_pylist()
+    else:
+        lines = path.read_text().splitlines()
+        rows = csv.DictReader(lines) if kind == "csv" else map(json.loads, lines)
+    return as_text([(row or {}).get(column) for column in columns] for row in rows)
+
+
+def as_text(rows):
+    return sorted(tuple(map(str, row))[:2] for row in rows)
+
+
+def named(warned):
+    """Return the new warnings by name, including those of query results."""
+    return {re.search(r"\[([a-z-]+)\]$", text)[1]: text for text in [*warned.take(), *pitfalls.take()]}
+
+
+class Pipeline:
+    """A source, a topic and a sink, which the remedies of warnings can change."""
+
+    def __init__(self, cluster, source, sink=None):
+        self.cluster, self.factory, self.options, self.sink = cluster, source[0], dict(source[1]), sink
+        self.topic = "first"
+
+    def run(self):
+        self.cluster.create_topic(self.topic, partitions=2, retention_ms=-1, exist_ok=True)
+        with connectors.Worker(self.cluster) as worker:
+            worker.source(f"to-{self.topic}", self.factory(**self.options), to=self.topic)
+            if self.sink:
+                worker.sink(f"from-{self.topic}", sink_for(self.sink, self.topic), self.topic)
+            worker.run(stop_at_end=True)
+
+    def queried(self):
+        rows = self.cluster.sql(f'SELECT id, n FROM "{self.topic}"')
+        assert all(re.search("query-reads-history|STRING", warning.message) for warning in rows.warnings), (
+            rows.warnings
+        )
+        return as_text(rows)
+
+    def follow(self, warnings):
+        """Apply the remedy of one warning, starting with those of the source."""
+        if message := warnings.get("query-key-not-unique"):
+            assert "into a new topic with key=['id']" in message
+            self.topic, self.options["key"] = "second", ["id"]
+        elif message := warnings.get("import-keeps-old-rows"):
+            assert "replace=True" in message
+            self.topic, self.options["replace"] = "second" if "new topic" in message else self.topic, True
+        elif message := warnings.get("query-reads-history"):
+            self.cluster.sql(re.search("CREATE TABLE.*;", message)[0])
+        elif "sink-topic-recreated" in warnings and self.sink == "sqlite":
+            execute(f"{self.topic}.sqlite", f"DROP TABLE {self.topic}")
+        elif "sink-topic-recreated" in warnings:
+            (shutil.rmtree if self.sink == "parquet" else Path.unlink)(Path(f"{self.topic}.{self.sink}"))
+        else:
+            assert warnings.keys() - ABOUT_TYPES == {"export-keeps-history"}
+        if "export-keeps-history" in warnings:  # The remedy is to export the result of the query instead.
+            self.sink = None
+
+
+@cells(
+    source=SOURCES,
+    sink=SINKS,
+    second_run=SECOND_RUNS,
+    where=lambda source, second_run, **_: not (source.startswith("poll") and second_run.startswith("delete")),
+)
+def test_copy_equals_its_source_or_a_remedy_makes_it_so(cluster, warned, source, sink, second_run):
+    pipeline, (rows, is_recreated) = Pipeline(cluster, source, sink), second_run
+    save(FIRST_ROWS)
+    pipeline.run()
+    assert pipeline.queried() == exported(sink, "first") == as_text(FIRST_ROWS)
+    assert named(warned).keys() <= {"query-key-not-unique"}
+    save(rows)
+    if is_recreated:
+        cluster.topic("first").delete()
+    for _ in range(4):
+        pipeline.run()
+        copies = [pipeline.queried(), *([exported(sink, pipeline.topic)] if pipeline.sink else [])]
+        warnings = named(warned)
+        if all(copy == as_text(rows) for copy in copies):
+            assert warnings.keys() <= {*ABOUT_TYPES, "query-key-not-unique"}, "a false alarm"
+            return
+        assert warnings.keys() - ABOUT_TYPES, f"{copies} differ from the source without a warning"
+        pipeline.follow(warnings)
+    pytest.fail("the remedies did not correct the copy")
+
+
+LONG = "9" * 3_000_000
+UNUSABLE = {
+    "empty": ("csv", {}, ""),
+    "message": ("csv", {}, "Internal Server Error"),
+    "message_with_comma": ("csv", {}, "Sorry, try again\n"),
+    "two_lines": ("csv", {}, "Bad Gateway\nTry again later\n"),
+    "status": ("csv", {}, "502\n"),
+    "named_columns": ("csv", {"columns": COLUMNS}, "Internal Server Error\n"),
+    "html": ("csv", {}, "<!DOCTYPE html>\n<html><body>Sign in</body></html>\n"),
+    "long_line": ("csv", {}, f"id,n,at\n1,10,{MONDAY}\n2,{LONG},{TUESDAY}\n"),
+    "json_message": ("json", {}, '{"error": "rate limited"}'),
+    "json_null": ("json", {}, "null"),
+    "json_null_items": ("json", {"items": "data"}, '{"data": null, "errors": ["timeout"]}'),
+    "json_truncated": ("json", {}, '[\n{"id": 1, "n": 10},\n'),
+    "json_long_line": ("json", {}, f'{{"id": 1, "n": 10}}\n{{"id": 2, "n": "{LONG}"}}\n'),
+    "json_large": ("json", {}, "[\n" + '{"id": 1},\n' * 200_000 + '{"id": 3}]'),
+}
+
+
+@cells(download=UNUSABLE, key={"keyed": "id", "numbered": None})
+def test_unusable_file_deletes_nothing(cluster, warned, monkeypatch, download, key):
+    for limit in ("LINE_BYTES_MAX", "DOCUMENT_BYTES_MAX"):
+        monkeypatch.setattr(file_source, limit, 1 << 20)
+    format, options, content = download
+    pipeline = Pipeline(
+        cluster, (connectors.files, {"paths": f"in.{format}", "format": format, "key": key, "replace": True})
+    )
+    save(FIRST_ROWS)
+    pipeline.run()
+    Path(f"in.{format}").write_text(content)
+    pipeline.options |= options
+    pipeline.run()
+    assert pipeline.queried() == as_text(FIRST_ROWS)
+    assert "input-skipped" in named(warned)
+
+
+@cells(
+    program={
+        "daily_keyed": ({"key": "id"}, [(3, 30, FRIDAY)], [(1, 10), (2, 20), (3, 30)]),
+        "daily_appended": ({"append": True}, [(3, 30, FRIDAY)], [(1, 10), (2, 20), (3, 30)]),
+        "imported_again": ({"key": "id"}, SECOND_RUNS["update"][0], [(1, 11), (2, 20)]),
+        "corrections": ({"key": "id", "append": True}, [(2, 21, FRIDAY)], [(1, 10), (2, 21)]),
+    },
+    format={name: name for name in ("csv", "json", "parquet")},
+)
+def test_correct_imports_get_no_warning(cluster, program, format):
+    options, second_file, expected = program
+    pipeline = Pipeline(
+        cluster, (connectors.files, {"paths": f"in.{format}", "format": format, **options}), "sqlite"
+    )
+    for rows in (FIRST_ROWS, second_file):
+        save(rows)
+        pipeline.run()
+    assert exported("sqlite", "first") == as_text(expected)
+
+
+def declared_totals(cluster):
+    cluster.declare_topic("totals", key=str, value="json", partitions=2).write({"n": 7}, key="mill")
+
+
+def rides(cluster):
+    topic = cluster.declare_topic("rides", value="json", partitions=2)
+    topic.write({"station": "mill", "n": 7})
+    return topic
+
+
+def stream_totals(cluster):
+    app = Streams(cluster, "usage")
+    app.stream(rides(cluster)).group_by(col.station).aggregate("totals", n=sum_(col.n)).to("totals")
+    app.run(stop_at_end=True)
+
+
+def sql_totals(cluster):
+    rides(cluster)
+    cluster.sql("CREATE TABLE totals AS SELECT station, SUM(n) AS n FROM rides GROUP BY station")
+
+
+def export(cluster, kind, name, **options):
+    with connectors.Worker(cluster) as worker:
+        worker.sink(name, sink_for(kind, name, **options), "totals")
+        worker.run(stop_at_end=True)
+    return exported(kind, name, ("key", "n"))
+
+
+@cells(
+    write={"declared": declared_totals, "stream": stream_totals, "sql": sql_totals},
+    sink={"csv": "csv", "jsonl": "jsonl"},
+)
+def test_file_has_the_keys_or_an_option_adds_them(cluster, warned, write, sink):
+    write(cluster)
+    if export(cluster, sink, "plain") != [("mill", "7")]:
+        assert "--include-keys" in named(warned)["export-omits-key"]
+    assert export(cluster, sink, "keyed", include_keys=True) == [("mill", "7")]
+    assert export(cluster, sink, "keyless", include_keys=False) == [("None", "7")]
+
+
+def test_key_that_the_value_repeats_needs_no_warning(cluster):
+    cluster.declare_topic("totals", key=int, value="json", partitions=2).write({"id": 3, "n": 7}, key=3)
+    assert export(cluster, "jsonl", "plain") == [("None", "7")]
+
+
+@cells(sink={"sqlite": "sqlite", "parquet": "parquet"})
+def test_binary_keys_are_usable_once_their_format_is_declared(cluster, warned, sink):
+    cluster.create_topic("totals", partitions=2, cleanup_policy="compact")
+    with cluster.producer(key_serializer="int64", value_serializer="json") as producer:
+        producer.send("totals", {"n": 7}, key=300)
+    export(cluster, sink, "undeclared")
+    assert list(named(warned)) == ["sink-has-binary-keys"]
+    cluster.declare_topic("totals", key="int64", value="json", table=True)
+    assert export(cluster, sink, "declared") == [("300", "7")]
