@@ -66,6 +66,8 @@ SCHEMA_TYPES: Final = {
     "decimal": "decimal", "date": "date", "time": "time", "timestamp": "timestamptz", "local": "timestamp",
 }  # fmt: skip
 """The type for each kind of `values.shapes` that is neither a string nor nested."""
+TEXT_KINDS: Final = ("string", "uuid", "bytes")
+"""The kinds of `values.shapes` that take a cell as it is written."""
 ARROW_TYPES: Final = {
     "boolean": "bool", "integer": "int64", "double": "double", "date": "date32", "time": "time64[us]",
     "timestamp": "timestamp[us]", "timestamptz": "timestamp[us, tz=UTC]", "binary": "binary",

@@ -30,6 +30,7 @@ from streamlog.files.column_types import (
     DECIMAL_MARKS,
     MISSING,
     NUMBERS,
+    TEXT_KINDS,
     converter,
 )
 from streamlog.files.csv_options import ALL_COLUMNS, CsvOptions
@@ -107,6 +108,7 @@ class Inference:
         """Continue from `columns`. `warn` is called with a key that identifies the problem, and a message."""
         self.columns = columns
         self._delimiter, self._options, self._warn = delimiter, options, warn
+        self._kind_of = options.declared_kind or (lambda name: "any")
         given = {name.casefold(): Column.parse(spec) for name, spec in (options.types or {}).items()}
         self._declared = {
             name: column for name in columns if (column := given.get(name.casefold(), given.get(ALL_COLUMNS)))
@@ -181,6 +183,8 @@ class Inference:
 
     def _family(self, name: str, cells: Sequence[str]) -> str:
         """Return the family of at least half of a sample of the cells, or "" if there are no values."""
+        if self._kind_of(name) in TEXT_KINDS:
+            return "string"
         sample = list(filterfalse(_is_missing, _spread(cells)))
         if len(sample) * 2 < _SAMPLE_CELLS:
             sample = list(_spread(list(filterfalse(_is_missing, cells))))
@@ -277,6 +281,8 @@ class Inference:
     def _fit(self, name: str, family: str, spelling: str | None, cells: list[str]) -> list[str]:
         """Update the type of a column, and return the cells that must be strings in their records."""
         before, declared = self.columns[name], self._declared.get(name)
+        # A class converts or rejects each cell that does not fit, so the others keep their type.
+        has_class = self._kind_of(name) != "any"
         if declared is not None:
             spelling = "." if family == "number" and spelling == "" and _has_units(cells) else spelling
             self.columns[name] = column = Column(declared.kind, spelling or "")
@@ -286,7 +292,7 @@ class Inference:
             return []
         else:
             column, misfits = _read(family, before, spelling, cells)
-            if misfits and not before.kind:
+            if misfits and not before.kind and not has_class:
                 self.columns[name] = _STRING
                 reason, effect = f"is not a {family} like its other values", "convert the others"
                 number = parse_number(misfits[0], spelling or ".") if family == "number" else None
@@ -302,7 +308,7 @@ class Inference:
             self.columns[name] = column
             if column.unit == "%" != before.unit:
                 self._warn_of(name, "with percentages, which are read as fractions: 5% is 0.05")
-        if misfits and spelling is not None:
+        if misfits and spelling is not None and not has_class:
             self._warn(
                 f"misfit {name}",
                 f"has {misfits[0]!r:.40} in the {column.kind} column {name!r}; cells that do not fit remain "

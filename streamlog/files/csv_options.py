@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from streamlog.errors import ConfigError
@@ -37,6 +37,8 @@ class CsvOptions(NamedTuple):
     types: Mapping[str, str] | None = None
     skip_rows: int | None = None
     null_values: Sequence[str] | None = None
+    declared_kind: Callable[[str], str] | None = None
+    """Returns the kind of a column's field in the topic's class, or `"any"`. This is not a user's option."""
 
 
 def csv_options(format: str | None, **given: Any) -> CsvOptions:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from streamlog.files.column_types import SCHEMA_TYPES, converter, types_of
+from streamlog.files.column_types import SCHEMA_TYPES, TEXT_KINDS, converter, types_of
 from streamlog.files.json_records import BadLine
 from streamlog.record import Headers
 from streamlog.values.described_values import UNDECODABLE, from_text, readable
@@ -18,7 +18,6 @@ from streamlog.values.fitting import Fitted, RowFitter
 from streamlog.values.keys import value_of
 from streamlog.values.shapes import Misfit, TypeShape, to_json
 
-_TEXT_KINDS: Final = {"string", "uuid", "bytes"}
 _decode_exactly: Final = msgspec.json.Decoder(float_hook=Decimal).decode
 
 
@@ -37,7 +36,8 @@ class DeclaredInput:
         """Prepare the conversion. `encoding` is the merged `declarations`; see `RowFitter` for the rest."""
         self._topic, self._encoding, self._is_key, self._has_cells = topic, encoding, is_key, has_cells
         self._fitter = RowFitter(topic, declarations, is_key=is_key, has_cells=has_cells)
-        self._kind_of = lru_cache(4096)(self._declared_kind)
+        self._kinds = {field.name: field.shape.kind for field in encoding.shape.fields}
+        self.kind_of = lru_cache(4096)(self._declared_kind)
 
     def fit(self, data: bytes, headers: Headers = ()) -> Fitted:
         """Return input as the topic's class reads it. Raise ValueError if it cannot be converted without loss."""
@@ -48,7 +48,14 @@ class DeclaredInput:
         except (*UNDECODABLE, ArithmeticError) as error:
             part = "key" if self._is_key else "value"
             raise Misfit(f"topic {self._topic!r} cannot hold this {part}: {data[:60]!r}: {error}") from None
-        fitted = self._fitter.fit(value)
+        try:
+            fitted = self._fitter.fit(value)
+        except Misfit:
+            if not isinstance(value, dict) or "" not in value.values():
+                raise
+            # SQLite's `.import` and many converters save an empty cell as an empty string.
+            nulls = [name for name, cell in value.items() if cell == "" and self._takes_no_text(name)]
+            fitted = self._fitter.fit(value | dict.fromkeys(nulls))
         is_document = self._encoding.format == "json" and not (self._is_key or self._has_cells)
         if is_document and fitted.data != data and fitted.data == to_json(value):
             return Fitted(data, fitted.doubt)  # a document that fits keeps its spacing and escapes
@@ -81,18 +88,20 @@ class DeclaredInput:
         types = types_of(headers)
         inferred = types.specs if types else {}
         for name, cell in row.items():
-            kind = self._kind_of(name)
+            kind = self.kind_of(name)
             # The file has no type for a column whose cells are all empty, and takes 0 and 1 for integers.
             spec = "boolean" if kind == "boolean" else inferred.get(name) or SCHEMA_TYPES.get(kind)
             row[name] = _typed_cell(cell, spec, kind)
         return row
 
+    def _takes_no_text(self, column: str) -> bool:
+        accepted = self._fitter.kinds_at([column])
+        return bool(accepted) and accepted.isdisjoint(("string", "bytes", "any"))
+
     def _declared_kind(self, column: str) -> str:
         """Return the kind of the field that a column fills, whose name may be in another letter case."""
-        kinds = {field.name: field.shape.kind for field in self._encoding.shape.fields}
-        similar = (name for name in kinds if name.upper() == column.upper())
-        name = column if column in kinds else next(similar, column)
-        kind, accepted = kinds.get(name, "any"), self._fitter.kinds_at([name]) - {"null"}
+        similar = (kind for name, kind in self._kinds.items() if name.upper() == column.upper())
+        kind, accepted = self._kinds.get(column) or next(similar, "any"), self._fitter.kinds_at([column])
         return accepted.pop() if kind == "any" and len(accepted) == 1 else kind
 
 
@@ -105,7 +114,7 @@ def typed_cells(row: dict[str, Any], specs: Mapping[str, str], shape: TypeShape)
 
 def _typed_cell(cell: Any, spec: str | None, kind: str | None) -> Any:
     """Convert a cell to its inferred type, unless the kind of its field needs its text or digits."""
-    if spec is None or kind in _TEXT_KINDS:
+    if spec is None or kind in TEXT_KINDS:
         return cell
     return converter(spec.replace("double", "decimal") if kind == "decimal" else spec)(cell)
 

@@ -158,21 +158,18 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         production = Production(cluster, topic, arguments, maker, options, interrupts, terminal)
         with terminal.progress("producing", total, "bytes") as progress:
             production.run(sources, progress.advance)
-        production.report()
-        if is_new:
-            _state_expiry(topic, arguments, terminal)
+        production.report(_expiry(topic, arguments) if is_new else "")
     return interrupts.exit_code
 
 
-def _state_expiry(topic: Topic, arguments: argparse.Namespace, terminal: Terminal) -> None:
-    """Say when the records of a new topic expire, unless the user has chosen that."""
+def _expiry(topic: Topic, arguments: argparse.Namespace) -> str:
+    """Return the end of the summary for a new topic whose records expire, unless the user has chosen that."""
     config = config_of(topic)
     days = int(config["retention.ms"]) / 86_400_000
-    if days > 0 and "delete" in config["cleanup.policy"] and "retention.ms" not in dict(arguments.config):
-        command = f"streamlog topics alter {topic.name} --config retention.ms=-1 --dir {arguments.dir}"
-        terminal.note(
-            f"streamlog: the records expire after {days:g} day{'s' * (days != 1)}; to keep them, run `{command}`"
-        )
+    if days < 0 or "delete" not in config["cleanup.policy"] or "retention.ms" in dict(arguments.config):
+        return ""
+    command = f"streamlog topics alter {topic.name} --config retention.ms=-1 --dir {arguments.dir}"
+    return f"; records expire after {days:g} day{'s' * (days != 1)} unless you run `{command}`"
 
 
 class _Report:

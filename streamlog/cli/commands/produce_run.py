@@ -324,8 +324,8 @@ class Production:
             f"max.message.bytes={allowed_bytes}; use {remedy} to raise the limit"
         )
 
-    def report(self) -> None:
-        """Print the summary."""
+    def report(self, ending: str) -> None:
+        """Print the summary, with `ending` appended to its line."""
         elapsed_ms = max(1, self._clock.monotonic_ms() - self._started_ms)
         terminal, keyless = self._terminal, self._maker.keyless
         if terminal.json:
@@ -342,7 +342,7 @@ class Production:
             rate = self.records * 1000 / elapsed_ms
             terminal.line(
                 f"{plural(self.records, 'record')} ({size(self.bytes)}) written to {self._topic} in "
-                f"{duration(elapsed_ms)}, {rate:,.0f}/s"
+                f"{duration(elapsed_ms)}, {rate:,.0f}/s{ending}"
             )
         if keyless:
             terminal.warn(

@@ -188,6 +188,7 @@ class _Sqlite(SourceDialect):
             execute_raw(f"INSERT INTO temp.streamlog_rows SELECT * FROM {quote(table.name)}", connection)
         finally:
             driver.set_progress_handler(None, 0)
+        driver.commit()  # the driver began a transaction for the INSERT, which holds the lock
         yield sa.table("streamlog_rows", schema="temp")
         execute_raw("DROP TABLE temp.streamlog_rows", connection)  # after an error, the connection is closed
 

@@ -125,7 +125,7 @@ class FileSource(Source):
         self.topic_config = TABLE_TOPIC if options.format else None
         self._paths = paths
         self._hidden = LAKE_HIDDEN if options.format == "parquet" else "."
-        self._options = options
+        self._options = options._replace(csv=options.csv._replace(declared_kind=self._declared_kind))
         self._clock = SystemClock()
         self._reports = Reports()
         self._excluded = ExcludedFields(
@@ -454,6 +454,14 @@ class FileSource(Source):
         """Return the next records of a file with their keys, and without the excluded columns."""
         records = self._excluded.removed_from(records, path)
         return with_keys(records, self._options.key, path, is_first=not log.last_mark.position)
+
+    def _declared_kind(self, column: str) -> str:
+        """Return the kind that the topic's class gives a column. Keys are always spelled by their inferred types."""
+        destination, is_key = self.destination, column.casefold() in map(str.casefold, self._options.key)
+        if destination is None or destination.is_transformed or is_key:
+            return "any"
+        rows = destination.declared_rows(destination.topic)
+        return "any" if rows is None else rows.kind_of(column)
 
     def _splitter(self, file: ListedFile, log: Log, is_finished: bool) -> Split:
         options, warn = self._options, partial(warn_of_content, file.path)

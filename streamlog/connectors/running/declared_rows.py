@@ -27,6 +27,7 @@ class DeclaredRows:
 
     Attributes:
         holds_rows: Whether the declared values can have fields, unlike text or bytes.
+        kind_of: Returns the kind of the field that a column fills, or `"any"`.
     """
 
     def __init__(
@@ -37,6 +38,7 @@ class DeclaredRows:
         values = [one.value for one in declarations]
         self._keys = DeclaredInput(topic, key, [one.key for one in declarations], is_key=True)
         self._cells = DeclaredInput(topic, value, values, has_cells=True)
+        self.kind_of = self._cells.kind_of if value.shape.fields else lambda column: "any"
         self._documents = DeclaredInput(topic, value, values)
         self._fields, self._decode = value.shape.fields, decoder_of(value)
         self._keeps_types = not self._fields and value.format != "msgpack"

@@ -112,6 +112,14 @@ def test_unreadable_rows_are_dead_letters_in_every_run(cluster, source):
     assert len(list(cluster.topic("letters").read())) == 2
 
 
+def test_one_bad_cell_does_not_reject_the_others_of_its_column(cluster):
+    topic = declare(cluster, Decimal)
+    Path("in.csv").write_text("id;x\n1;9,50\n2;ask\n3;1.200,00\n")
+    copy(cluster, SOURCES["csv"](), errors_tolerance="all")
+    assert current(topic) == {1: Decimal("9.50"), 3: 1200}
+    assert pitfalls.take() == []
+
+
 def test_error_names_the_topic_field_and_value(cluster):
     topic = declare(cluster, Size)
     save((1, "huge"))
