@@ -227,7 +227,7 @@ class PostgresSource(Source):
         return self._excluded.removed_from(record, (dict(record.headers)[TABLE] or b"").decode())
 
     def _check_excluded(self, catalog: Catalog) -> None:
-        relations = [table.relation for table in catalog.referenced_first()]
+        relations = [table.relation for table in catalog.tables()]
         self._excluded.check_found((relation.name, relation.columns) for relation in relations)
         for relation in relations:
             self._excluded.check_needed((relation.columns[index] for index in relation.keys), relation.name)

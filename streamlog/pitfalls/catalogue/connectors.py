@@ -82,8 +82,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "query-reads-history",
-        "A query reads the earlier versions of a table's rows. The topic has no description, or the query cannot "
-        "use its current rows.",
+        "A query reads the earlier versions of a table's rows. The topic has no description, the query names "
+        "`rowtime`, or it cannot use the current rows.",
         "Declare the source table with `CREATE TABLE name (id BIGINT PRIMARY KEY, ...) WITH (kafka_topic='topic')`. "
         "For the history, write `FROM TOPIC 'topic'`.",
     ),
