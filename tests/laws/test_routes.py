@@ -16,7 +16,19 @@ from tests.laws.cells import cells
 from tests.laws.classes import CLASSES, PYDANTIC_FIELDS, UNIONS, dataclass, dataclass_of, pydantic_model
 from tests.laws.queries import FORMS, QUESTIONS, SELECTIONS, in_sql, literal
 from tests.laws.routes import KEYED_ROUTES, READERS, ROUTES, TABLE_READERS, TABLE_ROUTES
-from tests.laws.samples import DECIMALS, FIELDS, JSON_KEYS, KEYS, LINES, ORDERED, PARTITIONS, Line, only
+from tests.laws.samples import (
+    AWARE,
+    DECIMALS,
+    FIELDS,
+    JSON_KEYS,
+    KEYS,
+    LINES,
+    ORDERED,
+    PARTITIONS,
+    UTC,
+    Line,
+    only,
+)
 from tests.laws.scenes import exists, in_order, pairs_of, values_of
 
 # JSON has no type for these, so a route that loses the declaration gets strings.
@@ -218,7 +230,9 @@ def check_answer(scene, form, question, is_persistent, field, kind=dataclass):
     assert list(map(typed, sorted(scene.sql(query)))) == list(map(typed, expected))
 
 
-def is_defined(question, field, **_):
+def is_defined(form, question, is_persistent, field, **_):
+    if (form, question, is_persistent) == ("aggregated", "join_on", "persistent"):
+        return False  # A query's table is joined only on its key.
     return question != "arithmetic" or field in ("int", "float", "decimal")
 
 
@@ -263,6 +277,54 @@ def test_field_that_sql_reads_as_text_is_ordered_rightly_or_warns(
     rows = scene.cluster.sql("SELECT n FROM answer" if is_persistent else query)
     lowest = [row.n for row in rows]
     assert [*rows.warnings, *warned.take()] or lowest == [0]
+
+
+@cells(
+    expression={
+        "coalesce": "COALESCE(detail, 1)",
+        "case": "CASE WHEN n > 0 THEN detail ELSE 1 END",
+        "greatest": "GREATEST(detail, 1)",
+    },
+    is_persistent=MODES,
+)
+def test_integer_alongside_a_decimal_is_divided_as_one(scene, expression, is_persistent):
+    scene.fill(dataclass(Decimal | None), [None, *DECIMALS[:2]])
+    query = f"SELECT {expression} / 4 AS a FROM items"
+    if is_persistent:
+        scene.sql(f"CREATE STREAM answer AS {query}")
+    rows = scene.sql("SELECT a FROM answer" if is_persistent else query)
+    assert sorted(rows) == [(value / 4,) for value in (Decimal(1), *DECIMALS[:2])]
+
+
+@cells(
+    spellings={
+        "scales": list(map(Decimal, ["9.5", "9.50", "9.50"])),
+        "zones": [AWARE[0], *[AWARE[0].astimezone(UTC)] * 2],
+    },
+    query={
+        "group": ("SELECT detail, COUNT(*) AS a FROM items GROUP BY detail", 3),
+        "distinct": ("SELECT shop, COUNT(DISTINCT detail) AS a FROM items GROUP BY shop", 1),
+        "join": (
+            "SELECT i.n, COUNT(*) AS a FROM (SELECT * FROM items WHERE n = 0) i "
+            "JOIN (SELECT * FROM items WHERE n > 0) j ON i.detail = j.detail GROUP BY i.n",
+            2,
+        ),
+    },
+)
+def test_equal_values_are_one_key_or_warn(scene, warned, spellings, query):
+    select, count = query
+    scene.fill(dataclass(type(spellings[0])), spellings)
+    assert scene.sql(f"SELECT a FROM ({select})") == [(count,)]
+    scene.sql(f"CREATE TABLE answer AS {select}")
+    assert scene.sql("SELECT a FROM answer") == [(count,)] or "keys-with-mixed" in "".join(warned.take())
+
+
+@cells(field=ORDERED)
+def test_topic_that_a_stream_creates_keeps_the_types(scene, field):
+    scene.fill(dataclass(field.type), field.values)
+    scene.run_app(lambda app: app.stream(scene.source).filter(col.n >= 0).to("created"))
+    [extremes] = scene.sql("SELECT MIN(detail), MAX(detail) FROM created")
+    assert typed(extremes) == typed(map(in_sql, field.values[::2]))
 
 
 @cells(form=FORMS, field=FRAGILE)

@@ -87,7 +87,7 @@ def test_fitting_value_is_stored(scene, writer, field):
     assert values_of(stored(scene)) == items
 
 
-@cells(writer=WITH_CLASS, key=KEYS, where=exists)
+@cells(writer=WITH_CLASS, key=KEYS | {"int64": FIELDS["int"]._replace(type="int64")}, where=exists)
 def test_fitting_key_is_stored(scene, writer, key):
     model = dataclass(int)
     pairs = [(value, model.item(n, n)) for n, value in enumerate(key.values)]

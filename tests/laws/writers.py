@@ -82,6 +82,12 @@ def process(scene, pairs, **policy):
     )
 
 
+def process_records(scene, pairs, **policy):
+    records = [Record(scene.target, key=key, value=value) for key, value in pairs]
+    numbered(scene, pairs)
+    scene.cluster.process(scene.group(), lambda record: records[record.value], stop_at_end=True, **policy)
+
+
 def process_at_least_once(scene, pairs, **policy):
     process(scene, pairs, exactly_once=False, **policy)
 
@@ -272,7 +278,7 @@ def import_poll(scene, pairs, **policy):
 
 
 PIPELINES = by_name(
-    *(process, process_at_least_once, aio_process, source_function),
+    *(process, process_records, process_at_least_once, aio_process, source_function),
     *(stream, stream_split, stream_process, stream_table, aio_stream),
 )
 WITH_CLASS = PIPELINES | by_name(

@@ -206,15 +206,6 @@ def test_dataclass_that_joins_a_union_keeps_its_records(cluster):
     assert rows(cluster, "SELECT type, total FROM t") == [("Order", 2), ("Refund", 1)]
 
 
-def test_filtered_copy_of_a_topic_keeps_its_types(cluster):
-    orders, app = cluster.declare_topic("orders", key=str, value=Order), Streams(cluster, "app")
-    for total in ("100.00", "9.50"):
-        orders.write(Order(1, Decimal(total)), "a")
-    app.stream(orders).filter(col.customer == 1).to("copy")
-    app.run(stop_at_end=True)
-    assert rows(cluster, "SELECT MAX(total), COUNT(*) FROM copy") == [(100, 2)]
-
-
 def test_stream_that_joins_an_imported_table_gets_advice_that_works(cluster, change):
     orders = cluster.declare_topic("orders", value=Order)
     create = "CREATE STREAM fees AS SELECT fee FROM orders JOIN loans ON customer = id"

@@ -111,7 +111,8 @@ def for_classes(records, rng):
 
 
 def instance(row, rng):
-    x = None if row["x"] is None else Decimal(str(row["x"]))
+    # All decimals have one scale, because a persistent query warns that 1 and 1.0 are different keys.
+    x = None if row["x"] is None else Decimal(f"{row['x']:.2f}")
     return Row(UUID(row["id"]), row["tag"] and Tag(row["tag"]), row["n"], x, zoned(row["t"], rng))
 
 

@@ -103,17 +103,6 @@ def test_store_keeps_its_keys_when_the_join_is_removed(cluster):
     assert dict(app.store("n")) == dict.fromkeys(keys.values(), 2)
 
 
-def test_union_of_dataclasses_keeps_its_classes_through_steps(cluster):
-    opened, closed = make_dataclass("Opened", [("id", int)]), make_dataclass("Closed", [("id", int)])
-    events = cluster.declare_topic("events", key=UUID, value=opened | closed)
-    out = cluster.declare_topic("out", key="int64", value=opened | closed)
-    events.write(opened(7), UUID(int=1))
-    app = Streams(cluster, "app")
-    app.stream(events).map(lambda event: closed(event.id)).rekey(col.id).to(out)
-    app.run(stop_at_end=True)
-    assert [(record.key, record.value) for record in out.read()] == [(7, closed(7))]
-
-
 @pytest.mark.parametrize(
     ("windows", "span"),
     [
