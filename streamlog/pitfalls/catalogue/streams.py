@@ -94,6 +94,13 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Multiply them by 1000, as in `timestamp=col.time * 1000`, or in SQL in a stream of their own.",
     ),
     Pitfall(
+        "naive-event-time",
+        "Event times without a zone are read as UTC, so local times can fall into the wrong day of windows that "
+        "have a time zone.",
+        "Give them their zone, even if it is UTC, as in `timestamp=lambda event: "
+        "event.time.replace(tzinfo=ZoneInfo(ZONE))`. Parse strings with `datetime.fromisoformat` first.",
+    ),
+    Pitfall(
         "results-wait-for-grace",
         "Final results or unmatched records appear only after a grace period that is longer than the input so far.",
         "Set a shorter one with `grace=`, or in SQL, whose default is one day, with `GRACE PERIOD`.",

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from datetime import datetime, timedelta
+from contextlib import suppress
+from datetime import date, datetime, timedelta
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -14,6 +15,7 @@ from streamlog.streams.rows.async_calls import resolved
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.typedefs import Value
 from streamlog.values.times import EPOCH, epoch_ms, timestamp_of
+from streamlog.values.zones import zone_of
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -43,6 +45,9 @@ class EventTimes(NamedTuple):
 class TimeRule:
     """The `timestamp=` and `max_ahead=` options of a source."""
 
+    window_zone: str | None = None
+    """The time zone of the calendar windows that use these times, unless it is UTC."""
+
     def __init__(self, format: Format, column: ColumnFunction | None, max_ahead_ms: int | None) -> None:
         self._format = format if column is None or not column.fields else format.only(column.fields)
         self._column, self.max_ahead_ms = column, max_ahead_ms
@@ -58,6 +63,8 @@ class TimeRule:
         times: list[Any] = list(columns.timestamps or ())
         if self._column is not None:
             times = self._select(self._column, columns.values or [], errors)
+            if self.window_zone is not None:
+                check_zone(columns.topic, times[:1] + times[-1:], self.window_zone)
         self.check_all(times, errors, wall_ms)
         if self._column is not None:
             check_unit(f"topic {columns.topic!r}", times)
@@ -123,6 +130,26 @@ def check_unit(subject: str, times: Sequence[int | None]) -> None:
             f"so windows are 1,000 times too long. In seconds, it is {EPOCH + timedelta(seconds=first):%Y-%m-%d}"
         )
         pitfalls.warn("event-time-in-seconds", subject, message, count=0)
+
+
+def as_local(value: object, zone: str) -> datetime | None:
+    """Read a date or time that has no zone in `zone`. Return None for other values, or if that is the same as UTC."""
+    with suppress(ValueError):
+        time = timestamp_of(str(value)) if isinstance(value, (str, date)) else None
+        if time is not None and time.tzinfo is None:
+            local = time.replace(tzinfo=zone_of(zone))
+            return local if local.utcoffset() else None
+    return None
+
+
+def check_zone(topic: str, times: Sequence[object], zone: str, remedy: str | None = None) -> None:
+    """Warn if a sample of the event times for windows in a time zone has one without a zone."""
+    for local in filter(None, [as_local(time, zone) for time in times]):
+        message = (
+            f"the event time {local.replace(tzinfo=None)} has no zone and is read as UTC, but its windows are in "
+            f"{zone}. As a local time, it is {local.isoformat()}"
+        )
+        pitfalls.warn("naive-event-time", f"topic {topic!r}", message, count=0, remedy=remedy)
 
 
 def _identity_of(function: Any) -> object:

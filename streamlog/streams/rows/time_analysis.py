@@ -115,6 +115,7 @@ class Timing:
         self.followed: set[str] = set()
         self.outputs: dict[str, Lineage] = {}
         self._place_watermarks(nodes)
+        self._note_window_zones(nodes)
         self.watched = self.awaited | self.watermarked.intersection(self.moves)
         """The repartition topics whose readers follow the progress of the writers."""
         self.merged = {plan for plan in plans if self._is_merged(plan)}
@@ -132,12 +133,13 @@ class Timing:
         for topic, (lineage, _) in self.senders.items():
             if not extracted.isdisjoint(lineage.topics):
                 extracted.add(topic)
+        untimed = self.readers.keys() - extracted - (self.moves.keys() - self.awaited)
         self.replayed = {
             table: stream
             for node in nodes
             if node.meets and node.is_by_row
             for stream in self.lineages[node].topics & extracted
-            for table in self.lineages[node.parents[1]].topics - self.rules.keys() - self.moves.keys()
+            for table in self.lineages[node.parents[1]].topics & untimed
         }
         """For each table without an event time of its own, a stream with one that looks rows up in it."""
         self.ranks = {
@@ -204,6 +206,16 @@ class Timing:
                 is_retimed=lineage.is_retimed or node.kind in (PROCESS, EVERY, CLOCK),
                 is_foreign=lineage.is_foreign or node.kind in (EVERY, CLOCK),
             )
+
+    def _note_window_zones(self, nodes: Sequence[Node]) -> None:
+        """Give each rule the time zone of the windows that use its times, so that it can check them."""
+        for node in nodes:
+            windows = None if node.store is None else node.store.windows
+            if windows is not None and windows.calendar is not None and windows.calendar.zone != "UTC":
+                for source in reached([node], lambda step: step.time_parents):
+                    if isinstance(source, SourceNode) and (rule := source.time_rule) is not None:
+                        shared = self.rules.get(source.topic or "", rule)
+                        (shared if shared == rule else rule).window_zone = windows.calendar.zone
 
     def _place_watermarks(self, nodes: Sequence[Node]) -> None:
         """Determine `watermarked`, `followed`, `holding` and `outputs`, from the last step to the first."""

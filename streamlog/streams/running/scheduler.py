@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog.record import TopicPartition
+from streamlog.streams.rows.topology import reached
 from streamlog.streams.running.topics import all_partitions
 from streamlog.streams.running.writers import Writers, high_watermarks
 from streamlog.streams.tasks.input_delay import InputDelay
@@ -57,6 +58,7 @@ class Scheduler:
         self._needs_states = bool(timing.watched or timing.skipping)
         self._batch_records = program.options.commit_records
         self._delay = InputDelay(program.options.input_delay_ms) if program.options.input_delay_ms else None
+        self._delay_ms = program.options.input_delay_ms
         self._tracked: set[TopicPartition] = set()
         self._generation = -1
         """The reader's generation when `_tracked` was determined. Adding partitions causes a rebalance."""
@@ -284,7 +286,7 @@ class Scheduler:
             for tp, buffer in self._reader.buffers.items()
             if tp.topic in plan.sources and tp.partition not in paused
         }
-        if (loading := self._take_reference_rows(buffers, unread, limit, wall_ms)) is not None:
+        if (loading := self._take_reference_rows(buffers, unread, bounds, limit, wall_ms)) is not None:
             return loading
         times = {tp: buffer.times(limit) for tp, buffer in buffers.items()}
         frontiers: list[Frontier] = [(table_ms, -1)] if table_ms < UNLIMITED else []
@@ -306,14 +308,16 @@ class Scheduler:
         self,
         buffers: Mapping[TopicPartition, PartitionBuffer],
         unread: set[TopicPartition],
+        bounds: Mapping[TopicPartition, int],
         limit: int,
         wall_ms: int,
     ) -> dict[TopicPartition, TakenRecords] | None:
         """Take the rows of tables that were loaded for a replay of old events, or return None if there are none.
 
         By event time, such rows would follow all events and match none. They are ordered by the time at which
-        the events were written instead.
+        the events were written instead. The result is empty while such rows have yet to be read or repartitioned.
         """
+        is_waiting = False
         for tp, table in buffers.items():
             stream = buffers.get(TopicPartition(self._timing.replayed.get(tp.topic, ""), tp.partition))
             if stream is None or stream.columns is None or not stream.columns.timestamps:
@@ -330,16 +334,32 @@ class Scheduler:
                 ):
                     continue
                 written_ms = imported_ms
-            if count := bisect_right(table.times(limit), written_ms):
+            complete_ms = bounds.get(tp, UNLIMITED)
+            if count := bisect_right(table.times(limit), min(written_ms, complete_ms)):
                 return {tp: table.take(range(count))}
             if not len(table) and tp in unread:
                 return {}
-        return None
+            # A busy table always has rows that `input_delay` holds back, so the events do not wait for those.
+            is_waiting |= complete_ms <= min(written_ms, wall_ms - self._delay_ms)
+        return {} if is_waiting else None
+
+    def _is_loading_table(self, plan: Subtopology) -> bool:
+        """Return whether a task of any process may be waiting for reference rows that come from a plan."""
+        timing, states = self._timing, self._states
+        written = reached(plan.sends.values(), lambda topic: timing.readers[topic].sends.values())
+        return any(
+            not 0 <= rows.progress.time_ms <= events.progress.bound_ms
+            for tp, rows in states.items()
+            if tp.topic in written
+            and (events := states.get(TopicPartition(timing.replayed.get(tp.topic, ""), tp.partition)))
+            and events.lag
+        )
 
     def _paused_tasks(self, plan: Subtopology) -> set[int]:
         """Return the tasks that must wait, because readers hold their records in memory until others catch up.
 
-        A task that a reader is waiting for is never paused, because it is not ahead of that reader.
+        A task that a reader is waiting for is never paused, because it is not ahead of that reader. Reference rows
+        are ahead of the events that wait for them, so they are exempt.
         """
         slowest_ms = UNLIMITED
         # Each process may be one batch ahead, so that they can work in parallel.
@@ -347,7 +367,7 @@ class Scheduler:
         backlog_max = (max(1, processes) + 1) * self._batch_records
         for topic in self._timing.awaited.intersection(plan.sends.values()):
             lagging = [state for tp, state in self._states.items() if tp.topic == topic and state.lag]
-            if sum(state.lag for state in lagging) > backlog_max:
+            if sum(state.lag for state in lagging) > backlog_max and not self._is_loading_table(plan):
                 slowest_ms = min(slowest_ms, *(state.progress.bound_ms for state in lagging))
         next_ms: dict[int, int] = {}
         for tp, state in self._states.items():

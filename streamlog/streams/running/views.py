@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABCMeta
 from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
-from datetime import datetime
+from datetime import date, datetime
 from functools import cached_property
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
@@ -235,8 +235,8 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
 
         Args:
             key: The key, either as a value or as its stored bytes.
-            since: The earliest start time, inclusive, as milliseconds since the epoch, an ISO 8601 string or
-                a `datetime`. None or `...` means no limit. A time without a zone is in that of the windows.
+            since: The earliest start time, inclusive, as milliseconds since the epoch, an ISO 8601 string, a
+                `date` or a `datetime`. None or `...` means no limit. A time without a zone is in that of the windows.
             until: The latest start time, exclusive, in the same forms.
 
         Returns:
@@ -368,6 +368,8 @@ def _last_evicted_ms(store: Store, windows: Windows) -> int:
 def _limit_ms(given: object, windows: Windows) -> int:
     """Convert a limit of a range of windows to milliseconds since the epoch."""
     time = timestamp_of(given) if isinstance(given, str) else given
+    if isinstance(time, date) and not isinstance(time, datetime):
+        time = datetime(time.year, time.month, time.day)
     if windows.calendar is not None and isinstance(time, datetime) and time.tzinfo is None:
         time = to_utc(time, windows.calendar.zone)
     return to_ms(time)

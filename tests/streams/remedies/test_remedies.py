@@ -8,7 +8,16 @@ import pytest
 from streamlog import pitfalls
 from streamlog.streams.deployment.findings import Kind
 from tests.sql.persistent.workers.chained_queries import driven, stopped  # noqa: F401 (fixtures)
-from tests.streams.remedies import applications, chains, findings, operations, queries, registered, values  # noqa: F401 (they register the scenarios)
+from tests.streams.remedies import (  # noqa: F401 (they register the scenarios)
+    applications,
+    chains,
+    findings,
+    local_times,
+    operations,
+    queries,
+    registered,
+    values,
+)
 from tests.streams.remedies.inventory import remedies
 from tests.streams.remedies.shop import SCENARIOS, Shop
 
