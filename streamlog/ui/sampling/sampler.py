@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 FIRST_SAMPLE_MS: Final = 5_000
 CHEAP_MS: Final = 8
 FRESH_MS: Final = 60
+OVERDUE_MS: Final = 3_000
 STOP_MS: Final = 3_000
 
 
@@ -62,6 +63,12 @@ class Sampler:
         probes = [*self._sources, self.contents]
         cheap = [probe for probe in probes if max(probe.cost_ms, probe.running_ms) < CHEAP_MS]
         self.refresh(*cheap, timeout_ms=FRESH_MS)
+
+    def outdated(self) -> dict[str, int]:
+        """Return the age, in milliseconds, of each sample that the CPU budget or a slow cluster has left overdue."""
+        now_ms = self._clock.wall_ms()
+        ages = {probe: now_ms - (probe.sampled_ms or now_ms) for probe in self.probes}
+        return {probe.name: age for probe, age in ages.items() if age > probe.interval_ms_min + OVERDUE_MS}
 
     def stop(self) -> None:
         for probe in self.probes:

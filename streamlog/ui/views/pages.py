@@ -209,6 +209,8 @@ def download(content: bytes | Iterable[bytes], file_name: str) -> Response:
 def render(template: str, data: Mapping[str, Any], /, *, is_live: bool = True, **drawing: Any) -> Response:
     """Respond with a page, or with its `data` if the path ends with `.json`. `drawing` is for the page only."""
     site = current_site()
+    if g.get("is_sampled") and (ages := site.sampler.outdated()):
+        data = {**data, "sample_ages_ms": ages}
     if is_json():
         return json_response({**data, "form_token": form_token()})
     done = request.args.get("done")
@@ -217,6 +219,7 @@ def render(template: str, data: Mapping[str, Any], /, *, is_live: bool = True, *
         "notice": next((notice.text for notice in site.notices.copy() if notice.id == done), None),
         "is_live": is_live,
         "poll_url": None,
+        "sample_ages_ms": {},
         "now_ms": site.runtime.clock.wall_ms(),
         "periods": PERIODS,
     }
@@ -229,6 +232,7 @@ def page(blueprint: Blueprint, rule: str, *, is_sampled: bool = True) -> Callabl
     def register(view: View) -> View:
         @wraps(view)
         def respond(**arguments: Any) -> Any:
+            g.is_sampled = is_sampled
             if is_sampled and not is_poll():
                 current_site().sampler.freshen()
             return view(**arguments)

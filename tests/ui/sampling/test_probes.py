@@ -127,3 +127,15 @@ def test_failed_sample_is_unknown_with_its_reason(cluster: streamlog.Cluster) ->
     cluster.close()
     tick(clock, probe)
     assert "closed" in probe.problem and probe.result.offline is None and probe.history.rate("in") is None
+
+
+def test_page_shows_the_age_of_an_overdue_sample(client) -> None:
+    sampler = client.site.sampler
+    client.sample()
+    sampler.stop()
+    for probe in sampler.probes:
+        probe.sampled_ms += HOUR_MS  # however slow this test is
+    assert "not current" not in client.page("/topics")
+    sampler.partitions.sampled_ms -= 3 * HOUR_MS
+    assert "Last read: partitions 2" in client.page("/topics")
+    assert client.json("/topics")["sample_ages_ms"].keys() == {"partitions"}
