@@ -25,7 +25,7 @@ EncodedEvent = tuple[bytes | None, Headers, int]
 
 
 class _Column(Generic[T]):
-    """The values or the headers of a batch, which stores them only once if they are all equal."""
+    """The keys, values or headers of a batch, which stores them only once if they are all equal."""
 
     def __init__(self, equal_max: float = math.inf) -> None:
         self._equal_max = equal_max
@@ -48,7 +48,7 @@ class EventBatch:
         self.ends: dict[bytes, int] = {}
         """The position after the last event of each key."""
         self._backend, self._topic, self._allowed_bytes = backend, topic, UNCHECKED_BYTES
-        self._keys: list[bytes] = []
+        self._keys: _Column[bytes] = _Column()
         self._timestamps: list[int] = []
         self._values: _Column[bytes | None] = _Column(CONSTANT_RECORDS_MAX)
         self._headers: _Column[Headers] = _Column()
@@ -56,11 +56,11 @@ class EventBatch:
     def extend(self, key: bytes, number: int, events: Iterable[EncodedEvent]) -> None:
         """Add the events of a key in partition `number`. Raises RecordTooLargeError."""
         for value, headers, timestamp in events:
-            self._keys.append(key)
             self._timestamps.append(timestamp)
-            self.ends[key] = len(self._keys)
+            self.ends[key] = len(self._timestamps)
             header_bytes = sum(len(name) + len(data or b"") for name, data in headers) if headers else 0
             size_bytes = self._values.add(value, len(value or b"")) + self._headers.add(headers, header_bytes)
+            size_bytes += self._keys.add(key, len(key))
             if size_bytes > self._allowed_bytes:
                 self._allowed_bytes = self._backend.topic_config(self._topic).max_message_bytes
                 if size_bytes > self._allowed_bytes:
@@ -68,7 +68,9 @@ class EventBatch:
 
     def seal(self) -> Batch:
         headers = self._headers.items if any(self._headers.items) else None
-        return seal_columnar(self._keys, self._values.items, headers=headers, timestamps=self._timestamps)
+        return seal_columnar(
+            self._keys.items, self._values.items, headers=headers, timestamps=self._timestamps
+        )
 
 
 def too_large_error(

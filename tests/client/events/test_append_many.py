@@ -104,3 +104,13 @@ def test_oversized_append_is_rejected_before_it_is_all_read(cluster, event):
 
 def test_equal_events_count_once_toward_the_size_limit(cluster):
     assert ledger(cluster).append("a", ["x" * 10_000] * 250) == 250
+
+
+def test_keys_count_towards_the_size_before_all_events_are_encoded(cluster):
+    events, long_key = iter(range(1_000)), "k" * 100_000
+    with pytest.raises(RecordTooLargeError):
+        ledger(cluster).append_many({"a": [0], long_key: events})
+    assert len(list(events)) > 900
+    assert ledger(cluster).append_many({long_key: range(1_000)}) == {
+        long_key: 1_000
+    }  # one key is stored once
