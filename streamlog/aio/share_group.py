@@ -17,6 +17,7 @@ from streamlog.client.groups.consumer_group import stoppable
 from streamlog.client.groups.error_policy import BACKOFF
 from streamlog.client.handles import (
     Handle,
+    name_of,
 )
 from streamlog.client.queues.share_consumer import WAIT_MS, share_engine_of
 from streamlog.client.queues.share_group import (
@@ -31,6 +32,7 @@ from streamlog.client.queues.worker import LockKeeper, QueueWorker
 from streamlog.client.record_serdes import needs_record
 from streamlog.client.scheduling.schedule import PAGE_JOBS
 from streamlog.client.signatures import typed_as
+from streamlog.client.transactions.queue import warn_if_in_transaction
 from streamlog.record import K_co, V_co, V_contra
 from streamlog.runtime.signals import task_ended_by_sigterm
 
@@ -117,6 +119,7 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
 
         If the call is cancelled, the job may still be stored.
         """
+        warn_if_in_transaction("schedule()", name_of(topic))
         return await self._call(
             lambda group: group.schedule(
                 topic,

@@ -4,7 +4,7 @@
     2. alone in the directory      copy each store key by key, and swap the copies in (`storage.replacement`)
 
 The journal is not copied. Neither are the checkpoints and disk stores of streams applications, which are rebuilt
-from their changelogs.
+from their changelogs, or the indexes of scheduled jobs, which may still have cancelled ones.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from streamlog.client.cluster.internals import backend_of
 from streamlog.client.state_store import BLOCK_ENTRIES, StateStore
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.purging import purge
+from streamlog.core.cluster.cluster_image import SCHEDULE_PREFIX
 from streamlog.errors import CorruptStoreError, NotAStreamlogDirectoryError, StorageError
 from streamlog.maintenance.exclusive import exclusively
 from streamlog.maintenance.repair import DISCARDED_PREFIX
@@ -118,7 +119,7 @@ def _copy_store(source: str, target: str) -> None:
 def _copy_state_stores(source: str, target: str) -> None:
     """Copy the state stores that programs have created with `Cluster.state_store`."""
     for folder in sorted(os.listdir(source)) if os.path.isdir(source) else ():
-        if not has_data(os.path.join(source, folder)):
+        if unquote(folder).startswith(SCHEDULE_PREFIX) or not has_data(os.path.join(source, folder)):
             continue
         with _state_store(source, folder) as store:
             if has_checkpoints(store) or is_disk_store(unquote(folder), store):

@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 
 import streamlog
+from streamlog import pitfalls
+from streamlog.client.queues.operations import purge_waiting, retry_failed
 from streamlog.errors import StreamlogError
 from tests.docs.snippets import ROOT, sections
 
@@ -20,15 +22,15 @@ DAY_MS = 86_400_000
 
 @pytest.fixture
 def erase_bob(tmp_path, monkeypatch):
-    """Return a function that runs the guide's program and then a vacuum."""
+    """Return a function that runs one of the guide's programs and then a vacuum."""
     [section] = sections(PAGE, (ROOT / PAGE).read_text())
-    [program] = [block.text for block in section.blocks if block.text.startswith("# copy_others.py")]
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(sys, "argv", ["copy_others.py", "orders", "kept", "bob"])
-    Path("copy_others.py").write_text(program)
 
-    def run() -> None:
-        runpy.run_path("copy_others.py")
+    def run(name: str = "copy_others.py", arguments: tuple[str, ...] = ("orders", "kept")) -> None:
+        [program] = [block.text for block in section.blocks if block.text.startswith(f"# {name}")]
+        monkeypatch.setattr(sys, "argv", [name, *arguments, "bob"])
+        Path(name).write_text(program)
+        runpy.run_path(name)
         streamlog.vacuum("streamlog-data")
 
     return run
@@ -86,3 +88,88 @@ def test_old_topic_remains_if_a_record_cannot_be_copied(erase_bob) -> None:
         erase_bob()
     with streamlog.open("streamlog-data") as cluster:
         assert len(contents(cluster, "orders")) == 2
+
+
+def mailers(cluster):
+    emails = cluster.declare_topic("emails", key=str, value=str, partitions=2)
+    return emails, cluster.share_group("mailers", [emails], dead_letters="emails.dead")
+
+
+def fail(job):
+    raise ValueError(job.value)
+
+
+def add_jobs_in_every_state(cluster) -> None:
+    emails, jobs = mailers(cluster)
+
+    def add(state, **when):
+        for user, value in [("alice", state), ("bob", f"{state} Elm Street")]:
+            if when:
+                jobs.schedule(emails, value, user, id=f"{state}-{user}", **when)
+            else:
+                emails.write(value, key=user)
+
+    add("later", delay="30d")
+    add("periodic", every="40d")
+    add("cancelled", delay="30d")
+    add("retried")
+    jobs.run(fail, retries=0, stop_at_end=True)
+    retry_failed(cluster, "mailers")
+    add("finished")
+    add("enqueued", delay=0)
+    jobs.run(id, stop_at_end=True)
+    add("failed")
+    jobs.run(fail, retries=0, stop_at_end=True)
+    add("released")
+    add("running")
+    with jobs.consumer(acknowledgement_mode="explicit") as consumer:
+        for job in consumer.poll(30):
+            if job.value.startswith("released"):
+                consumer.acknowledge(job, "release")
+    add("waiting")
+    add("overdue", delay=0)
+    assert jobs.cancel("cancelled-alice") and jobs.cancel("cancelled-bob")
+
+
+def test_queue_loses_only_the_jobs_of_the_user(erase_bob) -> None:
+    with streamlog.open("streamlog-data") as cluster:
+        add_jobs_in_every_state(cluster)
+    pitfalls.take()
+    erase_bob("erase_jobs.py", ("mailers",))
+    assert not [path for path in Path().rglob("*") if path.is_file() and b"Elm Street" in path.read_bytes()]
+    with streamlog.open("streamlog-data") as cluster:
+        (emails, jobs), ran = mailers(cluster), []
+        cluster.share_group("archive", [emails]).run(id, stop_at_end=True)
+        cluster.consumer_group("audit", [emails]).run(id, stop_at_end=True)
+        assert retry_failed(cluster, "mailers") == (1, 0)
+        jobs.run(lambda job: ran.append(job.value), stop_at_end=True)
+        assert sorted(ran) == ["failed", "overdue", "released", "running", "waiting"]
+        assert [job.value for job in jobs.scheduled()] == ["later", "periodic"]
+    assert pitfalls.take() == []
+
+
+def test_vacuum_removes_job_that_was_cancelled_without_a_worker(tmp_path) -> None:
+    with streamlog.open(tmp_path) as cluster:
+        emails, jobs = mailers(cluster)
+        job_id = jobs.schedule(emails, "Elm Street", delay="30d")
+        jobs.run(id, stop_at_end=True)
+        assert jobs.cancel(job_id)
+    streamlog.vacuum(tmp_path)
+    assert not [path for path in tmp_path.rglob("*") if path.is_file() and b"Elm Street" in path.read_bytes()]
+
+
+def test_reset_of_a_queue_warns_and_its_remedies_work() -> None:
+    with streamlog.open(":memory:") as cluster:
+        mailers(cluster)
+        kept = cluster.declare_topic("kept", value=str, partitions=2)
+        kept.write("finished")
+        pitfalls.take()
+        cluster.consumer_group("billing").reset_offsets("latest", topics=[kept])
+        assert pitfalls.take() == []
+        cluster.consumer_group("mailers").reset_offsets("latest", topics=[kept])
+        [warning] = pitfalls.take()
+        assert warning.endswith("[reset-misses-queue]")
+        jobs = cluster.share_group("mailers", [kept])
+        purge_waiting(cluster, "mailers")
+        assert jobs.run(id, stop_at_end=True).records == 0
+        assert cluster.share_group("mailers-2", [kept]).run(id, stop_at_end=True).records == 1

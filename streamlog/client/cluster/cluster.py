@@ -536,6 +536,7 @@ class Cluster(
         """
         from streamlog.client.cluster.letters import open_outputs
         from streamlog.client.cluster.offset_history import OffsetHistory
+        from streamlog.client.cluster.queue_reports import warn_of_queue_reset
         from streamlog.client.groups.consumer_group import ConsumerGroup
 
         self._check_open()
@@ -559,6 +560,7 @@ class Cluster(
             partial(open_outputs, self),
             lambda: OffsetHistory(self, group_id).forget(),
             lambda: self._consumers.runs,
+            partial(warn_of_queue_reset, self),
         )
 
     @typed_as(signatures.process)

@@ -1,6 +1,7 @@
 """The compacted topic in which applications, queries, connectors and handlers describe what they read and write.
 
-The descriptions only serve `Cluster.flow`. A component runs even if it cannot write its description, for
+The descriptions serve `Cluster.flow` and the warnings of `resend`.
+A component runs even if it cannot write its description, for
 example because its user may not create the topic. `descriptions`, `offset_history` and `sink_positions` keep their
 records in the same topic.
 """
@@ -15,7 +16,7 @@ import msgspec
 
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.cluster.internals import backend_of
-from streamlog.core.cluster.cluster_image import FLOW_TOPIC
+from streamlog.core.cluster.cluster_image import FLOW_TOPIC, SHARE_STATE_TOPIC
 from streamlog.errors import StreamlogError
 from streamlog.errors.redacting import without_passwords
 from streamlog.runtime import INFO, Logger
@@ -84,6 +85,18 @@ def publish(cluster: Cluster, component: Component, *, error: str | None = None)
     except (StreamlogError, UnicodeError) as failure:
         message = "cluster.flow() may not show the topics of %s %r: %s"
         Logger("streamlog.topics").log(INFO, message, component.kind, component.name, failure)
+
+
+def note_handler(cluster: Cluster, group_id: str) -> None:
+    """Record that a group runs a handler without outputs, unless the group is already described.
+
+    Nothing is written to a cluster that has neither descriptions nor queues.
+    """
+    component = Component(kind="group", name=group_id, group=group_id)
+    with suppress(StreamlogError):
+        topics = backend_of(cluster).topics
+        if (FLOW_TOPIC in topics or SHARE_STATE_TOPIC in topics) and component.key not in components(cluster):
+            publish(cluster, component)
 
 
 def components(cluster: Cluster) -> dict[str, Component]:

@@ -26,7 +26,7 @@ from streamlog.client.cluster.derived_topics import (
     DerivedTopics,
     readable_config,
 )
-from streamlog.client.cluster.flow_registry import Component, publish
+from streamlog.client.cluster.flow_registry import Component, note_handler, publish
 from streamlog.client.cluster.internals import backend_of, is_embedded, runtime_of
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.resent_copies import original_of
@@ -271,6 +271,9 @@ def open_outputs(
     cluster: Cluster, group_id: str, inputs: Iterable[str], to: str | None, dead_letters: str | None
 ) -> DeadLetters | None:
     """Record the outputs of a group's handler for `Cluster.flow`, and prepare its dead letters, if any."""
+    if to is None and dead_letters is None:
+        note_handler(cluster, group_id)
+        return None
     outputs = () if to is None else (to,)
     publish(
         cluster,

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.client.cluster.internals import backend_of, component_of, is_remote, runtime_of
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import AuthorizationError, StreamlogError, StreamlogTimeoutError
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from streamlog.runtime import Waiter
 
 T = TypeVar("T")
+NAMES_TIMEOUT_MS: Final = 5_000
 MBEAN: Final = "kafka.coordinator.group:type=Queue"
 METRICS_TIMEOUT_MS: Final = 2_000
 COUNTS: Final = ("waiting", "running", "delayed", "dead", "members")
@@ -58,6 +60,14 @@ def queue_names(cluster: Cluster, timeout_ms: int) -> list[str]:
     if isinstance(names, StreamlogError):
         raise names
     return names
+
+
+def warn_of_queue_reset(cluster: Cluster, group_id: str) -> None:
+    """Warn if a consumer group whose offsets are about to be reset has the name of a queue."""
+    with suppress(StreamlogError):  # an older Kafka cluster, or no permission
+        if group_id in queue_names(cluster, NAMES_TIMEOUT_MS):
+            message = "a job queue has this name too, and the reset does not change which jobs it runs"
+            pitfalls.warn("reset-misses-queue", f"consumer group {group_id!r}", message, count=0)
 
 
 def queue_reports(cluster: Cluster, names: Iterable[str], timeout_ms: int) -> list[QueueReport]:

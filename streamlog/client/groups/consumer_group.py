@@ -139,8 +139,10 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         open_outputs: Callable[[str, list[str], str | None, str | None], DeadLetters | None] | None = None,
         on_delete: Callable[[], bool] = lambda: False,
         cluster_runs: Callable[[], ActiveRuns] | None = None,
+        before_reset: Callable[[str], None] = lambda group_id: None,
     ) -> None:
         super().__init__(backend, group_id, cluster_runs)
+        self._before_reset = before_reset
         self._on_delete = on_delete
         self._open_outputs = open_outputs
         self._on_reset = on_reset
@@ -323,6 +325,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         self._backend.check_usable()
         if not dry_run:
             self._backend.check_may_write("resetting the offsets of a group")
+        self._before_reset(self.group_id)
         with self._backend.together():
             members = self.members()
             if members and not dry_run:
@@ -493,10 +496,10 @@ def prepare_outputs(group: ConsumerGroup, to: str | None, dead_letters: str | No
         ConfigError: The group would consume its own dead letters.
     """
     topics = group._topics
-    if group._open_outputs is None or topics is None or (to is None and dead_letters is None):
+    if group._open_outputs is None or topics is None:
         return None
     check_letters_unread(f"group {group.group_id!r}", topics, dead_letters)
-    return group._open_outputs(group.group_id, group._own_topics(), to, dead_letters)
+    return group._open_outputs(group.group_id, group._own_topics() if dead_letters else [], to, dead_letters)
 
 
 def check_letters_unread(

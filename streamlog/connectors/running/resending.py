@@ -22,7 +22,8 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics, readable_config
-from streamlog.client.cluster.internals import is_remote, runtime_of
+from streamlog.client.cluster.flow_registry import components
+from streamlog.client.cluster.internals import admin_of, is_remote, runtime_of
 from streamlog.client.cluster.letters import (
     ERROR_HEADER,
     ORIGINAL_DELETED,
@@ -41,6 +42,7 @@ from streamlog.client.groups.resent_copies import (
     record_for,
 )
 from streamlog.client.handles import Handle, name_of
+from streamlog.client.queues.share_group import DEFAULTS as QUEUE_DEFAULTS
 from streamlog.connectors.running.refusals import ROW_FIELDS
 from streamlog.connectors.running.replaced_rows import row_id
 from streamlog.errors import (
@@ -101,7 +103,7 @@ def resend(
     In a streams application, a copy reaches only the branch that failed.
 
     A copy names the group that failed. `ConsumerGroup.run`, `Cluster.process`, sinks, streams applications and
-    persistent queries of other groups skip it. Other consumers do not, so a warning is logged if other groups
+    persistent queries of other groups skip it. Other consumers do not, so a warning is logged if their groups
     read the topic. If the topic has a retention time, the copy is stored with the current time. In a compacted
     topic, a letter is skipped with a warning if its key has a later record, which the copy would replace.
     In any topic, so is a letter that a database or search sink rejected, if its row has a later record.
@@ -584,7 +586,8 @@ class _Destination:
         )
 
     def _warn_of_others(self, group_id: str | None) -> None:
-        readers = [*filter(self._is_read_by, self._cluster.groups), *self._reading_queues()]
+        groups, queues = list(filter(self._is_read_by, self._cluster.groups)), self._reading_queues()
+        readers = [*groups, *queues]
         if group_id is not None and readers.count(group_id) > 1:
             message = "a consumer group and a share group have this name, so both process the resent records"
             pitfalls.warn("resend-reaches-others", f"group {group_id!r}", message, count=0)
@@ -595,8 +598,7 @@ class _Destination:
             reason = "the topic is compacted" if self._is_compacted else "the letters name no group"
             effect = f"All of them receive the resent records, because {reason}"
         else:
-            if not is_remote(self._cluster):  # Kafka Connect's sinks have the same prefix, and skip no copy
-                others = [name for name in others if not name.startswith(SINK_PREFIX)]
+            others = [name for name in self._without_runners(groups, queues) if name != group_id]
             if not others:
                 return
             effect = (
@@ -605,6 +607,18 @@ class _Destination:
             )
         subject = f"topic {self._topic!r} is also read by {', '.join(map(repr, others))}"
         pitfalls.warn("resend-reaches-others", subject, effect, count=0)
+
+    def _without_runners(self, groups: list[str], queues: list[str]) -> list[str]:
+        """Return the groups and queues that are not known to skip the copies for other groups."""
+        if not is_remote(self._cluster):  # Kafka Connect's sinks have the same prefix, and skip no copy
+            groups = [name for name in groups if not name.startswith(SINK_PREFIX)]
+        with suppress(StreamlogError):
+            runners = {component.group for component in components(self._cluster).values()}
+            groups = [name for name in groups if name not in runners]
+            # `Cluster.share_group` sets these options, and a Kafka client does not.
+            options_of = admin_of(self._cluster).share_groups().options
+            queues = [name for name in queues if QUEUE_DEFAULTS.keys() - options_of(name).keys()]
+        return [*groups, *queues]
 
     def _reading_queues(self) -> list[str]:
         cluster = self._cluster

@@ -28,6 +28,12 @@ PITFALLS: tuple[Pitfall, ...] = (
         "job",
     ),
     Pitfall(
+        "reset-misses-queue",
+        "The offsets of a consumer group are reset, but the job queue with its name keeps its own progress.",
+        "To skip all waiting jobs, call `cluster.share_group(NAME, topics)` and then run `streamlog queues purge "
+        "NAME`. To run jobs again, use a queue with a new name. If you mean the consumer group, rename one of them.",
+    ),
+    Pitfall(
         "failed-jobs-compacted",
         "Compaction removes a job that has failed before it is retried or becomes a dead letter.",
         "Keep jobs in a topic that is not compacted, or give each job its own key.",

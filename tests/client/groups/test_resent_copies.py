@@ -180,6 +180,7 @@ def test_other_groups_skip_a_resent_copy(cluster, failing, way, caplog):
     run(way, cluster, counted.append, "revenue")
     run(failing, cluster, retried.append, "mail")
     assert (len(counted), len(retried)) == (4, 4)
+    assert "resend-reaches-others" not in caplog.text
     assert not any(cluster.consumer_group("connect-revenue").lag().values())
 
 
@@ -189,7 +190,8 @@ def test_warning_about_other_readers_leaves_out_sinks(cluster, has_group, caplog
     run("run", cluster, fail, "mail", dead_letters="dead")
     run("sink", cluster, id, "revenue")
     if has_group:
-        cluster.consumer_group("audit", ["orders"]).run(id, stop_at_end=True)
+        with cluster.consumer_group("audit", ["orders"]).consumer(stop_at_end=True) as consumer:
+            list(consumer)
     connectors.resend(cluster, "dead")
     named = [text.split(":")[0] for text in warnings(caplog) if "resend-reaches-others" in text]
     assert named == ["topic 'orders' is also read by 'audit'"] * has_group
