@@ -82,6 +82,16 @@ def sql_model(detail):
     return pydantic_model(detail, sqlmodel.SQLModel)
 
 
+def sql_model_table(detail):
+    """Build a table model. Unlike the other kinds, it validates nothing."""
+    import sqlmodel
+
+    namespace = {"__annotations__": dict(fields(detail)), "n": sqlmodel.Field(primary_key=True)}
+    return model_of(
+        type(sqlmodel.SQLModel)(f"Table{next(_numbers)}_", (sqlmodel.SQLModel,), namespace, table=True)
+    )
+
+
 class Aliased(pydantic.BaseModel, alias_generator=to_pascal, populate_by_name=True):
     pass
 
@@ -142,6 +152,11 @@ def in_union(other, model):
     return Model(other | model.declared, model.create)
 
 
+def discriminated(detail):
+    union, create = UNIONS["pydantic_union"](detail)
+    return Model(Annotated[union, pydantic.Field(discriminator="type")], create)
+
+
 def recursive(detail):
     owner = dataclasses.field(default_factory=lambda: Person(Team(Person())))
     return model_of(dataclasses.make_dataclass("Item", [*fields(detail), ("owner", Person, owner)]))
@@ -175,6 +190,7 @@ CLASSES = UNIONS | {
     "pydantic_strict": lambda detail: pydantic_model(detail, Strict),
     "pydantic_computed": lambda detail: pydantic_model(detail, Computed),
     "pydantic_generic": lambda detail: Model(BoxModel[detail], BoxModel[detail]),
+    "discriminated_union": discriminated,
     "sqlmodel": sql_model,
 }
 PYDANTIC_FIELDS = {

@@ -207,6 +207,15 @@ def test_value_that_comes_back_different_is_reported(scene, warned, writer, alte
     assert_names("\n".join(warned.take()), "copies", "detail")
 
 
+@cells(writer=only(WRITERS, "write", "send", "stream"), field=only(FIELDS, "int", "decimal", "aware", "uuid"))
+def test_sqlmodel_table_is_read_back_or_reported(scene, warned, writer, field):
+    model, detail = classes.sql_model_table(field.type), field.values[0]
+    scene.declare_target(model.declared)
+    writer(scene, [("k", model.item(detail))])
+    [record] = stored(scene)
+    assert record.value.detail == detail or "detail" in "".join(warned.take())
+
+
 def check_positive(number):
     if number < 0:
         raise ValueError("must be positive")
