@@ -19,8 +19,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from streamlog import Cluster, Topic, aio
     from streamlog.testing import BenchmarkResult, Faults, MovingClock
+    from streamlog.testing.directories import DirectoryRuntime
     from streamlog.testing.shared_clusters import SharedCluster
 
 MARKER = (
@@ -34,6 +37,8 @@ SHARED_FIXTURES = ("streamlog_module", "streamlog_session")
 """The fixtures of shared clusters, with the narrowest scope first."""
 SHARED = pytest.StashKey["dict[str, tuple[SharedCluster, set[str]]]"]()
 """The open cluster of each of those fixtures, and the names of the fixtures that are known to use it."""
+DIRECTORY: pytest.StashKey[DirectoryRuntime] = pytest.StashKey()
+"""The runtime of a test's `streamlog_path`."""
 EXPORTED = pytest.StashKey["SharedCluster"]()
 """The session's cluster, if `streamlog_env` has started it."""
 
@@ -165,7 +170,7 @@ def streamlog_seed(request: pytest.FixtureRequest) -> int:
 def _shared_of(item: Any) -> SharedCluster | None:
     """Return the shared cluster that a test uses, or None if it has its own. The narrowest scope counts."""
     names = set(getattr(item, "fixturenames", ()))
-    if "streamlog_cluster" in names:
+    if names & {"streamlog_cluster", "streamlog_path"}:
         return None
     config: pytest.Config = item.config
     opened = config.stash.get(SHARED, {})
@@ -250,6 +255,23 @@ def streamlog_cluster(
             f"{request.node.name} leaked resources:\n" + "\n".join(f"  {line}" for line in leaked),
             pytrace=False,
         )
+
+
+@pytest.fixture
+def streamlog_path(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, streamlog_clock: MovingClock
+) -> Iterator[Path]:
+    """Provide a new, empty directory for an application that calls `streamlog.open` itself.
+
+    `streamlog_clock` and `streamlog_faults` act on every cluster that this process opens in it, or in a
+    directory inside it. Those that are still open after the test are closed.
+    """
+    from streamlog.testing.directories import directory_runtime
+
+    path = tmp_path_factory.mktemp("streamlog")
+    with directory_runtime(path, streamlog_clock) as request.node.stash[DIRECTORY]:
+        yield path
+    del request.node.stash[DIRECTORY]
 
 
 @pytest.fixture
@@ -339,28 +361,36 @@ def streamlog_faults(request: pytest.FixtureRequest) -> Iterator[Faults]:
     """
     if _kafka_servers(request):
         pytest.skip("cannot inject faults into a real Kafka cluster")
-    from streamlog.testing import Faults
     from streamlog.testing.fixtures import unused_fault_warnings
+
+    faults = _faults_of(request)
+    yield faults
+    messages = list(unused_fault_warnings(faults))
+    faults.clear()
+    for message in messages:
+        request.node.warn(pytest.PytestWarning(message))
+
+
+def _faults_of(request: pytest.FixtureRequest) -> Faults:
+    from streamlog.testing import Faults
+    from streamlog.testing.directory_faults import DirectoryFaults
 
     shared = _shared_of(request.node)
     _warn_of_other_clusters(request, shared, "faults")
-    if (
-        shared is None
-        and "streamlog_cluster" not in request.fixturenames
-        and _has_own_cluster(request.config)
-    ):
+    if shared is not None:
+        return shared.faults
+    has_cluster = "streamlog_cluster" in request.fixturenames
+    if "streamlog_path" in request.fixturenames:
+        request.getfixturevalue("streamlog_path")
+        others = [request.getfixturevalue("streamlog_cluster")] if has_cluster else []
+        return DirectoryFaults(request.node.stash[DIRECTORY], others)
+    if not has_cluster and _has_own_cluster(request.config):
         message = (
             "streamlog_faults acts on streamlog_cluster, which this test does not request; for a cluster that "
             "you have opened, use streamlog.testing.Faults(cluster)"
         )
         request.node.warn(pytest.PytestWarning(message))
-    cluster = request.getfixturevalue("streamlog_cluster") if shared is None else shared.cluster
-    faults = Faults(cluster) if shared is None else shared.faults
-    yield faults
-    messages = list(unused_fault_warnings(faults, cluster))
-    faults.clear()
-    for message in messages:
-        request.node.warn(pytest.PytestWarning(message))
+    return Faults(request.getfixturevalue("streamlog_cluster"))
 
 
 @pytest.fixture
@@ -427,6 +457,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
         return report
     shared = _shared_of(item)
     cluster = getattr(item, "funcargs", {}).get("streamlog_cluster") if shared is None else shared.cluster
+    if cluster is None and DIRECTORY in item.stash:
+        cluster = next(iter(item.stash[DIRECTORY].clusters), None)
     if cluster is not None:
         from streamlog.testing.fixtures import describe_state
 

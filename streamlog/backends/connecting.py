@@ -6,6 +6,7 @@ import os
 from typing import Any
 
 from streamlog.backends.local.opening import can_open_later, open_cluster
+from streamlog.backends.local.opening_hooks import announced
 from streamlog.backends.remote import KAFKA, connect_kafka
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.schemas import remote_registry, with_registry
@@ -54,7 +55,8 @@ def _connected(url: str, options: dict[str, Any]) -> Cluster:
             f"invalid url={url!r} for connect(): expected a string", option="url", value=url, allowed="a str"
         )
     if url.startswith(KAFKA):
-        return connect_kafka(url, {name: value for name, value in options.items() if name != "shared"})
+        options = {name: value for name, value in options.items() if name != "shared"}
+        return announced(connect_kafka(url, options))
     check_location(url)
     return open_cluster(directory_of(url), **options)
 

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from streamlog.benchmarking.handlers import BatchHandler, Handler, JobHandler, NeedsEventLoop
 from streamlog.benchmarking.inputs import open_inputs
+from streamlog.benchmarking.outside_writes import OutsideWrites
 from streamlog.benchmarking.pipelines import Applications, Command, Pipeline
 from streamlog.benchmarking.results import BenchmarkResult
 from streamlog.benchmarking.search import estimate, highest_rate
@@ -53,6 +54,7 @@ def benchmark_pipeline(
 
     Each trial starts the pipeline on a new temporary cluster. Give one of `rate`, `backlog` and `p99_ms`.
     The default is a backlog of 10,000 records. A trial is shortened to at most 512 MiB, with a note.
+    A write to one of the application's own directories causes the warning `benchmark-writes-real-topic`.
 
     Args:
         pipeline: A streams application or a list of them, a blocking or async handler, SQL, or the command of
@@ -111,7 +113,7 @@ def benchmark_pipeline(
             f"output={subject.output!r} is also the input topic; choose another", option="output"
         )
     subject.use_formats(formats_of(topic) or formats_of(records), formats_of(output))
-    with closing(subject), open_inputs(records, subject.formats) as inputs:
+    with closing(subject), open_inputs(records, subject.formats) as inputs, OutsideWrites() as outside:
         settings = replace(settings, warmup=inputs.fitting(0, warmup))
         if backlog is not None:
             settings = replace(settings, backlog=inputs.fitting(settings.warmup, backlog))
@@ -122,7 +124,12 @@ def benchmark_pipeline(
             if not isinstance(error.__cause__, NeedsEventLoop):
                 raise
             trials, capacities = _repeat(runner, settings, repeats)  # now with the asyncio API
-    notes = [*inputs.notes, *subject.notes, *(note for trial in trials for note in trial.notes)]
+    notes = [
+        *outside.notes,
+        *inputs.notes,
+        *subject.notes,
+        *(note for trial in trials for note in trial.notes),
+    ]
     if load_average() > 1.5 * (os.cpu_count() or 1):
         notes.append("the machine was busy: its load average exceeded its number of CPUs")
     return BenchmarkResult(

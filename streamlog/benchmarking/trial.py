@@ -15,6 +15,7 @@ from streamlog.benchmarking.driver import Driver, Load
 from streamlog.benchmarking.figures import Trial, backlog_figures, rate_figures
 from streamlog.benchmarking.observers import POLL_MS, CommitObserver, OutputObserver, high_watermarks
 from streamlog.benchmarking.omissions import omission_notes
+from streamlog.benchmarking.outside_writes import TRIAL_PREFIX
 from streamlog.benchmarking.pipelines import Command, Pipeline
 from streamlog.benchmarking.registries import InputSchemas
 from streamlog.benchmarking.threads import Background
@@ -88,7 +89,7 @@ class Trials:
         from tempfile import TemporaryDirectory
 
         pipeline, settings, records = self._pipeline, self._settings, self._inputs.take(count)
-        directory = Path(stack.enter_context(TemporaryDirectory(prefix="streamlog-benchmark-")))
+        directory = Path(stack.enter_context(TemporaryDirectory(prefix=TRIAL_PREFIX)))
         self._cluster = cluster = stack.enter_context(
             open_cluster(
                 directory / "cluster",

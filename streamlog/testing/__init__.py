@@ -4,13 +4,14 @@
 - `wait_for_records` waits for records to arrive in a topic, and `read_records` returns its current records.
 - `assert_records` checks a topic's contents and reports missing, extra and out-of-order records.
 - `wait_until` waits for any other condition, such as a row in a database.
+- `drain` runs the due jobs of a queue in the test's thread.
 - `Faults` makes client requests fail, delays them or drops their connections.
 - `MovingClock` lets a test skip ahead in time.
 - `Simulation` runs a cluster and its clients deterministically, in virtual time.
 - `TopologyDriver` runs a streams application one record at a time.
 - `benchmark_pipeline` measures the throughput and latency of an application, a handler or a Kafka client.
 
-`streamlog.testing.aio` has asyncio versions of the first five functions. The `pytest_streamlog` plugin provides
+`streamlog.testing.aio` has asyncio versions of the first six functions. The `pytest_streamlog` plugin provides
 pytest fixtures.
 
 The rest of the library never imports this package, and each name in it is imported on first use.
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from streamlog.testing.benchmarks import BenchmarkResult as BenchmarkResult
     from streamlog.testing.benchmarks import benchmark_pipeline as benchmark_pipeline
     from streamlog.testing.conditions import wait_until as wait_until
+    from streamlog.testing.draining import drain as drain
     from streamlog.testing.moving_clock import MovingClock as MovingClock
     from streamlog.testing.records import RecordsMissingError as RecordsMissingError
     from streamlog.testing.records import read_records as read_records
@@ -47,6 +49,7 @@ _MODULES = {
     "aio": "aio",
     "assert_records": "assertions",
     "benchmark_pipeline": "benchmarks",
+    "drain": "draining",
     "read_records": "records",
     "settle": "settling",
     "wait_for_records": "records",

@@ -1,4 +1,4 @@
-"""Asyncio versions of `settle`, `wait_for_records`, `wait_until`, `read_records` and `assert_records`.
+"""Asyncio versions of `settle`, `wait_for_records`, `wait_until`, `read_records`, `assert_records` and `drain`.
 
 They wait in a worker thread, so the event loop keeps running the code under test. They accept a blocking
 cluster too, such as the `streamlog_cluster` fixture.
@@ -8,22 +8,30 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streamlog.aio.cluster import with_blocking
 from streamlog.aio.waiting import Workers
 from streamlog.client.cluster.cluster import Cluster as BlockingCluster
 from streamlog.client.cluster.internals import AsyncCluster, blocking_of
+from streamlog.client.groups.worker import current_worker
 from streamlog.client.handles import Handle
 from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
 from streamlog.record import Record
-from streamlog.testing import assertions, conditions, records, settling
+from streamlog.testing import assertions, conditions, draining, records, settling
 
 if TYPE_CHECKING:
-    from streamlog.aio import Cluster
+    from streamlog.aio import Cluster, ShareGroup
+    from streamlog.client.queues.job import Job
+    from streamlog.client.queues.share_group import ShareGroup as BlockingGroup
+    from streamlog.client.report import Report
+    from streamlog.record import K_co, V_co
 
-__all__ = ["assert_records", "read_records", "settle", "wait_for_records", "wait_until"]
+__all__ = ["assert_records", "drain", "read_records", "settle", "wait_for_records", "wait_until"]
 
 T = TypeVar("T")
 
@@ -162,6 +170,40 @@ async def assert_records(
     await _in_thread(
         cluster, lambda core: assertions.assert_records(core, topic, expected, ordered=ordered, quiet=quiet)
     )
+
+
+async def drain(
+    queue: ShareGroup[K_co, V_co, Any] | BlockingGroup[K_co, V_co, Any],
+    handler: Callable[[Job[K_co, V_co]], object],
+    retries: int = 0,
+    *,
+    max_jobs: int = draining.JOBS_MAX,
+) -> Report:
+    """Run a queue's jobs in this task until none is due. The handler may be async.
+
+    See `streamlog.testing.drain` for the arguments, the result and the errors.
+    """
+    __tracebackhide__ = True
+    # With one thread, closing comes after any call that a cancellation has left running.
+    thread, stack, outer = ThreadPoolExecutor(1, "streamlog-drain"), ExitStack(), current_worker.set(None)
+    call: Callable[..., Awaitable[Any]] = partial(asyncio.get_running_loop().run_in_executor, thread)
+
+    class TaskWorker(draining.DrainWorker):
+        awaited = (Awaitable,)
+
+        async def _call(self, function: Callable[[], T]) -> Any:
+            return await call(function)
+
+    try:
+        worker = await call(TaskWorker, getattr(queue, "_blocking", queue), handler, retries, max_jobs, stack)
+        if (failure := await worker.work()) is not None:
+            raise failure
+    finally:
+        current_worker.reset(outer)
+        closing = call(stack.close)
+        thread.shutdown(wait=False)
+        await asyncio.shield(closing)
+    return queue.report()
 
 
 async def _in_thread(cluster: Cluster | BlockingCluster, work: Callable[[BlockingCluster], Any]) -> Any:

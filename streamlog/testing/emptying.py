@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.backends.local.admin import brokers_of
 from streamlog.client.cluster.brokers import end_faults
 from streamlog.client.cluster.internals import stop_queries
@@ -19,6 +20,7 @@ from streamlog.errors import GroupIdNotFoundError, IllegalStateError
 from streamlog.testing.group_faults import remove_members
 from streamlog.testing.leaks import has_disconnected, has_left_queue, share_members
 from streamlog.testing.observing import observing
+from streamlog.testing.replication import wait_for_followers
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -29,7 +31,7 @@ SQL_TOPIC: Final = "_sql"
 LEAVE_EPOCH: Final = -1
 
 
-def empty(cluster: Cluster, keeps_topics: bool) -> None:
+def empty(cluster: Cluster, keeps_topics: bool, keeps_state: bool) -> None:
     """Implement `SharedCluster.reset`."""
     with observing():
         end_faults(cluster)
@@ -42,11 +44,43 @@ def empty(cluster: Cluster, keeps_topics: bool) -> None:
                 "call reset(keep_topics=True) to leave it running"
             )
         _delete_groups(cluster, in_use)
+        for name in dict.fromkeys(in_use):
+            kept = [*_cancel_delayed_jobs(cluster, name), *_filled_stores(cluster, name)]
+            if kept and not keeps_state:
+                message = f"it is still running, and keeps {', '.join(kept)}"
+                pitfalls.warn("reset-keeps-state", f"group {name!r}", message, count=0)
+        wait_for_followers(cluster, cluster.topics)  # only readable records can be deleted
         _empty_topics(cluster, keeps_topics)
         if not keeps_topics and FLOW_TOPIC in brokers_of(cluster).topics:
             cluster.delete_topic(FLOW_TOPIC)
         if not keeps_topics and SCHEMAS_TOPIC in cluster.topics:
             _delete_subjects(cluster)
+
+
+def _cancel_delayed_jobs(cluster: Cluster, group: str) -> list[str]:
+    """Cancel the jobs that run once. Describe the periodic ones, which a service declares only when it starts."""
+    queue, periodic = cluster.share_group(group), []
+    for job in list(queue.scheduled()):
+        if job.cron or job.every:
+            periodic.append(f"the periodic job {job.id!r}")
+        else:
+            queue.cancel(job.id)
+    return periodic
+
+
+def _filled_stores(cluster: Cluster, group: str) -> list[str]:
+    """Describe the stores of a running streams application whose logs have had records."""
+    from streamlog.streams.running.run_state import claimant
+
+    if (program := claimant(group, cluster)) is None:  # it may be connected to the listener
+        logs = _changelogs(cluster, group)
+    else:
+        logs = [program.log_topic(spec) for spec, _ in program.topology.stores.values()]
+        logs += [table.topic for table in program.global_tables]
+    states = cluster.describe_partitions(logs)
+    return [
+        f"the state from {name!r}" for name in states if any(state.high_watermark for state in states[name])
+    ]
 
 
 def _empty_topics(cluster: Cluster, keeps_topics: bool) -> None:
@@ -64,6 +98,25 @@ def _delete_groups(cluster: Cluster, in_use: list[str]) -> None:
         if group.group_id not in in_use:
             with suppress(GroupIdNotFoundError):  # it had members, but no offsets
                 group.delete()
+            _delete_state(cluster, group.group_id)
+
+
+def _delete_state(cluster: Cluster, application: str) -> None:
+    """Delete the changelogs of a stopped application. With emptied ones, it would report lost offsets."""
+    if (manifest := f"{application}-stores") in cluster.topics:
+        for name in [*_changelogs(cluster, application), manifest]:
+            cluster.delete_topic(name)
+
+
+def _changelogs(cluster: Cluster, application: str) -> list[str]:
+    """Return an application's changelogs, but not those of another whose name begins with its own."""
+    prefix, topics = f"{application}-", cluster.topics
+    longer = tuple(f"{name}-" for name in cluster.groups if name.startswith(prefix))
+    return [
+        name
+        for name in topics
+        if name.startswith(prefix) and name.endswith("-changelog") and not name.startswith(longer)
+    ]
 
 
 def _delete_sql(cluster: Cluster) -> None:

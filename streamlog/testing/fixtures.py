@@ -15,7 +15,6 @@ from zlib import crc32
 
 import msgspec
 
-from streamlog.backends.local.admin import brokers_of
 from streamlog.backends.local.opening import open_cluster
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.schemas import remote_registry, with_registry
@@ -105,12 +104,12 @@ def topic_name(test: str) -> str:
     return re.sub(r"[^A-Za-z0-9._-]+", "-", test).strip("-.")[:NAME_CHARACTERS_MAX] or "topic"
 
 
-def unused_fault_warnings(faults: Faults, cluster: Cluster) -> Iterator[str]:
+def unused_fault_warnings(faults: Faults) -> Iterator[str]:
     """Yield a warning for each fault that matched no request. It is probably unnecessary or misspelled.
 
     This is known only at the end of the test, since a topic may be created after its fault.
     """
-    topics = brokers_of(cluster).topics
+    topics = [name for brokers in faults._wrapped for name in brokers.topics]
     for fault in faults.rules:
         if fault.met:
             continue

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streamlog.client.cluster.internals import backend_of
+from streamlog.backends.local.admin import brokers_of
 from streamlog.client.groups.consumer_group import GroupMember
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS, call_any_coordinator
 from streamlog.core.group.group_events import ForceRebalance, LeaveGroup, LeavingMember
@@ -62,4 +62,4 @@ def find_member(cluster: Cluster, group: str, member: GroupMember | str) -> Grou
 
 def _send(cluster: Cluster, group: str, event: object) -> None:
     with observing():
-        call_any_coordinator(backend_of(cluster), group, event, DEFAULT_TIMEOUT_MS)
+        call_any_coordinator(brokers_of(cluster), group, event, DEFAULT_TIMEOUT_MS)

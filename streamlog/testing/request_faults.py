@@ -21,6 +21,7 @@ Sources: librdkafka's mock cluster (push_request_errors, broker_set_rtt); the Ka
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
@@ -31,6 +32,7 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.requests import api
 from streamlog.broker.turns.pending import Pending
+from streamlog.client.cluster.internals import backend_of, is_shared
 from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.handles import Handle, name_of
 from streamlog.config.durations import Duration, in_unit_of
@@ -41,6 +43,7 @@ from streamlog.errors import (
     NetworkError,
     NotLeaderOrFollowerError,
     StreamlogError,
+    UnsupportedOperationError,
 )
 from streamlog.errors.protocol import error_class
 from streamlog.errors.wording import closest
@@ -54,6 +57,7 @@ if TYPE_CHECKING:
     from streamlog.broker.turns.turn import RequestHandler
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.groups.consumer_group import GroupMember
+    from streamlog.cluster.cluster import BrokerCluster
     from streamlog.runtime import Runtime
     from streamlog.wire.server.listener import Listener
 
@@ -123,12 +127,6 @@ class Faults:
     """
 
     def __init__(self, cluster: Cluster | AsyncCluster) -> None:
-        from streamlog.aio.cluster import blocking_of
-
-        cluster = blocking_of(cluster)
-        self._backend = backend = brokers_of(cluster)
-        backend.check_usable()
-        self._cluster = cluster
         self._lock = Lock()
         self._rules: list[Fault] = []
         self.judged_threads: set[int] = set()
@@ -136,18 +134,38 @@ class Faults:
 
         For internal use.
         """
-        self._wrapped: list[RequestHandler] = []
+        self._wrapped: dict[BrokerCluster, list[RequestHandler]] = {}
+        self._readers: WeakSet[Any] = WeakSet()
+        self._attach(cluster)
+
+    def _attach(self, target: Any) -> None:
+        from streamlog.aio.cluster import blocking_of
+
+        self._cluster: Cluster = blocking_of(target)
+        brokers_of(self._cluster).check_usable()
+        self._install(self._cluster)
+
+    def _install(self, cluster: Cluster) -> None:
+        backend: Any = backend_of(cluster)
+        # The consumers of a shared directory read through its guest, even in the owner.
+        self._wrap_reads(backend.connect() if is_shared(cluster) else backend)
+        with suppress(UnsupportedOperationError):  # it is read-only, or another process runs the brokers
+            self._install_in_brokers(brokers_of(cluster))
+
+    def _install_in_brokers(self, backend: BrokerCluster) -> None:
+        if backend in self._wrapped:
+            return
         # This makes in-process producers look up leaders and retry like Kafka clients, even with one broker.
         backend.peers.open()
-        self._wrap_brokers()
-        set_running_brokers, leader_of = backend.set_running_brokers, backend.leader_of
+        self._wrap_brokers(backend)
+        set_running_brokers = backend.set_running_brokers
 
         def know_and_wrap(brokers: list[Any]) -> None:
             set_running_brokers(brokers)
-            self._wrap_brokers()
+            self._wrap_brokers(backend)
 
         backend.set_running_brokers = know_and_wrap  # type: ignore[method-assign]
-        backend.leader_of = lambda partition: FaultyLeader(leader_of(partition), self)  # type: ignore
+        self._wrap_reads(backend)
         for listener in backend.listeners:
             self._wrap_listener(listener)
         on_listen = backend.on_listen
@@ -245,7 +263,8 @@ class Faults:
         """
         connections = [
             connection
-            for listener in list(self._backend.listeners)
+            for backend in list(self._wrapped)
+            for listener in list(backend.listeners)
             for endpoint in list(listener.endpoints.values())
             for connection in list(endpoint.connections)
         ]
@@ -265,7 +284,7 @@ class Faults:
         Raises:
             UnknownMemberIdError: The group has no members.
         """
-        force_rebalance(self._cluster, group)
+        force_rebalance(self._cluster_of(group), group)
 
     def expel_member(self, group: str, member: GroupMember | str) -> None:
         """Remove a member from its group, so that its commits fail and its partitions are reassigned.
@@ -279,7 +298,8 @@ class Faults:
         Raises:
             UnknownMemberIdError: `member` does not identify exactly one member of the group.
         """
-        remove_members(self._cluster, group, [find_member(self._cluster, group, member)])
+        cluster = self._cluster_of(group)
+        remove_members(cluster, group, [find_member(cluster, group, member)])
 
     def expire_session(self, group: str, member: GroupMember | str | None = None) -> None:
         """End sessions without waiting for their timeout, for example after the test has killed a consumer.
@@ -294,7 +314,8 @@ class Faults:
             UnknownMemberIdError: The group has no members, or `member` does not identify exactly one.
         """
         if member is None:
-            remove_members(self._cluster, group, all_members(self._cluster, group))
+            cluster = self._cluster_of(group)
+            remove_members(cluster, group, all_members(cluster, group))
         else:
             self.expel_member(group, member)
 
@@ -303,6 +324,9 @@ class Faults:
         self._rules = []
 
     # -- rules -----------------------------------------------------------------------------------------------
+
+    def _cluster_of(self, group: str) -> Cluster:
+        return self._cluster
 
     def _rule(
         self, kind: str, api: str, topic: str | Handle | None, left: int = ALWAYS, ms: int = 0
@@ -349,9 +373,15 @@ class Faults:
 
     # -- in-process clients ----------------------------------------------------------------------------------
 
-    def _wrap_brokers(self) -> None:
-        handlers: list[RequestHandler] = [self._backend.metadata, *self._backend.brokers]
-        wrapped, self._wrapped = self._wrapped, handlers
+    def _wrap_reads(self, backend: Any) -> None:
+        if backend not in self._readers:
+            self._readers.add(backend)
+            self._waiter, leader_of = backend.runtime.waiter, backend.leader_of
+            backend.leader_of = lambda partition: FaultyLeader(leader_of(partition), self)
+
+    def _wrap_brokers(self, backend: BrokerCluster) -> None:
+        handlers: list[RequestHandler] = [backend.metadata, *backend.brokers]
+        wrapped, self._wrapped[backend] = self._wrapped.get(backend, []), handlers
         for handler in handlers:
             if handler not in wrapped:
                 handler.put = FaultyInbox(handler, self).put  # type: ignore[method-assign]
@@ -369,7 +399,7 @@ class Faults:
             return
         fault, ms = self.judge("Fetch", frozenset([partition.topic]))
         if ms:
-            self._backend.runtime.waiter().wait(ms)  # in the consumer's own thread
+            self._waiter().wait(ms)  # in the consumer's own thread
         if fault is not None and isinstance(fault.error, NotLeaderOrFollowerError):
             # After NotLeaderOrFollowerError the consumer would wait for a leader change that never happens.
             # Raise LeaderNotAvailableError instead, which it retries.

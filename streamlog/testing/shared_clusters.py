@@ -40,14 +40,15 @@ class SharedCluster(Addresses):
 
         return Faults(self.cluster)
 
-    def reset(self, *, keep_topics: bool = False) -> None:
+    def reset(self, *, keep_topics: bool = False, keep_state: bool = False) -> None:
         """Delete all topics, groups, job queues, SQL definitions, schemas and faults, and restart stopped brokers.
 
         The addresses remain valid. So do the ids of schemas, which serializers cache.
 
         Args:
             keep_topics: Delete the records instead of the topics, and keep the schemas and the groups that have
-                members. Use this while a service is running.
+                members. Use this while a service is running. Delayed jobs are cancelled.
+            keep_state: Do not warn that a running service keeps its stores and periodic jobs.
 
         Raises:
             IllegalStateError: A consumer is still in its group, and `keep_topics` is false.
@@ -56,7 +57,7 @@ class SharedCluster(Addresses):
 
         with suppress(KeyError):
             vars(self)["faults"].clear()
-        empty(self.cluster, keep_topics)
+        empty(self.cluster, keep_topics, keep_state)
 
 
 @contextmanager

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import ExitStack
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from msgspec.structs import replace
 
@@ -15,12 +15,15 @@ from streamlog.client.cluster.internals import use_registry_of
 from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX, any_size
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.record_serdes import RecordSerializer
+from streamlog.columns import Columns
 from streamlog.config.durations import Duration, duration_ms
 from streamlog.errors import UnknownTopicOrPartitionError
+from streamlog.errors.wording import invalid_argument
 from streamlog.record import HeadersLike, Record, TopicPartition
 from streamlog.streams.running.run_state import close_engine, create_engine
 from streamlog.testing.records import deserialized
 from streamlog.testing.topology_formats import TopicFormats
+from streamlog.testing.topology_partitions import HiddenPartitions, declared_partitions
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -33,7 +36,7 @@ if TYPE_CHECKING:
 class TopologyDriver:
     """A driver that runs a streams application step by step in a test.
 
-    The driver runs the real engine on a private in-memory cluster, and never opens the application's
+    The driver runs the real engine on a private in-memory cluster, and never writes to the application's
     directory. Its wall clock is frozen until you call `advance`. Use the driver as a context manager, or call
     `close` when you are done.
 
@@ -48,7 +51,7 @@ class TopologyDriver:
     def __init__(
         self,
         app: Streams,
-        partitions: Mapping[Any, int] | None = None,
+        partitions: Mapping[Any, int] | Literal["declared"] | None = None,
         *,
         now_ms: int = 0,
         commit_records: int | None = None,
@@ -57,7 +60,9 @@ class TopologyDriver:
 
         Args:
             app: The application to test.
-            partitions: The number of partitions of each input topic, by name or handle. The others get one.
+            partitions: The number of partitions of each input topic, by name or handle. The others get one,
+                with the warning `driver-hides-partitions` if that changes a join or a window. `"declared"` gives
+                inputs and outputs the partitions that they have in the application's cluster.
             now_ms: The initial wall-clock time, in milliseconds since the epoch.
             commit_records: The maximum number of records per transaction. Defaults to the application's
                 setting.
@@ -66,12 +71,20 @@ class TopologyDriver:
         self._now_ms = now_ms
         self._read: dict[TopicPartition, int] = {}
         self._formats = TopicFormats(app.program)
-        counts = {name_of(topic): count for topic, count in dict(partitions or {}).items()}
+        topics = list(self._formats.inputs)
+        if partitions == "declared":
+            counts = declared_partitions(app.program)
+            topics += sorted(counts.keys() - topics)
+        elif isinstance(partitions, str):
+            raise invalid_argument("partitions", partitions, "'declared', or a count for each topic")
+        else:
+            counts = {name_of(topic): count for topic, count in dict(partitions or {}).items()}
+        self._hidden = HiddenPartitions(app.program, counts)
         with ExitStack() as cleanup:
             self._cluster = cleanup.enter_context(
                 open_cluster(":memory:", sync="off", message_max_bytes=RECORD_BYTES_MAX)
             )
-            for topic in self._formats.inputs:
+            for topic in topics:
                 self._cluster.create_topic(
                     topic, partitions=counts.get(topic, 1), config={"retention.ms": -1}
                 )
@@ -140,14 +153,19 @@ class TopologyDriver:
                 self._cluster,
                 ("key", "value"),
             ).serialize(topic, key, value, headers)
-        self._producer.send(
+        value, key = self._formats.encode_value(topic, value), self._formats.encode_key(topic, key)
+        sent = self._producer.send(
             topic,
-            self._formats.encode_value(topic, value),
-            key=self._formats.encode_key(topic, key),
+            value,
+            key=key,
             timestamp=self._now_ms if timestamp is None else timestamp,
             partition=partition,
             headers=headers,
         ).result()
+        if partition is None:
+            self._hidden.observe(
+                Columns(topic, 0, [sent.offset], [sent.timestamp], [key], [value], [()]), self._now_ms
+            )
         if run:
             self.run()
 
@@ -179,6 +197,7 @@ class TopologyDriver:
         idle = 0
         while idle < 2:  # the first step may only have joined the group
             idle = 0 if self._engine.step(0.05 if not self._engine.tasks else 0.0) else idle + 1
+        self._hidden.after_run(self._engine.tasks.values())
 
     def read(self, topic: str | Handle) -> list[tuple[Any, Any]]:
         """Return the keys and values written to a topic since the last call to `read` or `records`.
@@ -212,6 +231,7 @@ class TopologyDriver:
         """
         topic = name_of(topic)
         self._check_output(topic)
+        self._hidden.check_windows()
         if topic not in self._cluster.topics:
             return []
         with self._cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
@@ -257,6 +277,7 @@ class TopologyDriver:
     def close(self) -> None:
         """Stop the application and close the driver's cluster."""
         self._cleanup.close()
+        self._hidden.check_windows()
 
 
 __all__ = ["TopologyDriver"]

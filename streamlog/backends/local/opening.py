@@ -14,6 +14,7 @@ from streamlog import pitfalls
 from streamlog.backends.local.admin import LocalAdmin
 from streamlog.backends.local.clients import LocalClients
 from streamlog.backends.local.kinds import is_broker_cluster
+from streamlog.backends.local.opening_hooks import announced, runtime_for
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.internals import backend_of, is_shared, stop_queries
 from streamlog.client.cluster.registry import MEMORY, OpenCluster, identity, registry
@@ -99,7 +100,7 @@ def open(
     if mode == "r":
         from streamlog.backends.local.reader_cluster import open_reader  # lazy: not needed for writing
 
-        cluster = open_reader(text, parsed, remembered, runtime)
+        cluster = open_reader(text, parsed, remembered, runtime_for(text, runtime))
     elif (shared or _sharing_by_default) and not text.startswith(MEMORY):
         if parsed.replica_lag_max_messages is not None:
             _warn_of_lag_in_messages(parsed.replica_lag_max_messages, stacklevel=3)
@@ -110,7 +111,7 @@ def open(
     pitfalls.ignore(cluster, ignored)
     if "auto.create.topics.enable" in parsed.dotted_names([*(config or ()), *options]):
         cluster._listener_defaults = {"auto_create_topics": parsed.auto_create_topics}
-    return cluster
+    return announced(cluster)
 
 
 def _open_exclusive(
@@ -128,6 +129,7 @@ def _open_exclusive(
     others = msgspec.structs.replace(
         parsed, **{name: getattr(_DEFAULTS, name) for name in REMEMBERED_OPTIONS}
     )
+    runtime = runtime_for(text, runtime)
     requested = {"brokers": brokers, "sync": sync, "config": others, "runtime": runtime}
     with registry.lock:
         key = identity(text)
@@ -248,7 +250,7 @@ def _open_shared(
         terms = terms_of(sync or "full", config, brokers, given)
     else:
         terms = adopting_terms(sync, config, given, brokers)
-    cluster = open_shared(text, terms, Role(role), runtime)
+    cluster = open_shared(text, terms, Role(role), runtime_for(text, runtime))
     close_all_at_exit()
     return cluster
 

@@ -65,6 +65,8 @@ class Appender:
                     timeout_ms=timeout_ms,
                     indefinite=False,
                 ) from produced.error
+        appended = self._backend.metrics.produced.appended
+        appended[topic] = appended.get(topic, 0) + batch.record_count
         return produced
 
     def _send(self, topic: str, number: int, batch: Batch, timeout_ms: int) -> Produced:

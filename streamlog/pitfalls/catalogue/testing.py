@@ -17,4 +17,22 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Create it with a higher `replication_factor`, add replicas with `cluster.reassign()`, or lower "
         "`min_insync_replicas`.",
     ),
+    Pitfall(
+        "driver-hides-partitions",
+        "`TopologyDriver` gives an input one partition, which hides a join that cannot start or windows that "
+        "stay open on the real topic.",
+        'Pass `partitions="declared"` to the driver, or state the counts, as in `partitions={topic: 1}`.',
+    ),
+    Pitfall(
+        "reset-keeps-state",
+        "`reset(keep_topics=True)` leaves a running service its stores and periodic jobs, which affect the next test.",
+        "Stop the service before the reset, or pass `keep_state=True` if the tests expect this.",
+    ),
+    Pitfall(
+        "benchmark-writes-real-topic",
+        "A pipeline writes to one of the application's own topics during a benchmark, so its consumers get "
+        "made-up records.",
+        "Declare the handler's topics on the temporary cluster that `setup=` receives, or return its results and "
+        "pass `output=`.",
+    ),
 )

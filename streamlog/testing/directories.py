@@ -1,0 +1,63 @@
+"""The directory of the fixture `streamlog_path`, whose clusters get a test's clock however they are opened."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from streamlog.backends.local import opening_hooks
+from streamlog.client.cluster.internals import runtime_of
+from streamlog.runtime import call_all
+from streamlog.testing.moving_clock import MovingClock, MovingRuntime
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from streamlog.client.cluster.cluster import Cluster
+
+
+class DirectoryRuntime(MovingRuntime):
+    """The runtime of every cluster in a test's directory.
+
+    It has no seed, because a forked child that shares the directory would draw the same IDs as its parent.
+
+    Attributes:
+        on_start: Called with the brokers each time that this process starts them.
+        on_open: Called with each cluster that is opened.
+    """
+
+    def __init__(self, clock: MovingClock) -> None:
+        super().__init__(clock)
+        self.on_start: Callable[[Any], object] = bool
+        self.on_open: Callable[[Cluster], object] = bool
+        self._opened: list[Cluster] = []
+
+    @property
+    def clusters(self) -> list[Cluster]:
+        """The clusters that are open."""
+        return [cluster for cluster in self._opened if not cluster.closed]
+
+    def attach(self, cluster: object) -> None:
+        super().attach(cluster)
+        self.on_start(cluster)
+
+    def observe(self, cluster: Cluster) -> None:
+        if runtime_of(cluster) is self:
+            self._opened.append(cluster)
+            self.on_open(cluster)
+
+
+@contextmanager
+def directory_runtime(path: Path, clock: MovingClock) -> Iterator[DirectoryRuntime]:
+    """Give a directory a clock during the block. Then close the clusters that the application has kept open."""
+    location = os.path.realpath(path)
+    runtime = opening_hooks.runtimes[location] = DirectoryRuntime(clock)
+    opening_hooks.observers[runtime.observe] = None
+    try:
+        yield runtime
+    finally:
+        opening_hooks.runtimes.pop(location, None)
+        opening_hooks.observers.pop(runtime.observe, None)
+        call_all([cluster.close for cluster in reversed(runtime.clusters)])

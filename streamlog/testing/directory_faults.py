@@ -1,0 +1,37 @@
+"""The faults of `streamlog_path`, which exist before its clusters are opened and outlast their closing."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, cast
+
+from streamlog.client.cluster.internals import is_embedded
+from streamlog.core.cluster.cluster_image import FLOW_TOPIC
+from streamlog.errors import IllegalStateError
+from streamlog.testing.request_faults import Fault, Faults
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.testing.directories import DirectoryRuntime
+
+
+class DirectoryFaults(Faults):
+    """One set of rules for the clusters in a test's directory, and for any `others` that the test has."""
+
+    def __init__(self, runtime: DirectoryRuntime, others: list[Cluster]) -> None:
+        self._runtime, self._others = runtime, others
+        super().__init__(cast(Any, runtime))
+
+    def _attach(self, target: DirectoryRuntime) -> None:
+        target.on_start, target.on_open = self._install_in_brokers, self._install
+        for cluster in [*self._others, *target.clusters]:
+            self._install(cluster)
+
+    def judge(self, api: str, topics: frozenset[str]) -> tuple[Fault | None, int]:
+        """Exempt descriptions. An application declares its topics as it starts, which would use the faults up."""
+        return (None, 0) if topics == {FLOW_TOPIC} else super().judge(api, topics)
+
+    def _cluster_of(self, group: str) -> Cluster:
+        clusters = list(filter(is_embedded, [*self._others, *self._runtime.clusters]))
+        if not clusters:
+            raise IllegalStateError(f"cannot reach group {group!r}; open streamlog_path for writing first")
+        return next((cluster for cluster in clusters if group in cluster.groups), clusters[0])
