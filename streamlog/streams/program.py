@@ -133,6 +133,11 @@ class Program:
         return self._cluster is not None or self._directory is not None
 
     @property
+    def directory(self) -> str | None:
+        """The directory that `cluster` opens on first use, if any."""
+        return self._directory
+
+    @property
     def has_unopened_directory(self) -> bool:
         """Whether reading `cluster` would open a directory."""
         return self._cluster is None and self._directory is not None

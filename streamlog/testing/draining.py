@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext
 from contextvars import copy_context
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
-
-from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.client.cluster.internals import is_remote, producers_of, runtime_of
@@ -93,10 +92,11 @@ class DrainWorker(QueueWorker):
         self._queue, self._cluster = queue, queue._cluster
         self._started, self._jobs_max = 0, checked_count("max_jobs", max_jobs)
         stack.enter_context(stoppable(run))
-        prepare_run(queue, run.policy, {"stop_at_end": False})
+        make_member = prepare_run(queue, run.policy, {"stop_at_end": False})
         # The group's own `stop_at_end` would hide the jobs that the handler adds.
-        config = replace(consumer_config_of(queue), stop_at_end=False)
-        member = stack.enter_context(queue._member(config, is_worker=True))
+        if consumer_config_of(queue).stop_at_end:
+            make_member = partial(queue.consumer, stop_at_end=False)
+        member = stack.enter_context(make_member())
         keeper = LockKeeper(runtime_of(self._cluster))
         stack.callback(keeper.stop)
         super().__init__(run, handler, share_engine_of(member), keeper, nullcontext())
@@ -123,7 +123,7 @@ class DrainWorker(QueueWorker):
         schedule_of(self._cluster, self.group_id).move_due(timeout_ms)
         wait_for_followers(self._cluster, self._queue.topics)
         for attempt in range(1 + timeout_ms // POLL_MS):
-            self._fetch(POLL_MS if attempt else 0, 1)
+            self._engine.fetch(POLL_MS if attempt else 0, 1)
             if self._engine.fetched or self._run.is_stopping:
                 return
             with observing():

@@ -26,7 +26,7 @@ def declared_partitions(program: Program) -> dict[str, int]:
     """Return the partition counts of an application's topics. Raise ConfigError if an input does not exist."""
     topics = [*input_topics(program), *program.outputs]
     if program.has_unopened_directory:
-        with open_cluster(str(program._directory), mode="r") as reader:  # the application may be running
+        with open_cluster(str(program.directory), mode="r") as reader:  # the application may be running
             counts = _counts(reader, topics)
     else:
         counts = _counts(program.cluster, topics)
