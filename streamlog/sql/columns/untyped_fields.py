@@ -3,19 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import declarations_of
 from streamlog.sql import syntax
-from streamlog.sql.functions.types import ANY, UNKNOWN
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.streams.rows.text_order import DURATION_REMEDY
-from streamlog.values.fitting import RowFitter
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.values.shapes import ANY, TypeShape
 
 _REMEDIES: Final = {"duration": DURATION_REMEDY, "decimal": None}
 _ORDER_ARGUMENTS: Final = ("GREATEST", "LEAST", "TOPK", "TOPKDISTINCT", "PERCENTILE_DISC")
@@ -23,25 +17,32 @@ _ORDER_SECOND_ARGUMENT: Final = ("ARG_MAX", "ARG_MIN", "MAX_BY", "MIN_BY")
 
 
 def check_untyped_fields(
-    cluster: Cluster, source: TopicSource, alias: str, query: syntax.Query, is_pull: bool
+    topic: str, value: TypeShape, alias: str, query: syntax.Query, is_pull: bool
 ) -> None:
     """Check the fields of one source. The ORDER BY, MIN and MAX of a pull query check their values instead."""
-    if source.reading is None or not source.reading.description.is_declared:
+    if not value.contains("any"):
         return
     computed = {(part.alias or "").upper() for part in parts_of(query) if isinstance(part, syntax.Selected)}
     for expression, may_be_alias in _ordered(query, is_pull):
-        path, types, type = [], source.columns, UNKNOWN
-        for name in _path(expression, alias):
-            path.append(next((own for own in types if own.upper() == name.upper()), name))
-            type = types.get(path[-1], UNKNOWN)
-            types = dict(type.fields)
-        if not path or type.name not in ("STRING", ANY) or (may_be_alias and path[0].upper() in computed):
-            continue
-        fitter = RowFitter(source.name, [one.value for one in declarations_of(cluster, source.name)])
-        for kind in fitter.kinds_at(path).intersection(_REMEDIES):
-            subject = f"field {'.'.join(path)!r} of topic {source.name!r}"
+        path = _path(expression, alias)
+        if (
+            (kind := _untyped_kind(value, path)) in _REMEDIES
+            and path
+            and not (may_be_alias and path[0].upper() in computed)
+        ):
+            subject = f"field {'.'.join(path)!r} of topic {topic!r}"
             message = f"SQL reads its {kind}s as strings, so the query does not order them by their values"
             pitfalls.warn("numbers-ordered-as-text", subject, message, count=0, remedy=_REMEDIES[kind])
+
+
+def _untyped_kind(shape: TypeShape, path: list[str]) -> str:
+    """Return the kind that the class gives a field, if SQL has no type for it or for a part that contains it."""
+    is_untyped = shape.kind == "any"
+    for name in path:
+        field = shape.actual.field_named(name)
+        shape = ANY if field is None else field.shape
+        is_untyped = is_untyped or shape.kind == "any"
+    return shape.actual.kind if is_untyped else ""
 
 
 def _ordered(query: syntax.Query, is_pull: bool) -> Iterator[tuple[syntax.Expression, bool]]:

@@ -299,7 +299,7 @@ def warn_of_repeated_rows(context: Context, entry: CatalogueEntry) -> None:
         message = f"its topic {topic!r} already has rows, and query {entry.name} starts from the beginning of its input"
         remedy = None
         if entry.create_target is not None:
-            remedy = f"To have each row once, TERMINATE {entry.name}, delete and declare the topic, and INSERT again"
+            remedy = f"TERMINATE {entry.name}, delete and declare the topic, and INSERT again to have each row once"
         elif entry.into is not None:
             remedy = (
                 f"To have each row once, TERMINATE {entry.name}, DROP STREAM {target.name} DELETE TOPIC, and create "

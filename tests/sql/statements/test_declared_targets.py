@@ -183,7 +183,7 @@ def test_topic_with_a_schema_needs_its_format(cluster):
 def test_misfit_is_a_dead_letter_until_the_class_is_wider(cluster, statement):
     assert run(cluster, statement, value=Note) == {"a": Note("hi"), "c": Note("ho")}
     (query,) = cluster.sql("SHOW QUERIES")
-    assert len(committed(cluster, f"{query.name}-dead-letters")) == 1
+    assert [record.key for record in committed(cluster, f"{query.name}-dead-letters")] == [b"b"]
     cluster.sql("RESUME ALL")
     topic = cluster.declare_topic("t", key=str, value=make_dataclass("Note", [("note", str | None)]))
     cluster.declare_topic("sales", key=str, value=Sale).write(SALES["b"], "d")

@@ -197,6 +197,29 @@ def insert_repeated(shop):
     check_stream(shop, shop.remaining)
 
 
+@follows("delete and declare the topic", expires=True)
+def insert_into_declared_topic_repeated(shop):
+    script = f"INSERT INTO copy {COPY}"
+    shop.cluster.declare_topic("copy", key=str, value="json")
+    start(shop, script, "copy")
+    shop.sql(f"TERMINATE ALL; {script}")
+    shop.sql(quoted(shop.warning("stream-topic-has-rows"), "TERMINATE [^,]*"))
+    shop.cluster.delete_topic("copy")
+    shop.cluster.declare_topic("copy", key=str, value="json")
+    shop.sql(script)
+    check_stream(shop, shop.remaining)
+
+
+@follows("To write the topic's class", "[query-drops-zones]", expires=True)
+def query_older_than_its_class(shop):
+    """`tests/promises/test_declared_queries.py` provokes both warnings with the query of an earlier release."""
+    start(shop)
+    shop.sql("DROP TABLE totals DELETE TOPIC")
+    shop.cluster.declare_topic("totals", key=str, value=dict[str, int], table=True)
+    shop.sql(f"CREATE TABLE totals {SUMS}")
+    shop.check_table(totals(shop.remaining))
+
+
 @follows("[query-resumes-group]", expires=True)
 def group_exists(shop):
     shop.run(lambda app, sales: sales.to("other"), name="totals")

@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 FITTED_FORMATS: Final = ("json", *BINARY_FORMATS)
-_REMEDY: Final = "To have the query write the topic's class, DROP or TERMINATE it and create it again."
+_REMEDY: Final = (
+    "To write the topic's class, DROP the result with DELETE TOPIC, declare it, and create the query again."
+)
 
 
 class TargetClass(msgspec.Struct, frozen=True):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from streamlog.client.serde import Serde
 from streamlog.files.typed_columns import field_reader
 from streamlog.sql.functions.identity import storable
+from streamlog.sql.functions.types import ANY
 from streamlog.sql.functions.zone_marks import CLOCK_TYPES, with_zones
 from streamlog.sql.persistent.common.exact_aggregates import STORED_AS_STRINGS, restored
 from streamlog.sql.persistent.common.row_expressions import RowSchema
@@ -45,6 +46,8 @@ class JsonRows(Format):
 
     def _stored(self, name: str, values: Column) -> Column:
         type = self._schema.columns[name]
+        if type.contains(ANY):  # Its type could not convert every string back.
+            return values
         values = with_zones(values) if type.contains(*CLOCK_TYPES) else values
         return values if name in self._parsed else storable(values)
 

@@ -25,7 +25,7 @@ from streamlog.sql.persistent.common.row_expressions import RowExpressions, Stre
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.copies import read_only
-from streamlog.streams.rows.topology import ALL, VALUES, Node
+from streamlog.streams.rows.topology import ALL, VALUES, Node, upstream_of
 from streamlog.streams.rows.typedefs import AnyStream
 from streamlog.streams.steps.sink import converted
 
@@ -141,8 +141,10 @@ def write_results(results: AnyStream, target: Declaration, has_final_keys: bool,
 
 def _as_declared(results: AnyStream, records: ClassRecords) -> AnyStream:
     """Convert results for a declared topic. Those that do not fit follow the error policy."""
+    has_table = any(step.is_table and step.parents for step in upstream_of([results.node]))
 
     def operate(task: Task, rows: RowBatch) -> RowBatch:
+        rows = task.origin.attributed(rows) if has_table else rows
         (values,), rows = converted(task, records.value, rows.shown, rows, node)
         (keys, values), rows = converted(task, records.key, rows.keys, rows, node, values)
         return rows.with_keys(keys).with_values(values)
