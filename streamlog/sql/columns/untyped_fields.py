@@ -1,38 +1,64 @@
-"""Warn when a query orders a duration or a decimal of a declared class that SQL reads as a string."""
+"""Warn when a query orders a duration, decimal or time of a declared class that SQL reads as a string."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from functools import reduce
+from itertools import islice
 from typing import Final
 
 from streamlog import pitfalls
 from streamlog.sql import syntax
+from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.sql.formats.column_decoders import json_value
+from streamlog.sql.formats.inference import SAMPLE_RECORDS
+from streamlog.sql.functions.operators import item
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.streams.rows.text_order import DURATION_REMEDY
 from streamlog.values.shapes import ANY, TypeShape
 
 _REMEDIES: Final = {"duration": DURATION_REMEDY, "decimal": None}
-_ORDER_ARGUMENTS: Final = ("GREATEST", "LEAST", "TOPK", "TOPKDISTINCT", "PERCENTILE_DISC")
-_ORDER_SECOND_ARGUMENT: Final = ("ARG_MAX", "ARG_MIN", "MAX_BY", "MIN_BY")
+_ORDERED_ARGUMENTS: Final = {
+    **dict.fromkeys(("GREATEST", "LEAST"), slice(None)),
+    **dict.fromkeys(("MIN", "MAX", "TOPK", "TOPKDISTINCT", "PERCENTILE_DISC"), slice(1)),
+    **dict.fromkeys(("ARG_MAX", "ARG_MIN", "MAX_BY", "MIN_BY"), slice(1, 2)),
+}
 
 
-def check_untyped_fields(
-    topic: str, value: TypeShape, alias: str, query: syntax.Query, is_pull: bool
-) -> None:
-    """Check the fields of one source. The ORDER BY, MIN and MAX of a pull query check their values instead."""
-    if not value.contains("any"):
+def check_untyped_fields(source: TopicSource, alias: str, query: syntax.Query, is_pull: bool) -> None:
+    """Check the fields of one source that a query orders."""
+    value = source.reading and source.reading.description.value
+    if not value or not value.shape.contains("any"):
         return
-    computed = {(part.alias or "").upper() for part in parts_of(query) if isinstance(part, syntax.Selected)}
-    for expression, may_be_alias in _ordered(query, is_pull):
-        path = _path(expression, alias)
-        if (
-            (kind := _untyped_kind(value, path)) in _REMEDIES
-            and path
-            and not (may_be_alias and path[0].upper() in computed)
-        ):
-            subject = f"field {'.'.join(path)!r} of topic {topic!r}"
+    parts = list(parts_of(query))
+    computed = {(part.alias or "").upper() for part in parts if isinstance(part, syntax.Selected)}
+    has_subquery = sum(isinstance(part, syntax.Query) for part in parts) > 1
+    for part in parts:
+        operands, is_sort = _ordered(part), isinstance(part, syntax.Order)
+        # These steps of a pull query find numbers and durations among their values.
+        is_checked = is_pull and (is_sort or (isinstance(part, syntax.Call) and part.name in ("MIN", "MAX")))
+        paths = [_path(operand, alias) for operand in operands]
+        for path in filter(None, paths):
+            if (is_sort or has_subquery) and path[0].upper() in computed:
+                continue
+            kind, subject = (
+                _untyped_kind(value.shape, path),
+                f"field {'.'.join(path)!r} of topic {source.name!r}",
+            )
             message = f"SQL reads its {kind}s as strings, so the query does not order them by their values"
-            pitfalls.warn("numbers-ordered-as-text", subject, message, count=0, remedy=_REMEDIES[kind])
+            if kind in _REMEDIES and not is_checked:
+                pitfalls.warn("numbers-ordered-as-text", subject, message, count=0, remedy=_REMEDIES[kind])
+            # A comparison with a constant parses the times.
+            elif kind == "timestamp" and all(paths) and _has_several_offsets(source, path):
+                pitfalls.warn(
+                    "dates-compared-as-text", subject, message, count=0, remedy="CAST it AS TIMESTAMP."
+                )
+
+
+def _has_several_offsets(source: TopicSource, path: list[str]) -> bool:
+    """Return whether the first records differ in the UTC offset of a time."""
+    values = (value for part in source.records() for value in part.values or () if value)
+    times = (reduce(item, path, json_value(value)) for value in islice(values, SAMPLE_RECORDS))
+    return len({time[19:].lstrip(".0123456789") for time in times if isinstance(time, str)}) > 1
 
 
 def _untyped_kind(shape: TypeShape, path: list[str]) -> str:
@@ -45,23 +71,15 @@ def _untyped_kind(shape: TypeShape, path: list[str]) -> str:
     return shape.actual.kind if is_untyped else ""
 
 
-def _ordered(query: syntax.Query, is_pull: bool) -> Iterator[tuple[syntax.Expression, bool]]:
-    """Yield the expressions whose order matters, and whether a name in them may be that of a computed column."""
-    has_subquery = sum(isinstance(part, syntax.Query) for part in parts_of(query)) > 1
-    for part in parts_of(query):
-        operands: tuple[syntax.Expression, ...] = ()
-        if isinstance(part, syntax.Binary) and part.operator in ("<", "<=", ">", ">="):
-            operands = part.left, part.right
-        elif isinstance(part, syntax.Between):
-            operands = part.operand, part.low, part.high
-        elif isinstance(part, syntax.Order) and not is_pull:
-            yield part.expression, True
-        elif isinstance(part, syntax.Call):
-            if part.name in _ORDER_ARGUMENTS or (part.name in ("MIN", "MAX") and not is_pull):
-                operands = part.arguments
-            elif part.name in _ORDER_SECOND_ARGUMENT:
-                operands = part.arguments[1:]
-        yield from ((operand, has_subquery) for operand in operands)
+def _ordered(part: syntax.Node) -> tuple[syntax.Expression, ...]:
+    """Return the operands whose order matters to a part of a query."""
+    if isinstance(part, syntax.Binary) and part.operator in ("<", "<=", ">", ">="):
+        return part.left, part.right
+    if isinstance(part, syntax.Between):
+        return part.operand, part.low, part.high
+    if isinstance(part, syntax.Call) and part.name in _ORDERED_ARGUMENTS:
+        return part.arguments[_ORDERED_ARGUMENTS[part.name]]
+    return (part.expression,) if isinstance(part, syntax.Order) else ()
 
 
 def _path(expression: syntax.Expression, alias: str) -> list[str]:

@@ -178,8 +178,8 @@ class Planner:
         topic.keeps_copies = (
             COPY_PREFIX in statements
         )  # A query that names their headers handles them itself.
-        if use.query is not None and topic.reading is not None and (value := topic.reading.description.value):
-            check_untyped_fields(topic.name, value.shape, source.alias or source.name, use.query, use.is_pull)
+        if use.query is not None:
+            check_untyped_fields(topic, source.alias or source.name, use.query, use.is_pull)
         return known, topic
 
     def _unknown(self, text: str, source: syntax.TableReference) -> SqlError:

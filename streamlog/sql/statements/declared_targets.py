@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from streamlog import pitfalls
 from streamlog.client.cluster.descriptions import declarations_of
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
@@ -15,7 +17,9 @@ from streamlog.sql.persistent.catalogue.class_records import FITTED_FORMATS, Tar
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.entries import create_text
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
-from streamlog.sql.persistent.planner import spelled
+from streamlog.sql.persistent.common.rules import KSQLDB
+from streamlog.sql.persistent.nested.query import NestedQuery
+from streamlog.sql.persistent.planner import Continuous, spelled
 from streamlog.values.descriptions import TABLE, TEXT, Description, merged
 from streamlog.values.fitting import RowFitter
 from streamlog.values.shapes import Misfit
@@ -41,6 +45,27 @@ class DeclaredTarget:
     def _error(self, message: str) -> SqlError:
         return error_at(self._text, self._node.at, self._node.width, message)
 
+    def keyed_query(self, plan: Callable[[str | None], Continuous], rules: str | None) -> Continuous:
+        """Plan the query of a table. If possible, a join of tables keeps the keys of its left rows, as in ksqlDB."""
+        query = plan(rules)
+        if (
+            not isinstance(query, NestedQuery)
+            or not query.has_opaque_keys
+            or self.key.format in ("bytes", "custom")
+        ):
+            return query
+        with suppress(SqlError):
+            if rules is None and query.query.joins and (simple := plan(KSQLDB)).is_table:
+                return simple
+        problem = "the keys of this query only identify its rows, and are not the values of a column"
+        remedy = "GROUP BY the key, or declare the topic without a key"
+        if self.key.outline() != TEXT:
+            raise self._error(
+                f"topic {self.topic!r} was declared with keys as {self.key}, but {problem}. {remedy}"
+            )
+        pitfalls.warn("row-may-not-fit", f"topic {self.topic!r}", problem, count=0, remedy=remedy)
+        return query
+
     def options(self, columns: Sequence[str], keys: Sequence[str]) -> dict[str, Any]:
         """Return the default options with which SQL reads the records that it has converted for the topic."""
         options: dict[str, Any] = {}
@@ -48,6 +73,8 @@ class DeclaredTarget:
             options["key_format"] = "JSON"
         if self._is_scalar and not self._is_raw and len(columns) - len(keys) == 1:
             options["wrap_single_value"] = False
+        if self.value.format == "text" and set(columns) - set(keys) == {"value"}:
+            options["value_format"] = "KAFKA"
         return options
 
     def target_class(self, known: Declaration) -> TargetClass:

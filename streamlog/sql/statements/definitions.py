@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
@@ -111,29 +112,27 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     (query,) = parse(made.text)  # Parse it on its own, as it will be when loaded from the catalogue.
     assert isinstance(query, syntax.Query)
     rules, others = split_rules(text, made, made.options)
-    persistent = context.planner.persistent_query(
-        made.text,
-        query,
-        values,
-        before,
-        made.kind,
-        rules,
-        fills_table=made.kind == "TABLE" and "null_keys" not in dict(others),
-    )
-    _check_kind(text, made, persistent)
     policy, others = split_policy(text, made, others)
     decision, others = split_decision(text, made, others)
     skips_idle, others = split_skip_idle(text, made, others)
     options = options_of(text, made, others)
     there = spelled(made.name, context.cluster.topics) if before is None else before.declared.topic
     topic = str(options.pop("kafka_topic", there or name))
+    # A query that is older than the declaration of its topic keeps its layout.
+    target = declared_target(context, text, made, topic) if before is None or before.target_class else None
+    fills_table = made.kind == "TABLE" and "null_keys" not in options
+    plan = partial(
+        context.planner.persistent_query, made.text, query, values, before, made.kind, fills_table=fills_table
+    )
+    persistent = target.keyed_query(plan, rules) if target and made.kind == "TABLE" else plan(rules)
+    _check_kind(text, made, persistent)
     for option in OF_KEYS:  # The query determines these options.
         options.pop(option, None)
     if before is None or before.query:
         refuse_loop(context, text, made, topic, persistent)
     if before is None:
         _check_leftovers(context, text, made, topic, persistent.topics)
-    written, known = _result(context, text, made, before, persistent, topic, options)
+    written, known = _result(context, text, made, before, persistent, topic, options, target)
     check_options(text, replace(made, options=others), known)
     persistent.application(context.cluster, name, known)  # Validate the query before storing it.
     query_text = expanded(made.text, persistent.expansions)
@@ -166,10 +165,9 @@ def _result(
     persistent: Continuous,
     topic: str,
     options: dict[str, Any],
+    target: DeclaredTarget | None,
 ) -> tuple[str, Declaration]:
     """Return the CREATE statement for the result of a query, and its declaration."""
-    # A query that is older than the declaration of its topic keeps its layout.
-    target = declared_target(context, text, made, topic) if before is None or before.target_class else None
     columns = _as_before(persistent.columns, {} if before is None else before.declared.columns or {})
     if options.get("format") == "JSON":  # The query writes the keys, so there are no foreign ones to read.
         options["value_format"] = options.pop("format")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 from itertools import product
 from math import isnan
 from typing import TYPE_CHECKING, Any
@@ -181,11 +182,13 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     assert isinstance(query, syntax.Query)
     rules, options = split_rules(text, made, made.options)
     fills_table = implicit is not None and implicit.is_table
-    persistent = context.planner.persistent_query(
-        made.text, query, values, kind=target.kind, rules=rules, fills_table=fills_table
+    plan = partial(
+        context.planner.persistent_query, made.text, query, values, None, target.kind, fills_table=fills_table
     )
+    persistent = plan(rules)
     if implicit is not None:
         is_table = fills_table and persistent.is_table  # The records of a stream replace rows by their keys.
+        persistent = implicit.keyed_query(plan, rules) if is_table else persistent
         keys = (
             persistent.keys(context.cluster)
             if isinstance(persistent, SimpleQuery)

@@ -194,3 +194,32 @@ def test_misfit_is_a_dead_letter_until_the_class_is_wider(cluster, statement):
 def test_misfit_can_stop_the_query(cluster):
     with pytest.raises(StreamlogError, match=r"topic 't'.*field 'note'.*None"):
         run(cluster, "INSERT INTO t WITH (on_error='raise') SELECT note FROM sales", value=Note)
+
+
+@pytest.mark.parametrize("start", ["CREATE OR REPLACE TABLE t AS", "INSERT INTO IF NOT EXISTS t"])
+def test_join_of_tables_keeps_the_left_keys(cluster, start):
+    cluster.declare_topic("places", key=int, value=Place, table=True).write(Place("x", 1), 7)
+    cluster.declare_topic("notes", key=str, value=Note, table=True).write(Note("hi"), "x")
+    statement = f"{start} SELECT p.key, note FROM places p JOIN notes n ON p.shop = n.key;"
+    assert run(cluster, statement * 2, int, value=Note, table=True) == {7: Note("hi")}
+
+
+def test_keys_that_only_identify_rows_need_a_grouping(cluster):
+    statement = (
+        "CREATE TABLE t AS SELECT a.n, {} AS shop FROM sales a LEFT JOIN sales b ON a.n = b.n WHERE a.n = 1"
+    )
+    with pytest.raises(SqlError, match="GROUP BY the key"):
+        run(cluster, statement.format("b.shop"), int, value=Place, table=True)
+    assert run(cluster, statement.format("MAX(b.shop)") + " GROUP BY a.n", int, value=Place, table=True) == {
+        1: Place("x", 1)
+    }
+
+
+@pytest.mark.parametrize(
+    ("key", "by", "expected"),
+    [(datetime, "at", datetime(2026, 1, 1, 10)), (int, "UNIX_TIMESTAMP(at)", AT.timestamp() * 1000)],
+)
+def test_key_that_loses_its_zone_is_reported(cluster, key, by, expected):
+    statement = f"CREATE TABLE t AS SELECT {by} AS time, COUNT(*) AS n FROM sales GROUP BY {by}"
+    assert run(cluster, statement, key, value=int, table=True) == {expected: 3}
+    assert ("query-drops-zones" in str(pitfalls.take())) == (key is datetime)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 from dataclasses import make_dataclass
+from datetime import datetime, timezone
 from uuid import uuid4
 
 from msgspec.structs import replace
@@ -12,6 +13,7 @@ from streamlog import count
 from streamlog.connectors import resend
 from streamlog.sql.exports import Export
 from streamlog.sql.persistent.catalogue.entries import Catalogue
+from streamlog.sql.session import context_of
 from tests.streams.remedies.applications import future_ms
 from tests.streams.remedies.shop import follows, hourly, quoted, totals
 from tests.streams.scenes import DAY, HOUR, KEYS, START, latest, send, warned, written
@@ -210,14 +212,22 @@ def insert_into_declared_topic_repeated(shop):
     check_stream(shop, shop.remaining)
 
 
-@follows("To write the topic's class", "[query-drops-zones]", expires=True)
-def query_older_than_its_class(shop):
-    """`tests/promises/test_declared_queries.py` provokes both warnings with the query of an earlier release."""
-    start(shop)
-    shop.sql("DROP TABLE totals DELETE TOPIC")
-    shop.cluster.declare_topic("totals", key=str, value=dict[str, int], table=True)
-    shop.sql(f"CREATE TABLE totals {SUMS}")
-    shop.check_table(totals(shop.remaining))
+@follows("To write the topic's class", "[query-drops-zones]")
+def query_of_an_earlier_release_writes_a_class(shop):
+    visit = make_dataclass("Visit", [("page", str), ("at", datetime)])
+    sent = visit("/", datetime(2026, 1, 1, tzinfo=timezone.utc))
+    create = "CREATE TABLE newest AS SELECT page, MAX(at) AS at FROM visits GROUP BY page"
+    visits, catalogue = shop.cluster.declare_topic("visits", value=visit), context_of(shop.cluster).catalogue
+    shop.cluster.declare_topic("newest", key=str, value=visit, table=True)
+    shop.sql(f"{create}; PAUSE newest")
+    entry = catalogue.find("newest")
+    entry.semantics_version, entry.target_class = 9, None
+    catalogue.put("newest", entry)
+    visits.write(sent)
+    shop.sql("RESUME newest; SELECT * FROM newest; DROP TABLE newest DELETE TOPIC")
+    newest = shop.cluster.declare_topic("newest", key=str, value=visit, table=True)
+    shop.sql(f"{create}; SELECT * FROM newest")
+    assert [record.value for record in newest.read()] == [sent]
 
 
 @follows("[query-resumes-group]", expires=True)

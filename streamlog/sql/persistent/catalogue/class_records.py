@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -115,4 +116,10 @@ class ClassRecords:
         for name in self._floats if isinstance(row, dict) else ():
             if isinstance(row.get(name), str):  # The average of decimals has more digits than a DOUBLE.
                 row[name] = cast(row[name], DOUBLE)
+        if encoding.shape.kind == "map" and isinstance(row, dict) and None in row.values():
+            with suppress(Misfit):
+                return self._values.fit(row)
+            row = {
+                name: item for name, item in row.items() if item is not None
+            }  # SQL reads a missing entry as NULL.
         return self._values.fit(row)

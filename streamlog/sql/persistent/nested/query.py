@@ -131,11 +131,21 @@ class NestedQuery:
         return len(self.topics) > 1 or self.partitions > 1
 
     @property
-    def state(self) -> Fingerprint:
-        """A value that is equal for queries that differ only in what follows their last stateful step."""
+    def _last_step(self) -> Relation:
         relation = self._relation
         while isinstance(relation, (Project, Filter)):
             relation = relation.inputs[0]
+        return relation
+
+    @property
+    def has_opaque_keys(self) -> bool:
+        """Whether the record keys of its table only identify rows, and are not the values of any columns."""
+        return not self.is_table or not (self.key_columns or isinstance(self._last_step, (Group, Scan)))
+
+    @property
+    def state(self) -> Fingerprint:
+        """A value that is equal for queries that differ only in what follows their last stateful step."""
+        relation = self._last_step
         if isinstance(relation, Group):  # its aggregates are compared with those of its store
             relation = replace(relation, columns={}, calls={})
         return None if isinstance(relation, Scan) else signature(relation, {})
