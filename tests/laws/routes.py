@@ -266,12 +266,14 @@ def sql_restart(scene):
     scene.run_sql("RESUME ALL")
 
 
-def file(name, format, **options):
-    def route(scene):
-        scene.run_sink(connectors.file(name, escape_formulas=False))
-        scene.run_source(connectors.files(name, format=format, **options))
+def csv(scene):
+    scene.run_sink(connectors.file("items.csv", escape_formulas=False))
+    scene.run_source(connectors.files("items.csv", format="csv", key="key"))
 
-    return route
+
+def jsonl(scene):
+    scene.run_sink(connectors.file("items.jsonl", include_keys=True))
+    scene.run_source(connectors.files("items.jsonl", format="json", key="key"))
 
 
 def parquet(scene):
@@ -282,7 +284,7 @@ def parquet(scene):
 COLUMNS = "i.n, i.shop, i.detail"
 JOIN = "items i JOIN shops s ON i.shop = s.key"
 # These keep the key.
-KEYED_ROUTES = by_name(process, aio_process, stream_unchanged, stream_restart) | {
+KEYED_ROUTES = by_name(process, aio_process, stream_unchanged, stream_restart, csv, jsonl, parquet) | {
     "stream_map": through(lambda items, *_: items),
     "stream_repartition": through(lambda items, *_: items.repartition(2)),
     "stream_reduce": through(lambda items, *_: items.group_by_key().reduce(left, "first")),
@@ -293,8 +295,6 @@ KEYED_ROUTES = by_name(process, aio_process, stream_unchanged, stream_restart) |
     "stream_foreign_key": through(
         lambda items, app, scene: items.to_table().join(app.table(scene.shops), left, on=col.shop)
     ),
-    "csv": file("items.csv", "csv", key="key"),
-    "parquet": parquet,
     "sql_filter": sql("CREATE STREAM copies AS SELECT * FROM items WHERE n >= 0"),
     "sql_insert": sql("INSERT INTO copies SELECT * FROM items"),
     "sql_columns": sql("CREATE STREAM copies AS SELECT detail, shop, n + 0 AS n FROM items"),
@@ -328,7 +328,6 @@ ROUTES = KEYED_ROUTES | {
         f"CREATE TABLE copies AS SELECT {COLUMNS} FROM "
         "(SELECT *, ROW_NUMBER() OVER (PARTITION BY n ORDER BY shop) AS place FROM items) i WHERE place = 1"
     ),
-    "jsonl": file("items.jsonl", "json"),
 }
 # These copy a table to a table.
 TABLE_ROUTES = {

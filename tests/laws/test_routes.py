@@ -90,7 +90,11 @@ def check_copy(scene, route, kind, field):
 
 def can_carry(route, field="", kind="", **_):
     """A column of a file has one type, and a query must select the tag of a union."""
-    if route in ("csv", "parquet") and kind in ("struct_renamed", "pydantic_strict", "pydantic_computed"):
+    if route in ("csv", "jsonl", "parquet") and kind in (
+        "struct_renamed",
+        "pydantic_strict",
+        "pydantic_computed",
+    ):
         return False  # An export has the column `key`, and these classes forbid extra fields.
     if kind.endswith("union") and route.startswith("sql"):
         return route in ("sql_filter", "sql_insert", "sql_chain", "sql_join_star")

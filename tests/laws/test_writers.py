@@ -87,7 +87,12 @@ def test_fitting_value_is_stored(scene, writer, field):
     assert values_of(stored(scene)) == items
 
 
-@cells(writer=WITH_CLASS, key=KEYS | {"int64": FIELDS["int"]._replace(type="int64")}, where=exists)
+def takes_key(writer, key, backend):
+    """The keys of `Stream.process` have the format of its input, which is text here. `int64` rejects text."""
+    return exists(backend, writer=writer) and (writer, key) != ("stream_process", "int64")
+
+
+@cells(writer=WITH_CLASS, key=KEYS | {"int64": FIELDS["int"]._replace(type="int64")}, where=takes_key)
 def test_fitting_key_is_stored(scene, writer, key):
     model = dataclass(int)
     pairs = [(value, model.item(n, n)) for n, value in enumerate(key.values)]
