@@ -10,7 +10,14 @@ from typing import Any, NamedTuple, get_args
 
 import msgspec
 
-from streamlog.values.foreign_types import encode_hook, field_names, is_pydantic, is_same_class, python_scalar
+from streamlog.values.foreign_types import (
+    encode_hook,
+    field_names,
+    is_pydantic,
+    is_same_class,
+    python_scalar,
+    union_members,
+)
 from streamlog.values.instances import fields_of_class, has_fields
 
 
@@ -56,7 +63,7 @@ def keeps_values(of_type: Any) -> bool:
             return all(keeps(one, outer) and not isinstance(one, info.FloatType) for one in part.types)
         return keeps(part.item_type, outer) if isinstance(part, info.ListType) else isinstance(part, scalars)
 
-    return not is_pydantic(of_type) and keeps(info.type_info(of_type), ())
+    return not any(map(is_pydantic, union_members(of_type))) and keeps(info.type_info(of_type), ())
 
 
 def first_change(written: Any, read: Any, path: str = "$", annotation: Any = None) -> Change | None:
