@@ -45,6 +45,7 @@ class Semantics(Struct, frozen=True, eq=False):
     compares_time_strings: bool = False  # see `columns.time_strings`
     keeps_zones: bool = False  # see `functions.zone_marks`
     typed_group_values: bool = False  # a grouping value that the state holds as a string regains its type
+    divides_integers_as_decimals: bool = False  # if their type is DECIMAL, as in COALESCE(price, 1) / 4
 
 
 VERSION_1: Final = Semantics(1)
@@ -80,7 +81,9 @@ VERSION_8: Final = replace(
     scaled_decimal_parameters=True,
 )
 VERSION_9: Final = replace(VERSION_8, version=9, compares_time_strings=True)
-VERSION_10: Final = replace(VERSION_9, version=10, keeps_zones=True, typed_group_values=True)
+VERSION_10: Final = replace(
+    VERSION_9, version=10, keeps_zones=True, typed_group_values=True, divides_integers_as_decimals=True
+)
 RELEASED: Final = {
     semantics.version: semantics for semantics in (VERSION_1, VERSION_2, VERSION_8, VERSION_9, VERSION_10)
 }

@@ -42,6 +42,7 @@ from streamlog.sql.functions.operators import (
     between,
     distinct,
     divide_decimals,
+    divide_exact,
     divide_parts,
     divide_unscaled,
     equal_doubles,
@@ -275,6 +276,8 @@ class Compiler:
         elif sign == "/" and type.scale is not None:
             divide = divide_decimals if node.semantics.scaled_quotients else divide_unscaled
             call = f"{self.value(divide)}({{}}, {{}}, {self.value(type)})".format
+        elif sign == "/" and type.name == "DECIMAL" and node.semantics.divides_integers_as_decimals:
+            call = f"{self.value(divide_exact)}({{}}, {{}})".format
         made = self._made(both, call, type, makes_null=True)
         if type.name in _INTEGERS and (
             fast := self._fast(sign, nodes, both, OPERATORS[sign], sees_null=False)

@@ -175,6 +175,11 @@ def divide_unscaled(left: SqlValue, right: SqlValue, type: SqlType) -> SqlValue:
     return Context(prec=28).divide(left, right) if right else None
 
 
+def divide_exact(left: SqlValue, right: SqlValue) -> SqlValue:
+    """Divide decimals that have no declared scale. Either may be an integer that COALESCE or CASE has chosen."""
+    return _divide(Decimal(left) if type(left) is int else left, right)
+
+
 def divide_parts(left: SqlValue, right: SqlValue) -> SqlValue:
     """Divide without truncating, even if both operands are integers."""
     return _numbers(left, right, operator.truediv) if right else None

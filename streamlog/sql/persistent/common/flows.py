@@ -27,6 +27,7 @@ from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowS
 from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.rows.batch import RowBatch
+from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
 from streamlog.streams.rows.typedefs import AnyStream, AnyTable, StreamOrTable
 from streamlog.streams.steps.joins.candidates import NewSearch
@@ -139,6 +140,8 @@ class JoinSpec(msgspec.Struct, frozen=True, kw_only=True):
     grace_ms: int = GRACE_MS
     left_until: ExpiryTime | None = None
     right_until: ExpiryTime | None = None
+    key_numbers: dict[int, KeyNumbers] = {}
+    """See `RowExpressions.key`."""
 
 
 class GroupSpec(msgspec.Struct, frozen=True, kw_only=True):

@@ -126,15 +126,27 @@ class RowExpressions:
         """Compile an expression for use with `streams` operators."""
         return StreamExpression(written(expression, self._parameters), self.compute(expression))
 
-    def key(self, expressions: Sequence[syntax.Expression], is_of_join: bool = False) -> StreamExpression:
+    def key(
+        self,
+        expressions: Sequence[syntax.Expression],
+        is_of_join: bool = False,
+        numbers: dict[int, KeyNumbers] | None = None,
+    ) -> StreamExpression:
         """Return an expression that computes a record key for each row.
 
         Args:
             expressions: The parts of the key. Several parts are serialized as a list.
             is_of_join: Whether this is a join key. If any part is NULL, so is the key, and it matches
                 nothing.
+            numbers: The check of each part's decimals, by position. The two sides of a join share them.
         """
-        computes = [self._part_of_key(expression) for expression in expressions]
+        numbers = {} if numbers is None else numbers
+        computes = [
+            self._part_of_key(
+                part, numbers.setdefault(position, KeyNumbers(written(part, self._parameters), None))
+            )
+            for position, part in enumerate(expressions)
+        ]
         text = ", ".join(written(expression, self._parameters) for expression in expressions)
         if len(computes) == 1:
             if is_of_join and self._expressions.check(expressions[0]).type.name == "BYTES":
@@ -176,8 +188,8 @@ class RowExpressions:
         compute = self.compute(expression)
         return StreamExpression(repr(key), lambda rows: storable(with_offsets(compute(rows))))
 
-    def _part_of_key(self, expression: syntax.Expression) -> Compute:
-        compute, of_key = self._storable(expression), self._expressions.check(expression).type
+    def _part_of_key(self, expression: syntax.Expression, numbers: KeyNumbers) -> Compute:
+        compute, of_key = self._storable(expression, numbers), self._expressions.check(expression).type
         # -0.0 equals 0.0, but would be a different key.
         if of_key.name != "DOUBLE" and of_key.contains("DOUBLE"):
             if self.semantics.normalized_nested_zeros:
@@ -187,10 +199,10 @@ class RowExpressions:
             return compute
         return lambda rows: [value + 0.0 if type(value) is float else value for value in compute(rows)]
 
-    def _storable(self, expression: syntax.Expression) -> Compute:
+    def _storable(self, expression: syntax.Expression, numbers: KeyNumbers) -> Compute:
         compute, type = self.compute(expression), self._expressions.check(expression).type
         if type.name == "DECIMAL" and type.scale is None:
-            compute = _watched(compute, written(expression, self._parameters))
+            compute = _watched(compute, numbers)
         if not self._schema.unsure.isdisjoint(self._expressions.used([expression])):
             if self.semantics.unquoted_undeclared_keys and type.name in (*TEMPORAL, "DECIMAL"):
                 return lambda rows: storable(_fitted(compute(rows), type))  # as for a declared column
@@ -254,9 +266,8 @@ def _without_negative_zeros(value: Any) -> Any:
     return value + 0.0 if type(value) is float else value
 
 
-def _watched(compute: Compute, text: str) -> Compute:
+def _watched(compute: Compute, numbers: KeyNumbers) -> Compute:
     """Warn if decimals without a declared scale, such as 7.5 and 7.50, can become different keys."""
-    numbers = KeyNumbers(text, None)
 
     def watched(rows: list[Any]) -> list[SqlValue]:
         column = compute(rows)

@@ -138,7 +138,14 @@ def _by_key(
     """Repartition one side by its join key. Rows with a NULL key get `null_key` if the result includes them."""
     is_kept = _EMITS_UNMATCHED[spec.kind][side]
     expressions = spec.right_keys if side else spec.left_keys
-    key = key_of(step, flow.schema, expressions, is_of_join=True, null_key=null_key if is_kept else None)
+    key = key_of(
+        step,
+        flow.schema,
+        expressions,
+        is_of_join=True,
+        null_key=null_key if is_kept else None,
+        numbers=spec.key_numbers,
+    )
     grouping = GroupingRule(key, keeps_ungrouped=is_kept)
     return regrouped(flow.of, grouping, RowFormat(flow.schema), f"{step.name}-{_SIDES[side]}")
 

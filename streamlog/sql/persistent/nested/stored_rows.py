@@ -29,6 +29,7 @@ from streamlog.sql.typedefs import RowStruct, SqlValue
 from streamlog.streams.rows.batch import has_none, types_in
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Bytes, Format, format_of, json_column
+from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.sort_order import SortColumn, SortOrder
 from streamlog.streams.steps.key_by import GroupingRule, KeyedInput, encoded_keys, regrouped
 from streamlog.streams.steps.keyed_state import Lifetime
@@ -122,6 +123,7 @@ def key_of(
     is_of_join: bool = False,
     null_key: bytes | None = NULL_KEY,
     as_list: bool = False,
+    numbers: dict[int, KeyNumbers] | None = None,
 ) -> ColumnFunction:
     """Return a column that computes record keys in the PLAIN format.
 
@@ -132,10 +134,11 @@ def key_of(
         is_of_join: Whether the key is NULL if any of its parts is.
         null_key: The record key for NULL.
         as_list: Whether a key of one part is written as a list too.
+        numbers: See `RowExpressions.key`.
     """
     if not expressions:
         return ColumnFunction(StreamExpression("all rows", lambda rows: [ALL_ROWS] * len(rows)), "key")
-    given = ColumnFunction(step.rows(schema).key(expressions, is_of_join), "key")
+    given = ColumnFunction(step.rows(schema).key(expressions, is_of_join, numbers), "key")
     scope = step.expressions(schema)
     is_flat = schema.unsure.isdisjoint(scope.used(expressions)) and not any(
         scope.check(expression).type.name in (*NESTED, ANY) for expression in expressions

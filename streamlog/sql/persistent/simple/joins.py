@@ -25,6 +25,7 @@ from streamlog.sql.persistent.simple.join_plan import JoinOperand, JoinPlan
 from streamlog.sql.typedefs import Block, Parameters
 from streamlog.streams.app import Streams
 from streamlog.streams.rows.copies import read_only
+from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import plain_name
 from streamlog.streams.steps.joins.foreign_key_join import join_foreign
 from streamlog.streams.steps.joins.table_join import join_tables
@@ -105,7 +106,10 @@ class JoinedSources:
                 "grace": timedelta(milliseconds=grace_ms),
                 "store": plain_name(f"pairs-with-{side.name.lower()}"),
             }
-        moving = [self._key(half, of) for half, of in ((first, left), (second, right)) if not half.is_key]
+        numbers: dict[int, KeyNumbers] = {}
+        moving = [
+            self._key(half, of, numbers) for half, of in ((first, left), (second, right)) if not half.is_key
+        ]
         of: Any = left.of if left.is_table or first.is_key else left.stream.rekey(moving[0])
         other: Any = right.of if second.is_key else right.stream.rekey(moving[-1])
         joiner = _joiner(left.schema, right.schema, schema, written(join.on, self._parameters))
@@ -131,11 +135,11 @@ class JoinedSources:
             return contains_null
         return None if self._expressions.check(key[0]).type.name == "BYTES" else is_null
 
-    def _key(self, half: JoinOperand, flow: RowFlow) -> StreamExpression:
+    def _key(self, half: JoinOperand, flow: RowFlow, numbers: dict[int, KeyNumbers]) -> StreamExpression:
         """Return the expression that computes the join key of one side."""
         semantics = self.sides[0].source.semantics
         rows = RowExpressions(self._text, self._expressions, flow.schema, self._parameters, semantics)
-        return rows.key(half.by, is_of_join=True)
+        return rows.key(half.by, is_of_join=True, numbers=numbers)
 
 
 def _joiner(left: RowSchema, right: RowSchema, made: RowSchema, text: str) -> Any:
