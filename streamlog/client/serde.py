@@ -44,6 +44,7 @@ from typing_extensions import TypeVar
 from streamlog import pitfalls
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.wording import closest
+from streamlog.record import Headers
 from streamlog.values.dataclass_unions import by_tag, tagging, tags_of
 from streamlog.values.foreign_types import (
     declared_class,
@@ -62,7 +63,6 @@ if TYPE_CHECKING:
 
     from streamlog.client.cluster.schemas import HasSchemas
     from streamlog.client.schema_registry import References
-    from streamlog.record import Headers
 
 T = TypeVar("T", default=Any)
 
@@ -120,6 +120,8 @@ class DeclaredSerde(TypedSerde[T], frozen=True, kw_only=True):
 
     imported: Any
     """The topic's `ImportedRows`, whose module is loaded only when a class is declared."""
+    for_batch: Callable[[Sequence[bytes | None], Sequence[Headers]], Serde[T] | None]
+    """Returns the fastest serde for some values and their headers, or None if the headers affect the result."""
 
 
 def decoder_for(codec: Serde[T], headers: Headers) -> Callable[[bytes], T]:

@@ -18,7 +18,13 @@ from streamlog.client import serde
 from streamlog.errors import SerializationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.values.foreign_types import scalar_hook
-from streamlog.values.round_trips import changed_class, faulty_field, first_change, keeps_values
+from streamlog.values.round_trips import (
+    changed_class,
+    equivalent_struct,
+    faulty_field,
+    first_change,
+    keeps_values,
+)
 
 SEARCH_INTERVAL: Final = 100
 """After this many values that were unequal but unchanged, only one in this many is searched for a change."""
@@ -53,6 +59,7 @@ class WriteCheck:
         if is_kept := keeps_values(cls) and not self._is_key:
             # Without a hook, foreign values such as times with nanoseconds take the path that compares them.
             encode = getattr(msgspec, codec.format).Encoder().encode
+            decode = getattr(msgspec, codec.format).Decoder(equivalent_struct(cls)).decode
         is_model = hasattr(cls, "model_fields")  # pydantic's own comparison takes as long as its validation
 
         def serialize(value: object) -> bytes | None:

@@ -6,7 +6,9 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
-from typing import Any, NamedTuple, get_args
+from functools import lru_cache
+from inspect import getattr_static, isdatadescriptor, ismemberdescriptor
+from typing import Any, NamedTuple, get_args, get_type_hints
 
 import msgspec
 
@@ -64,6 +66,27 @@ def keeps_values(of_type: Any) -> bool:
         return keeps(part.item_type, outer) if isinstance(part, info.ListType) else isinstance(part, scalars)
 
     return not any(map(is_pydantic, union_members(of_type))) and keeps(info.type_info(of_type), ())
+
+
+@lru_cache(1024)
+def equivalent_struct(cls: Any) -> Any:
+    """Return a struct that is decoded faster than a class that `keeps_values`, or else the class.
+
+    The struct accepts no data that the class rejects. Its fields have no defaults, so it may reject more.
+    """
+    if issubclass(cls, msgspec.Struct):
+        return cls
+    info: Any = msgspec.inspect.type_info
+    types = {field.name: field.type for field in info(cls).fields}
+    attributes = [getattr_static(cls, name, None) for name in types]
+    if any(isdatadescriptor(one) and not ismemberdescriptor(one) for one in attributes):
+        return cls  # a setter may validate its field
+    with suppress(NameError, TypeError):
+        hints = get_type_hints(cls, include_extras=True)
+        struct = msgspec.defstruct(cls.__name__, [(name, hints[name]) for name in types], gc=False)
+        if {field.name: field.type for field in info(struct).fields} == types:  # not with type variables
+            return struct
+    return cls
 
 
 def first_change(written: Any, read: Any, path: str = "$", annotation: Any = None) -> Change | None:

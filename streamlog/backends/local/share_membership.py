@@ -127,7 +127,9 @@ class LocalShareMembership:
         for job, outcome, delay_ms in outcomes:
             if (
                 last is not None
-                and (last.end, last.outcome, last.delay_ms) == (job.offset, outcome, delay_ms)
+                and last.end == job.offset
+                and last.outcome == outcome
+                and last.delay_ms == delay_ms
                 and last.partition == (job.topic, job.partition)
             ):
                 last.end += 1

@@ -8,10 +8,10 @@ an import, before the declaration       as if it had been imported afterwards
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, Literal, get_args, get_origin
+from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, get_args, get_origin
 
 import msgspec
 
@@ -20,6 +20,7 @@ from streamlog.client.cluster.descriptions import descriptions_of
 from streamlog.client.cluster.internals import runtime_of, without_handle
 from streamlog.client.declared_formats import encoding_of
 from streamlog.errors import ClosedError, StreamlogError, UnknownTopicOrPartitionError
+from streamlog.files.column_types import HEADER
 from streamlog.files.imported_rows import ImportedRows
 from streamlog.values.dataclass_unions import TAG
 from streamlog.values.descriptions import Description, merged
@@ -29,6 +30,7 @@ from streamlog.values.instances import fields_of_class, has_fields
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.handles import Formats
+    from streamlog.record import Headers
     from streamlog.values.descriptions import Encoding
 
 REFRESH_MS: Final = 1_000
@@ -54,9 +56,17 @@ def bound_formats(cluster: Cluster, topic: str, formats: Formats, stored: Encodi
     if not isinstance(codec, serde.TypedSerde) or codec.of_type is None:
         return formats
     cluster, encoding = without_handle(cluster), encoding_of(codec)
-    decode = _Members(cluster, topic, codec, encoding, stored).guarded_decoder()
+    members = _Members(cluster, topic, codec, encoding, stored)
+    decode = members.guarded_decoder()
     has_import = cache(lambda: any(description.location for description in _descriptions(cluster, topic)))
+
+    def for_batch(values: Sequence[bytes | None], headers: Sequence[Headers]) -> serde.Serde[Any] | None:
+        if any(name == HEADER for own in filter(None, headers) for name, _ in own):
+            return None
+        return serde.Serde(codec.serialize, decode) if members.may_be_among(values) else codec
+
     own: dict[str, Any] = {
+        "for_batch": for_batch,
         "deserialize": decode,
         "imported": ImportedRows(topic, encoding, decode, has_import),
     }
@@ -90,16 +100,18 @@ class _Members:
     ) -> None:
         self._cluster, self._topic, self._codec, self._stored = cluster, topic, codec, stored
         self._clock = runtime_of(cluster).clock
-        self._encoding, self._tags = encoding, _own_tags(codec, encoding)
+        self._tags, library = _own_tags(codec, encoding), getattr(msgspec, codec.format)
+        self._mark = library.encode(TAG)
+        # A class that has the tag among its fields rejects the other members by itself.
+        self._ignores_tag = TAG in self._tags and all(field.name != TAG for field in encoding.shape.fields)
+        tags = TypedDict("tags", dict.fromkeys(self._tags, Any), total=False)  # type: ignore[misc]
+        self._read_tags = library.Decoder(tags).decode
         self._unknown: set[tuple[str, str]] = set()
         self._expiry_ms = 0
 
     def guarded_decoder(self) -> Callable[[bytes], Any]:
         """Return the serde's decoder, which raises `OtherMemberError` for a record of another member."""
-        decode, check, encoding = self._codec.deserialize, self._check, self._encoding
-        mark = getattr(msgspec, self._codec.format).encode(TAG)
-        # A class that has the tag among its fields rejects the other members by itself.
-        ignores_tag = TAG in self._tags and all(field.name != TAG for field in encoding.shape.fields)
+        decode, check, mark, ignores_tag = self._codec.deserialize, self._check, self._mark, self._ignores_tag
 
         def guarded(data: bytes) -> Any:
             if ignores_tag and data.find(mark) >= 0:
@@ -112,9 +124,14 @@ class _Members:
 
         return guarded if self._tags else decode
 
+    def may_be_among(self, values: Sequence[bytes | None]) -> bool:
+        """Return whether the serde's own decoder could take one of these values for the wrong member."""
+        data = b"".join(filter(None, values)) if self._ignores_tag else b""
+        return self._mark[:-1] in data and self._mark in data  # a final quote makes a search of JSON slow
+
     def _check(self, data: bytes) -> None:
         try:
-            row = getattr(msgspec, self._codec.format).decode(data, type=dict)
+            row = self._read_tags(data)
         except ValueError:
             return
         for field, own in self._tags.items():

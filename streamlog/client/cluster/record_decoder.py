@@ -3,21 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from datetime import datetime, timezone
 from decimal import Decimal
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final
 
-from msgspec.structs import replace
-
 from streamlog.client import serde
-from streamlog.client.record_serdes import (
-    RecordSerializer,
-    bound_deserializer,
-    needs_record,
-    record_deserializer,
-)
+from streamlog.client.batch_decoder import BatchDecoder
+from streamlog.client.record_serdes import RecordSerializer, bound_deserializer, record_deserializer
 from streamlog.errors import DeserializationError, SerializationError
 from streamlog.files.column_types import HEADER, NATIVE_HEADER
 from streamlog.files.imported_rows import IMPORT_HEADERS
@@ -51,6 +44,7 @@ class RecordDecoder:
             formats.key is serde.STR or formats.key is serde.BYTES or formats.key is serde.INT64
         )
         self._serialize = RecordSerializer(formats.key, None, cluster, ("key", "value")).serialize
+        self._batch = BatchDecoder(formats.key, formats.value)
         self._key_of = record_deserializer(bound_deserializer(formats.key, "key", cluster), "key")
         self._value_of = record_deserializer(bound_deserializer(formats.value, "value", cluster), "value")
 
@@ -74,18 +68,8 @@ class RecordDecoder:
         )
 
     def decoded_batch(self, part: Columns) -> list[Record] | None:
-        """Decode a column at a time. Return None if a record fails, or if its headers may affect the result."""
-        key, value = self.formats.key, self.formats.value
-        if not (
-            needs_record(key)
-            or needs_record(value)
-            or any(map(decoding_headers, filter(None, part.headers or ())))
-        ):
-            with suppress(Exception):  # decoding each record then gives the error and its offset
-                return records_in(
-                    replace(part, keys=_decoded(key, part.keys), values=_decoded(value, part.values))
-                )
-        return None
+        """Decode a column at a time. Return None if each record must be decoded by itself."""
+        return None if (decoded := self._batch.columns(part)) is None else records_in(decoded)
 
     def canonical_key(self, key: Any) -> bytes:
         """Return the canonical form of a key. Raise SerializationError unless it has the declared type."""
@@ -132,8 +116,3 @@ def decoding_headers(headers: Headers) -> Headers:
 def kept_headers(headers: Headers) -> Headers:
     """Return the decoding headers, or else the bare names of those that mark an imported row."""
     return decoding_headers(headers) or tuple((name, None) for name, _ in headers if name in IMPORT_HEADERS)
-
-
-def _decoded(codec: serde.Serde[Any], column: Any) -> list[Any]:
-    decode = codec.deserialize
-    return column if codec is serde.BYTES else [None if data is None else decode(data) for data in column]

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 POLL_SECONDS: Final = 1.0
-BATCH_RECORDS: Final = 500
-"""The number of records that are decoded together. More objects than this make the garbage collector slower."""
+BATCH_RECORDS: Final = 160
+"""The number of records that are decoded together. Their objects are too few to start a garbage collection."""
 SECONDS_MAX: Final = 10**10
 """Above any present time in seconds, and below any in milliseconds."""
 Batch = list[Record] | DeserializationError

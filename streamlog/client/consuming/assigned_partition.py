@@ -36,6 +36,7 @@ from streamlog.record import Record, TopicPartition
 from streamlog.storage.records import read_records
 
 if TYPE_CHECKING:
+    from streamlog.client.batch_decoder import BatchDecoder
     from streamlog.client.metrics import ConsumerTraffic
     from streamlog.columns import Columns, Fields
     from streamlog.core.replica.replica import ReplicaState
@@ -52,6 +53,9 @@ thousands of others.
 
 CLOCK_RECORDS: Final = 20
 """Number of records between clock checks during iteration."""
+
+BATCH_RECORDS_MIN: Final = 8
+"""Fewer records than this are deserialized faster one by one."""
 
 Deserializer = Callable[[Record], Any]
 """Returns the deserialized key or value of a record."""
@@ -242,7 +246,11 @@ class AssignedPartition:
         return next_offset < end
 
     def take(
-        self, count_max: int, deserialize_key: Deserializer | None, deserialize_value: Deserializer | None
+        self,
+        count_max: int,
+        deserialize_key: Deserializer | None,
+        deserialize_value: Deserializer | None,
+        batch: BatchDecoder | None = None,
     ) -> list[Record]:
         """Return up to `count_max` buffered records and advance the position past them.
 
@@ -252,7 +260,8 @@ class AssignedPartition:
         start, buffer = self.next_index, self.buffer
         records = buffer if start == 0 and count_max >= len(buffer) else buffer[start : start + count_max]
         if deserialize_key is not None or deserialize_value is not None:
-            records = self._deserialized(records, deserialize_key, deserialize_value)
+            decoded = batch.records(records) if batch and len(records) >= BATCH_RECORDS_MIN else None
+            records = decoded or self._deserialized(records, deserialize_key, deserialize_value)
         # Change the state only now, so that an error above loses no record.
         end = start + len(records)
         if self.uncommitted_from == UNKNOWN_OFFSET and records:

@@ -276,8 +276,16 @@ class ConsumerEngine:
             yield assigned, group_changes, self.clock.monotonic_ns() + ITERATION_CHECK_NS
 
     def _set_deserializers(self, key: object, value: object) -> None:
-        self.deserialize_key: Deserializer | None = _deserializer(key, "key_deserializer")
-        self.deserialize_value: Deserializer | None = _deserializer(value, "value_deserializer")
+        self.deserialize_key: Deserializer | None = None
+        self.deserialize_value: Deserializer | None = None
+        self._batch_decoder = None
+        if key is not None or value is not None:  # these modules are not needed to read bytes
+            from streamlog.client.batch_decoder import BatchDecoder
+            from streamlog.client.record_serdes import record_deserializer
+
+            self.deserialize_key = record_deserializer(key, "key_deserializer")
+            self.deserialize_value = record_deserializer(value, "value_deserializer")
+            self._batch_decoder = BatchDecoder(key, value)
         self._may_block: list[Callable[[Record], bool]] = [
             deserializer.may_block
             for deserializer in (self.deserialize_key, self.deserialize_value)
@@ -392,7 +400,7 @@ class ConsumerEngine:
                     if assigned is None:
                         return records
                 buffer, start = assigned.buffer, assigned.next_index
-                taken = assigned.take(count_max - len(records), key, value)
+                taken = assigned.take(count_max - len(records), key, value, self._batch_decoder)
                 if key is not None or value is not None:
                     self.last_stored += buffer[start : start + len(taken)]
                 if not assigned.buffer:
@@ -587,11 +595,3 @@ def _interrupted() -> IllegalStateError:
         "this consumer was interrupted during a call and can no longer be used; close it and create a new "
         "one, which will resume from the committed offsets"
     )
-
-
-def _deserializer(spec: object, option: str) -> Deserializer | None:
-    if spec is None:
-        return None
-    from streamlog.client.record_serdes import record_deserializer  # not needed to read bytes
-
-    return record_deserializer(spec, option)

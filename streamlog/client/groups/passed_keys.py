@@ -18,6 +18,11 @@ if TYPE_CHECKING:
     from streamlog.record import Record
 
 
+def class_of(codec: serde.Serde[Any]) -> Any:
+    """Return the type that a serde was created for, if it is known."""
+    return str if codec is serde.STR else bytes if codec is serde.BYTES else getattr(codec, "of_type", None)
+
+
 class PassedKeys:
     """The conversions of one run. A key that the output's format accepts is left as it is."""
 
@@ -30,7 +35,7 @@ class PassedKeys:
         if formats is None or formats.key is serde.BYTES:
             worker = current_worker.get()
             return key if worker is None or isinstance(key, bytes) else worker.stored(read).key
-        if type(key) is (str if formats.key is serde.STR else getattr(formats.key, "of_type", None)):
+        if type(key) is class_of(formats.key):
             return key
         with suppress(SerializationError):
             serializer.serialize(topic, key, None, None)

@@ -30,9 +30,9 @@ from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.groups.handling import GroupRun
-from streamlog.client.groups.passed_keys import PassedKeys
+from streamlog.client.groups.passed_keys import PassedKeys, class_of
 from streamlog.client.groups.worker import GroupWorker, Handled, complete
-from streamlog.client.handles import Handle, name_of
+from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
 from streamlog.client.producing.producer import backend_of
@@ -116,6 +116,12 @@ class ProcessRun(GroupRun):
         is_plain = to is not None and not self._serializer.for_topic(to)[1].converts
         self._plain_bytes_max = max(0, config.max_request_size - RECORD_OVERHEAD_BYTES) if is_plain else 0
         """A bytes key and value need no further checks if their total size is below this."""
+        self._key_class = self._value_class = None
+        """The declared classes of `to`, if a result of that class is one value and gets no headers."""
+        if to is not None and (formats := formats_of(to)) and not self._serializer.converts:
+            self._to_name, self._to_serializer = self._serializer.for_topic(to)
+            if is_pydantic(cls := class_of(formats.value)) or not hasattr(cls, "__iter__"):
+                self._key_class, self._value_class = class_of(formats.key), cls
 
     def _run_workers(self) -> None:
         self.history.check(self.group.topics)
@@ -176,6 +182,11 @@ class ProcessRun(GroupRun):
         is_bytes = type(result) is bytes and (key is None or type(key) is bytes)
         if is_bytes and len(result) + len(key or b"") < self._plain_bytes_max:
             return [(self.to, (key, result))]  # fast path
+        is_declared = type(result) is self._value_class and (key is None or type(key) is self._key_class)
+        if is_declared and result is not None and not is_record_like(result):
+            key, value, _ = self._to_serializer.serialize(self._to_name, key, result, None)
+            self.sizes.check(RECORD_OVERHEAD_BYTES + len(key or b"") + len(value), self._to_name)
+            return [(self.to, (key, value))]
         return [self._checked(producer, record, output) for output in results_of(result)]
 
     def _checked(self, producer: Producer, read: Record, result: Any) -> tuple[str | None, Output]:

@@ -248,8 +248,7 @@ class GroupWorker:
 
     def _offsets_after(self, finished: list[Record], rest: list[Record]) -> dict[TopicPartition, int]:
         """Return the offsets to commit for the finished records of a poll."""
-        latest = {(record.topic, record.partition): record for record in finished}
-        offsets = {TopicPartition(*place): record.offset + 1 for place, record in latest.items()}
+        offsets = {TopicPartition(*place): last + 1 for place, last in _first_offsets(finished[::-1]).items()}
         return self._starts(rest) | offsets if offsets else {}
 
     def _offsets_so_far(self, records: list[Record], times_ns: list[int]) -> dict[TopicPartition, int]:
@@ -357,8 +356,7 @@ class GroupWorker:
 
     async def _handle_each(self, records: list[Record], times_ns: list[int]) -> None:
         run, attempt, awaited, retries = self._run, self._attempt, self.awaited, self._retries
-        now_ns = run.clock.monotonic_ns
-        now_ms, until_ms, membership = self._now_ms, self._until_ms, engine_of(self.consumer).membership
+        now_ns, next_check_ns, membership = run.clock.monotonic_ns, 0, engine_of(self.consumer).membership
         assert membership is not None
         for polled in records:
             if run.is_stopping:
@@ -380,10 +378,14 @@ class GroupWorker:
                 result = await self._retry(record, retry)
             if result is not None:
                 self._accept(polled, result)
-            times_ns.append(now_ns())
-            # `max_poll_interval_ms` applies to each record, not to the poll.
-            membership.last_poll_ms = finished_ms = now_ms()
-            if finished_ms >= until_ms or (membership.changes and membership.must_rejoin):
+            times_ns.append(finished_ns := now_ns())
+            if finished_ns >= next_check_ns:  # a new millisecond, which is the unit of both time limits
+                # `max_poll_interval_ms` applies to each record, not to the poll.
+                membership.last_poll_ms = finished_ms = finished_ns // 1_000_000
+                if finished_ms >= self._until_ms:
+                    return
+                next_check_ns = (finished_ms + 1) * 1_000_000
+            if membership.changes and membership.must_rejoin:
                 return
 
     async def _is_committed(self, copy: Record, records: list[Record]) -> bool:
@@ -553,7 +555,13 @@ def unawaited_error(handler: object, option: str = "handler") -> ConfigError:
 
 
 def _first_offsets(records: list[Record]) -> dict[tuple[str, int], int]:
-    return {(record.topic, record.partition): record.offset for record in reversed(records)}
+    offsets: dict[tuple[str, int], int] = {}
+    topic, partition = "", -1
+    for record in records:
+        if record.partition != partition or record.topic != topic:  # a poll has long runs of one partition
+            topic, partition = record.topic, record.partition
+            offsets.setdefault((topic, partition), record.offset)
+    return offsets
 
 
 def with_origin(error: Exception, records: Sequence[Record]) -> Exception:

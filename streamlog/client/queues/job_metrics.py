@@ -27,14 +27,16 @@ class JobMetrics:
             for outcome, name in OUTCOMES.items()
         }
 
-    def on_start(self, job: Job) -> None:
-        if self._is_logged(DEBUG):
-            self._log(job, "started")
+    def is_logged(self) -> bool:
+        return self._is_logged(DEBUG)
 
-    def on_end(self, job: Job, outcome: int, duration_ns: int) -> None:
+    def log_start(self, job: Job) -> None:
+        self._log(job, "started")
+
+    def on_end(self, job: Job, outcome: int, duration_ns: int, may_log: bool = True) -> None:
         if outcome in self._timers:
             self._timers[outcome].update(duration_ns / 1e6)
-        if self._is_logged(DEBUG):
+        if may_log and self.is_logged():
             self._log(job, f"ended after {duration_ns / 1e9:.3f} s ({OUTCOMES.get(outcome, 'returned')})")
 
     def _log(self, job: Job, event: str) -> None:

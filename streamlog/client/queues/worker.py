@@ -63,6 +63,8 @@ class QueueWorker:
         self._run, self._engine, self._keeper, self._idle_turn = run, engine, keeper, idle_turn
         self._stored: Job | None = None
         self._renewed_us = 0
+        self._uses_registry = False
+        """Set by asyncio if deserializing a job could block its event loop."""
         engine.log, engine.has_on_error = run.log, callable(run.policy.on_error)
 
     # -- the calls that asyncio overrides --------------------------------------------------------------------
@@ -74,9 +76,6 @@ class QueueWorker:
     async def _await_jobs(self) -> None:
         with self._idle_turn:
             self._fetch(WAIT_MS, 1)
-
-    async def _deserialized(self, job: Job) -> Job:
-        return self._engine.deserialized(job)
 
     async def _is_own_cancellation(self, failure: BaseException) -> bool:
         """Return whether a handler has raised CancelledError although its run was not cancelled."""
@@ -119,16 +118,17 @@ class QueueWorker:
         """Handle the fetched jobs, and store their outcomes together with the next fetch."""
         run, engine, failure, dead = self._run, self._engine, None, 0
         finished: list[Job] = []
-        now_ns = run.clock.monotonic_ns
+        now_ns, is_logged = run.clock.monotonic_ns, self._metrics.is_logged()
         times_ns = [now_ns()]
         self.is_busy = True
         self._keeper.wake()
         while not run.is_stopping and (job := engine.take()) is not None:
-            self._metrics.on_start(job)
+            if is_logged:
+                self._metrics.log_start(job)
             outcome, delay_ms, error, failure = await self._attempt(job)
             engine.finish(job, outcome, delay_ms, error)
             times_ns.append(now_ns())
-            self._metrics.on_end(job, outcome, times_ns[-1] - times_ns[-2])
+            self._metrics.on_end(job, outcome, times_ns[-1] - times_ns[-2], is_logged)
             if outcome == RELEASE and self._late_calls is not None:
                 self._late_calls.accept(engine, job)  # a call may have succeeded just before the release
             if outcome in (ACCEPT, REJECT):
@@ -147,7 +147,10 @@ class QueueWorker:
         if self._late_calls is not None and self._late_calls.take_success(stored):
             return ACCEPT, 0, None, None
         try:
-            job = await self._deserialized(stored)
+            if self._uses_registry:
+                job = await self._call(partial(self._engine.deserialized, stored))
+            else:
+                job = self._engine.deserialized(stored)
         except DeserializationError as error:
             if other_member(error):  # a newer worker may have its class
                 return await self._after_error(stored, error)
