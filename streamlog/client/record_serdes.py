@@ -138,16 +138,18 @@ class RecordSerializer:
         *,
         declared: tuple[str, Formats] | None = None,
         keeps_classes: bool = False,
+        check_size: Callable[[int], None] | None = None,
     ) -> None:
         """Raise ConfigError if a serializer is invalid.
 
         Args:
             options: The names of the serializers, for error messages.
             declared: A topic's name and formats. They apply where no serializer is given, with a `WriteCheck`.
-            keeps_classes: The option of that check.
+            keeps_classes: An option of that check.
+            check_size: Its other option.
         """
         self._given, self._cluster = (key, value), cluster
-        self._declared, self._keeps_classes = declared, keeps_classes
+        self._declared, self._keeps_classes, self._check_size = declared, keeps_classes, check_size
         self._sides: list[_Side] = []
         self._plain_key, self._key = self._functions(key, options[0])
         self._plain_value, self._value = self._functions(value, options[1])
@@ -173,7 +175,11 @@ class RecordSerializer:
         if spec is None and self._declared is not None:
             name, formats = self._declared
             spec = codec = formats.key if option.startswith("key") else formats.value
-            check = None if codec is serde.BYTES else WriteCheck(codec, name, option, self._keeps_classes)
+            check = (
+                None
+                if codec is serde.BYTES
+                else WriteCheck(codec, name, option, self._keeps_classes, self._check_size)
+            )
         plain = serde.resolve_serializer(spec, option) if check is None else check.serialize
         if needs_record(spec):
             self._sides.append(_Side(spec, option, self._cluster, check))

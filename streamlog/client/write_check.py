@@ -33,8 +33,19 @@ SEARCH_INTERVAL: Final = 100
 class WriteCheck:
     """The check of one topic's keys or values."""
 
-    def __init__(self, codec: serde.Serde[Any], topic: str, option: str, keeps_classes: bool = False) -> None:
-        """With `keeps_classes`, also reject an object that would be read as another class."""
+    def __init__(
+        self,
+        codec: serde.Serde[Any],
+        topic: str,
+        option: str,
+        keeps_classes: bool = False,
+        check_size: Callable[[int], None] | None = None,
+    ) -> None:
+        """With `keeps_classes`, also reject an object that would be read as another class.
+
+        `checked` calls `check_size` before it decodes a value, which can take many times its size in memory.
+        """
+        self._check_size = check_size
         self.codec, self._topic, self._option, self._keeps_classes = codec, topic, option, keeps_classes
         self._is_key = option.startswith("key")
         self._has_type = getattr(codec, "of_type", None) is not None
@@ -102,6 +113,8 @@ class WriteCheck:
 
     def checked(self, value: Any, data: bytes, decode: Callable[[bytes], Any]) -> bytes:
         """Return the bytes of a value, or raise SerializationError if the topic's `decode` rejects them."""
+        if self._check_size is not None:
+            self._check_size(len(data))
         try:
             read = decode(data)
         except Exception as error:

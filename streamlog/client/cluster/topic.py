@@ -303,7 +303,7 @@ def records_of(topic: Topic) -> TopicRecords:
         from streamlog.client.cluster.topic_records import TopicRecords
 
         assert topic._cluster is not None
-        topic._records = TopicRecords(topic._cluster, topic.name, topic._formats)
+        topic._records = TopicRecords(topic._cluster, topic.name, topic._formats, checks_sizes=True)
     return topic._records
 
 

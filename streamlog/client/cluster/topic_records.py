@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client import serde
 from streamlog.client.cluster.appender import Appender
 from streamlog.client.cluster.internals import backend_of, check_open, component_of, is_shared
 from streamlog.client.cluster.record_decoder import RecordDecoder
-from streamlog.client.cluster.record_sizes import any_size, explained
+from streamlog.client.cluster.record_sizes import any_size, check_fits, explained
 from streamlog.client.cluster.table_replica import replica_of
 from streamlog.client.cluster.topic_reading import TopicReading
 from streamlog.client.handles import Formats
@@ -82,11 +82,20 @@ class _Writer:
 class TopicRecords:
     """Writes and reads the records of one topic in its formats. Thread-safe."""
 
-    def __init__(self, cluster: Cluster, name: str, formats: Formats | None) -> None:
+    def __init__(
+        self, cluster: Cluster, name: str, formats: Formats | None, checks_sizes: bool = False
+    ) -> None:
+        """With `checks_sizes`, `serialized` rejects what is too large for `write`. Connectors may compress it."""
         self._cluster, self._name = cluster, name
         self._formats = formats or _UNDECLARED
         self._serializer = RecordSerializer(
-            None, None, cluster, ("key", "value"), declared=(name, self._formats), keeps_classes=True
+            None,
+            None,
+            cluster,
+            ("key", "value"),
+            declared=(name, self._formats),
+            keeps_classes=True,
+            check_size=partial(check_fits, cluster, name) if checks_sizes else None,
         )
 
     def write(
