@@ -18,6 +18,7 @@ from streamlog.errors import IllegalStateError, QueryCancelledError, SqlError
 from streamlog.runtime import call_all
 from streamlog.runtime.signals import ended_by_sigterm
 from streamlog.sql import syntax
+from streamlog.sql.columns.zoned_windows import check_bounds
 from streamlog.sql.context import Context
 from streamlog.sql.conversions import collecting, null_warnings
 from streamlog.sql.execution import check_may_change, collecting_warnings, reading_only
@@ -122,6 +123,7 @@ class Sql:
         check_cancelled()
         if part.has_counts:
             part = part._replace(statement=with_counts(text, part.statement, parameters))
+        check_bounds(part.text, part.statement, parameters, self._context.planner.calendar_of)
         if isinstance(part.statement, syntax.Query):
             return self._query(text, part.statement, parameters)
         if not isinstance(part.statement, _READS):

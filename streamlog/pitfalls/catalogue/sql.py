@@ -59,6 +59,17 @@ PITFALLS: tuple[Pitfall, ...] = (
         "DROP the result with DELETE TOPIC, declare the topic, and create the query again.",
     ),
     Pitfall(
+        "column-added-later",
+        "A new or rebuilt query uses a column that its input stream gained after its first records were written.",
+        "To compute the column for all records, DROP the stream's readers and then the stream with DELETE TOPIC, "
+        "and create them again, from the input that remains. To accept the NULLs, add WITH (allow_loss=true).",
+    ),
+    Pitfall(
+        "window-bound-in-utc",
+        "Windows that have a time zone are selected by a date, which SQL reads as midnight in UTC.",
+        "Compare the window's bound itself with a string that has the offset, or that ends in Z if you mean UTC.",
+    ),
+    Pitfall(
         "star-omits-field",
         "The input of a persistent `SELECT *` has gained a field, which its results lack.",
         "To include it in later results, repeat the statement with CREATE OR REPLACE. To leave it out, list "

@@ -146,6 +146,8 @@ class TopicSource:
             reading: The topic's description, if it has one and no declared schema.
         """
         self.reading = reading
+        self.check_times: Callable[[Columns], None] | None = None
+        """A check of the event times in each batch that is decoded."""
         self.described_keys = None if reading is None else reading.key_layout()
         """The layout that decodes the pseudo-column `key`, if the description gives it one."""
         self.current_rows: list[Columns] | None = None
@@ -615,6 +617,8 @@ class TopicSource:
         layout = self._layout
         original, part = part, self._self_contained(part)
         part = part if self.reading is None else self.reading.as_json(part)
+        if self.check_times is not None:
+            self.check_times(part)
         in_values = [name for name in names if name in self._in_values or name in self._renamed]
         block: Block = {}
         if in_values:

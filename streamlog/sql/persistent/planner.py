@@ -21,6 +21,7 @@ from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.rare_fields import find_fractions, find_other_spellings, with_rare_fields
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.columns.untyped_fields import check_untyped_fields
+from streamlog.sql.columns.zoned_windows import event_time_check
 from streamlog.sql.formats.inference import SAMPLE_RECORDS
 from streamlog.sql.functions.registry import user_defined
 from streamlog.sql.lexer import error_at
@@ -52,6 +53,7 @@ from streamlog.streams.app import Streams
 from streamlog.streams.deployment.manifest import read_recorded
 from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.hooks import Hooks
+from streamlog.values.calendars import Calendar
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -180,7 +182,18 @@ class Planner:
         )  # A query that names their headers handles them itself.
         if use.query is not None:
             check_untyped_fields(topic, source.alias or source.name, use.query, use.is_pull)
+        query = use.query or (query_of(before) if before is not None and before.query else None)
+        if query is not None and (check := event_time_check(query, topic.event_time)):
+            topic.check_times = None if self.feeding([source.name]) else check  # queries write times in UTC
         return known, topic
+
+    def calendar_of(self, name: str) -> Calendar | None:
+        """Return the calendar of the windows in the keys of a stream, table or topic."""
+        if (entry := self._catalogue.find(name)) is not None and entry.create is not None:
+            return entry.declared.keys.calendar
+        topic = spelled(name, self._cluster.topics)
+        description = None if topic is None else description_of(self._cluster, topic)
+        return None if description is None or description.key is None else description.key.calendar
 
     def _unknown(self, text: str, source: syntax.TableReference) -> SqlError:
         declared = [entry.name for entry in self._catalogue.entries().values() if entry.create]

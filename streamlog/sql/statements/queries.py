@@ -18,6 +18,7 @@ from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_te
 from streamlog.sql.persistent.catalogue.options import SKIP_IDLE, split_skip_idle
 from streamlog.sql.persistent.common.rules import OPTION as RULES_OPTION
 from streamlog.sql.persistent.common.rules import PLANNERS, split_rules
+from streamlog.sql.persistent.edits.added_columns import warn_of_partial_columns
 from streamlog.sql.persistent.edits.rebuilding import (
     ALLOW_LOSS,
     StoredState,
@@ -125,6 +126,8 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
             state.accept(*Kind)
         else:
             is_done = state.rebuild(decision.allow_loss)
+            if not decision.allow_loss:
+                warn_of_partial_columns(context, entry)
     context.catch_up_queries.note_history(entry)
     context.catalogue.put(entry.name, entry)
     context.workers.start([entry])

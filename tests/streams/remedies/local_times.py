@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from datetime import date, datetime
 from zoneinfo import ZoneInfo
 
 from streamlog import Streams, col, tumbling
-from tests.streams.remedies.shop import follows
+from tests.streams.remedies.shop import follows, quoted
 from tests.streams.scenes import warned
 
 OSLO = ZoneInfo("Europe/Oslo")
@@ -41,3 +42,56 @@ def naive_event_time(shop):
     assert "2024-10-31T23:30:00+01:00" in shop.warning("naive-event-time")
     assert in_october("aware", lambda event: event.time.replace(tzinfo=OSLO)) == [1]
     assert in_october("utc", col.time, "UTC") == [1] and not warned()
+
+
+MONTHS = (
+    "SELECT key, SUM(kwh) AS kwh FROM {} WINDOW TUMBLING (SIZE 1 MONTH, TIME ZONE 'Europe/Oslo') GROUP BY key"
+)
+
+
+@follows("[naive-event-time]", ways="pull persistent pattern")
+def naive_event_time_in_sql(shop, way):
+    def totals(stream):
+        query = MONTHS.format(stream)
+        if way == "persistent":
+            query = f"CREATE TABLE of_{stream} AS {query}; SELECT kwh FROM of_{stream}"
+        return sorted(row.kwh for row in shop.sql(query))
+
+    if way == "pattern":
+        charges = shop.cluster.declare_topic("charges", key=str, value="json", partitions=2)
+        for kwh, time in [(100, "31.10.2024 23:30"), (7, "01.11.2024 12:00")]:
+            charges.write({"kwh": kwh, "time": time}, key="a")
+        shop.sql("CREATE STREAM charges WITH (timestamp='time', timestamp_format='dd.MM.yyyy HH:mm')")
+    else:
+        charges_of(shop)
+        shop.sql("CREATE STREAM charges WITH (timestamp='time')")
+    assert totals("charges") == [107]
+    warning = shop.warning("naive-event-time")
+    for name, pattern, expected in [("oslo", "selects", [7, 100]), ("same", ", select", [107])]:
+        column = quoted(warning, f"{pattern} (.*? AS utc)")
+        shop.sql(f"CREATE STREAM {name} WITH (timestamp='utc') AS SELECT kwh, {column} FROM charges")
+        assert totals(name) == expected and not warned()
+
+
+@follows("[window-bound-in-utc]")
+def month_selected_by_dates(shop):
+    charges_of(shop, OSLO)
+    shop.sql(
+        f"CREATE STREAM charges WITH (timestamp='time'); CREATE TABLE months AS {MONTHS.format('charges')}"
+    )
+    query = "SELECT kwh FROM months WHERE windowstart >= {} AND windowstart < {}"
+    for bounds, parameters in [
+        (("'2024-10-01'", "'2024-11-01'"), ()),
+        (("DATE '2024-10-01'", "TIMESTAMP '2024-11-01 00:00:00'"), ()),
+        (("?", "?"), (date(2024, 10, 1), "2024-11-01")),
+    ]:
+        rows = shop.sql(query.format(*bounds), *parameters)
+        assert [row.kwh for row in rows] == [7]
+        explicit = re.findall("it is ('.*?')", " ".join(map(str, rows.warnings)))
+        shop.warning("window-bound-in-utc")
+        assert [row.kwh for row in shop.sql(query.format(*explicit))] == [100] and not warned()
+    for parameters, total in [
+        ([datetime(2024, month, 1, tzinfo=OSLO) for month in (10, 11)], 100),
+        (["2024-10-01T00:00:00Z", "2024-11-01T00:00:00Z"], 7),
+    ]:
+        assert [row.kwh for row in shop.sql(query.format("?", "?"), *parameters)] == [total] and not warned()

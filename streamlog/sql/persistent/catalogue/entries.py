@@ -79,6 +79,8 @@ class CatalogueEntry(msgspec.Struct):
     """The class that the query writes. A query without one rejects no row, even if its topic is declared."""
     create_target: str | None = None
     """The CREATE statement that an INSERT query implies, if its target is a declared topic."""
+    column_starts: dict[str, list[int]] = {}
+    """For each column that a replacement added to a stream, in lowercase, its first offset in each partition."""
 
     @property
     def semantics(self) -> Semantics:

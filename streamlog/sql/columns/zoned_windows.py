@@ -1,0 +1,101 @@
+"""Warn of times without a zone, which SQL reads as UTC, where they meet windows that have a time zone."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from datetime import date, time
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from streamlog.sql import syntax
+from streamlog.sql.columns.time_strings import is_time_string
+from streamlog.sql.execution import warn_by_name
+from streamlog.sql.formats.column_decoders import json_values
+from streamlog.sql.formats.event_time import EventTime, milliseconds
+from streamlog.sql.parsing.tree_transforms import columns_in, parts_of
+from streamlog.sql.typedefs import Parameters
+from streamlog.streams.rows.event_time import as_local, check_zone, format_time
+
+if TYPE_CHECKING:
+    from streamlog.columns import Columns
+    from streamlog.values.calendars import Calendar
+
+_BOUND: Final = re.compile("window_?(start|end)", re.IGNORECASE)
+_COMPARISONS: Final = ("=", "!=", "<>", "<", "<=", ">", ">=")
+_ZONE_IN_PATTERN: Final = re.compile("[XxZzVO]")
+
+
+def _zoned_windows(query: syntax.Query) -> Iterator[tuple[syntax.Window, str]]:
+    for part in parts_of(query):
+        if isinstance(part, syntax.Window) and part.calendar and part.calendar.zone != "UTC":
+            yield part, part.calendar.zone
+
+
+def event_time_check(query: syntax.Query, event_time: EventTime | None) -> Callable[[Columns], None] | None:
+    """Return a check for each batch of a source's JSON records, if a query has windows with a time zone."""
+    for window, zone in _zoned_windows(query):
+        if isinstance(window.time, syntax.Name) and window.time.name.lower() != "rowtime":
+            event_time = EventTime(window.time.name)
+        if event_time is not None and not _ZONE_IN_PATTERN.search(event_time.pattern or ""):
+            return partial(_check_event_times, event_time, zone)
+    return None
+
+
+def _check_event_times(event_time: EventTime, zone: str, part: Columns) -> None:
+    """Check the stored text of the first and the last time. A decoded TIMESTAMP has lost its zone."""
+    values, column = part.values or [], event_time.column
+    rows = [row for row in json_values(values[:1] + values[-1:]) if isinstance(row, dict)]
+    times = [value for row in rows for name, value in row.items() if name.lower() == column.lower()]
+    if event_time.pattern is not None:
+        times = [format_time(ms).removesuffix(" UTC") for ms in milliseconds(times, event_time.pattern) if ms]
+        column = "FROM_UNIXTIME(rowtime)"  # the column itself is a string in another format
+    remedy = (
+        f"Write the times with an offset, or use a stream WITH (timestamp='utc') that selects CONVERT_TZ({column}, "
+        f"'{zone}', 'UTC') AS utc. If they are already in UTC, select {column} AS utc"
+    )
+    check_zone(part.topic, times, zone, remedy)
+
+
+def check_bounds(
+    text: str, statement: syntax.Node, parameters: Parameters, calendar_of: Callable[[str], Calendar | None]
+) -> None:
+    """Warn if the bounds of windows with a time zone are compared with the start or end of a day in UTC.
+
+    Args:
+        calendar_of: Returns the calendar of the windows in a table or topic, given its name.
+    """
+    if not _BOUND.search(text):
+        return
+    parts = list(parts_of(statement))
+    constants = list(_compared_constants(parts, parameters))
+    sources = [part.name for part in parts if isinstance(part, syntax.TableReference) and part.name]
+    if not constants or not sources:
+        return
+    calendars = [part.calendar for part in parts if isinstance(part, syntax.Window)]
+    for calendar in filter(None, [*calendars, *map(calendar_of, sources)]):
+        for local in filter(None, [as_local(constant, calendar.zone) for constant in constants]):
+            if not time.min < local.time() < time(23, 59):  # other times are probably meant as UTC
+                message = (
+                    f"{local.replace(tzinfo=None)} is read as UTC, but the windows begin at midnight in "
+                    f"{calendar.zone}. As a local time, it is '{local.isoformat()}'"
+                )
+                warn_by_name("window-bound-in-utc", f"windows of {sources[0]}", message, sources[0])
+
+
+def _compared_constants(parts: list[syntax.Node], parameters: Parameters) -> Iterator[object]:
+    """Yield the literals and parameters that are compared with window bounds, unless either side is converted."""
+    for part in parts:
+        is_comparison = isinstance(part, syntax.Binary) and part.operator in _COMPARISONS
+        if not is_comparison and not isinstance(part, (syntax.Between, syntax.In)):
+            continue
+        values = [
+            node.value if isinstance(node, syntax.Literal) else parameters[node.number]
+            for node in parts_of(part)
+            if isinstance(node, syntax.Literal)
+            or (isinstance(node, syntax.Parameter) and node.number < len(parameters))
+        ]
+        # Any other constant may be a zone or an interval, with which the query allows for the difference.
+        are_times = all(isinstance(value, date) or is_time_string(value) for value in values)
+        if are_times and any(_BOUND.fullmatch(column.name) for column in columns_in(part)):
+            yield from values
