@@ -36,6 +36,7 @@ from streamlog.client.cluster.internals import backend_of, is_shared
 from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.handles import Handle, name_of
 from streamlog.config.durations import Duration, in_unit_of
+from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.core.share.share_events import ShareFetch
 from streamlog.errors import (
     ConfigError,
@@ -102,7 +103,9 @@ class Fault:
 
     def strikes(self, api: str, topics: frozenset[str]) -> bool:
         """Return whether the rule is still active and matches a request for this API and these topics."""
-        return self.left != 0 and self.api == api and (self.topic is None or self.topic in topics)
+        # A run describes itself when it starts, which must not use up a fault that is meant for its handler.
+        is_target = topics != {FLOW_TOPIC} if self.topic is None else self.topic in topics
+        return self.left != 0 and self.api == api and is_target
 
 
 class Faults:

@@ -95,6 +95,8 @@ def note_handler(cluster: Cluster, group_id: str) -> None:
     component = Component(kind="group", name=group_id, group=group_id)
     with suppress(StreamlogError):
         topics = backend_of(cluster).topics
+        if FLOW_TOPIC in topics and cluster.topic(FLOW_TOPIC)[0].leader is None:
+            return  # reading it would delay the run for a minute
         if (FLOW_TOPIC in topics or SHARE_STATE_TOPIC in topics) and component.key not in components(cluster):
             publish(cluster, component)
 

@@ -495,12 +495,14 @@ class _AlwaysTagged(_Exact):
 
 class _ExactMessagePack(_Exact):
     marker = b"\xc1"  # the one byte that MessagePack never uses
-    _scalars: Final = _JSON_SCALARS | {bytes}
+    _scalar_types: Final = _JSON_SCALARS | {bytes}
 
     def _lossless(self, column: list[Value]) -> Bytes | None:
         encoded = self._base.encode(column)
         return (
-            encoded if _is_plain(column, self._scalars, frozenset({list, dict}), {str, int}, False) else None
+            encoded
+            if _is_plain(column, self._scalar_types, frozenset({list, dict}), {str, int}, False)
+            else None
         )
 
 
