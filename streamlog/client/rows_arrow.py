@@ -20,23 +20,14 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from streamlog.files.arrow_types import DECIMAL128_DIGITS, SQL_TYPES, decimal_type, named_type
 from streamlog.values.inference import KINDS, MIXED, common_kind, nested_columns
 
-_DIGITS_MAX: Final = 38
-"""The precision of decimal128. DuckDB and polars cannot read wider decimals."""
-_SCALARS: Final[dict[str, tuple[str, set[type]]]] = {
-    "BOOLEAN": ("bool", {bool}),
-    "INTEGER": ("int32", {int}),
-    "BIGINT": ("int64", {int}),
-    "DOUBLE": ("double", {int, float}),
-    "STRING": ("string", {str}),
-    "BYTES": ("binary", {bytes}),
-    "DATE": ("date32", {date}),
-    "TIME": ("time64[us]", {time}),
-    "TIMESTAMP": ("timestamp[us]", {datetime}),
-    "INTERVAL": ("duration[us]", {timedelta}),
-}
-"""The Arrow type for each SQL type, and the Python types that it holds unchanged."""
+_SCALARS: Final[dict[str, set[type]]] = {
+    "BOOLEAN": {bool}, "INTEGER": {int}, "BIGINT": {int}, "DOUBLE": {int, float}, "STRING": {str}, "BYTES": {bytes},
+    "DATE": {date}, "TIME": {time}, "TIMESTAMP": {datetime}, "INTERVAL": {timedelta},
+}  # fmt: skip
+"""The Python types that the Arrow type of each SQL type holds unchanged."""
 
 
 class ColumnType(Protocol):
@@ -120,12 +111,11 @@ def _arrow_type(arrow: Any, values: list[Any], declared: ColumnType | None, is_s
     name = (
         "BIGINT" if declared.may_overflow or (declared.name == "INTEGER" and not is_strict) else declared.name
     )
-    if name in _SCALARS and kinds <= _SCALARS[name][1]:
-        return arrow.type_for_alias(_SCALARS[name][0])
+    if name in _SCALARS and kinds <= _SCALARS[name]:
+        return named_type(arrow, SQL_TYPES[name])
     if name == "DECIMAL" and kinds <= {int, Decimal} and (declared.precision is not None or not present):
-        return arrow.decimal128(
-            min(declared.precision or _DIGITS_MAX, _DIGITS_MAX), min(declared.scale or 0, _DIGITS_MAX)
-        )
+        precision = min(declared.precision or DECIMAL128_DIGITS, DECIMAL128_DIGITS)
+        return decimal_type(arrow, precision, min(declared.scale or 0, DECIMAL128_DIGITS))
     if name == "ARRAY" and kinds <= {list}:
         return arrow.list_(
             _arrow_type(arrow, list(chain.from_iterable(present)), declared.element, is_strict)

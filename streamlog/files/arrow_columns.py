@@ -13,28 +13,26 @@ from typing import Any, Final
 
 import msgspec
 
-from streamlog.files.column_types import ARROW_TYPES, DATES, ColumnTypes
+from streamlog.files.arrow_types import ARROW_TYPES, DECIMAL128_DIGITS, decimal_type, named_type
+from streamlog.files.column_types import DATES, ColumnTypes
 
 BLOCK_RECORDS: Final = 4_096
 _DATE: Final = r"[1-9]\d{3}-\d\d-\d\d"
-_TIMESTAMP: Final = _DATE + r"[T ]\d\d:\d\d:\d\d(\.\d{1,6})?"
+_CLOCK: Final = r"[T ]\d\d:\d\d:\d\d(\.\d{1,6})?"
+_TIMESTAMP: Final = _DATE + _CLOCK
 _REGULAR: Final = {
     "boolean": "(?i:true|false)",
     "integer": r"-?\d+",
     "double": r"-?\d+(\.\d+)?",
+    "decimal": r"-?(0|[1-9]\d{0,18})(\.\d{1,19})?",
     "date": _DATE,
     "timestamp": _TIMESTAMP,
-    "timestamptz": _TIMESTAMP + r"(Z|\+00:00)",
+    "timestamptz": rf"({_TIMESTAMP}(Z|\+00:00)|[12]\d{{3}}-\d\d-\d\d{_CLOCK}[+-][01]\d:[0-5]\d)",
 }
 """The cells that Arrow reads as `column_types` does. It would also accept others, such as 0x1F and the year 0."""
 
 validate_json: Final = msgspec.json.Decoder(msgspec.Raw).decode
 """Validates one value. Arrow parses values together, so a malformed one could shift the rows after it."""
-
-
-def type_of_kind(arrow: Any, kind: str) -> Any:
-    """Return the pyarrow type for a key of `ARROW_TYPES`."""
-    return arrow.timestamp("us", "UTC") if kind == "timestamptz" else arrow.type_for_alias(ARROW_TYPES[kind])
 
 
 def text_arrays(arrow: Any, values: list[bytes]) -> dict[str, Any] | None:
@@ -60,14 +58,23 @@ def text_arrays(arrow: Any, values: list[bytes]) -> dict[str, Any] | None:
 def typed_array(arrow: Any, name: str, types: ColumnTypes, cells: Any) -> Any:
     """Convert an array of strings to the type that a header gives its column, if all its cells are regular."""
     spec, compute = types.specs[name], import_module("pyarrow.compute")
-    if spec not in _REGULAR or (types.is_native and spec not in DATES):
+    if spec not in _REGULAR or spec == "decimal" or (types.is_native and spec not in DATES):
         return None
     if not types.is_native and compute.min(lengths := compute.binary_length(cells)).as_py() == 0:
         cells = compute.if_else(lengths.cast(arrow.bool_()), cells, arrow.nulls(len(cells), cells.type))
+    return parsed_array(arrow, spec, cells)
+
+
+def parsed_array(arrow: Any, spec: str, cells: Any) -> Any:
+    """Parse an array of strings, or return None if one is irregular. Decimals get the largest of their scales."""
+    compute = import_module("pyarrow.compute")
     if not compute.all(compute.match_substring_regex(cells, f"^{_REGULAR[spec]}$")).as_py():
         return None
+    if spec == "decimal":
+        fractions = compute.binary_length(compute.ascii_ltrim(cells, "-0123456789"))  # with their points
+        return cells.cast(decimal_type(arrow, DECIMAL128_DIGITS, max(compute.max(fractions).as_py() - 1, 0)))
     try:
-        values = cells.cast(type_of_kind(arrow, spec))
+        values = cells.cast(named_type(arrow, ARROW_TYPES[spec]))
     except arrow.ArrowInvalid:  # a number or a date is out of range
         return None
     return values if spec != "double" or isfinite(compute.sum(values).as_py()) else None

@@ -68,11 +68,6 @@ SCHEMA_TYPES: Final = {
 """The type for each kind of `values.shapes` that is neither a string nor nested."""
 TEXT_KINDS: Final = ("string", "uuid", "bytes")
 """The kinds of `values.shapes` that take a cell as it is written."""
-ARROW_TYPES: Final = {
-    "boolean": "bool", "integer": "int64", "double": "double", "date": "date32", "time": "time64[us]",
-    "timestamp": "timestamp[us]", "timestamptz": "timestamp[us, tz=UTC]", "binary": "binary",
-}  # fmt: skip
-"""The Arrow type for each type that has no parameters. The Parquet sink stores these names with its positions."""
 DECIMAL_MARKS: Final = (".", ",")
 DATE_ORDERS: Final = ("dmy", "mdy", "ymd")
 BOOLEANS: Final = {"true": True, "false": False, "yes": True, "no": False}
@@ -84,7 +79,7 @@ MISSING: Final = frozenset({"", "-", "na", "n/a", "nan", "null", "none", "\\n", 
 """Cells, in lower case, that mean null in a column that is not a string."""
 _ALL_BOOLEANS: Final = {**BOOLEANS, "t": True, "f": False, "y": True, "n": False, "1": True, "0": False}
 _SIZED_DECIMAL: Final = re.compile(r"decimal:([0-9]{1,3}),([0-9]{1,3})")
-_DECIMAL_STRING: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
+DECIMAL_STRING: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
 """A decimal as SQL writes it in JSON."""
 
 Converter = Callable[[Any], Any]
@@ -220,7 +215,7 @@ def _native_parsers(spec: str) -> dict[type, Converter]:
             return EXACT.add(Decimal(str(cell)), zero)
 
         numbers: dict[type, Converter] = dict.fromkeys((int, float, Decimal), padded)
-        return numbers | {str: lambda cell: padded(cell) if _DECIMAL_STRING.fullmatch(cell) else None}
+        return numbers | {str: lambda cell: padded(cell) if DECIMAL_STRING.fullmatch(cell) else None}
     parsers: dict[str, dict[type, Converter]] = {
         "integer": {},
         "boolean": {int: {0: False, 1: True}.get},

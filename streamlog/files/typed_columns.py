@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from datetime import datetime
+from datetime import date, datetime, timezone
 from decimal import Decimal
 from functools import lru_cache
 from itertools import chain, groupby, repeat
@@ -22,8 +22,9 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from streamlog.files.column_types import IEEE_DOUBLE, ColumnTypes, types_of
+from streamlog.files.column_types import DATES, IEEE_DOUBLE, ColumnTypes, types_of
 from streamlog.record import Headers, Record
+from streamlog.values.numbers import EXACT
 
 Row = dict[str, Any]
 
@@ -31,7 +32,7 @@ _SCALARS: Final = {"integer": int, "double": float, "boolean": bool}
 _Int64 = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 _decode_integers: Final = msgspec.json.Decoder(list[_Int64]).decode
 _DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789T", b"000000000 ")
-_TIMESTAMP_LAYOUT: Final = re.compile(rb"0000-00-00 00:00:00(\.000|\.000000)?(Z|\+00:00)?")
+_TIMESTAMP_LAYOUT: Final = re.compile(rb"0000-00-00 00:00:00(\.000|\.000000)?(Z|[+-]00:00)?")
 
 
 class Cells:
@@ -67,8 +68,9 @@ def read_cells(values: list[Any], decoder: msgspec.json.Decoder[Any], rows: Iter
     decode = msgspec.json.Decoder(dict[str, Any], float_hook=decoder.float_hook).decode
     with suppress(*irregular):  # structs take half the time and memory of dicts
         names = tuple(decode(values[0])) if values else ()
-        structs = list(map(_struct_decoder(names, decoder.float_hook), values))
-        return Cells(len(values), {name: field_reader(f"f{at}")(structs) for at, name in enumerate(names)})
+        fields = tuple((name, Any, msgspec.NODEFAULT) for name in names)
+        structs = list(map(struct_decoder(fields, decoder.float_hook, is_closed=True).decode, values))
+        return Cells(len(values), struct_columns(structs, names))
     try:
         objects = list(map(decode, values))
     except irregular:
@@ -78,13 +80,24 @@ def read_cells(values: list[Any], decoder: msgspec.json.Decoder[Any], rows: Iter
 
 
 @lru_cache(256)
-def _struct_decoder(
-    names: tuple[str, ...], float_hook: Callable[[str], Any] | None
-) -> Callable[[bytes], Any]:
-    """Return a decoder of objects with exactly these fields. Raise ValueError if JSON escapes one of the names."""
-    fields = {f"f{at}": name for at, name in enumerate(names)}
-    row = msgspec.defstruct("Row", list(fields), rename=fields, forbid_unknown_fields=True, gc=False)
-    return msgspec.json.Decoder(row, float_hook=float_hook).decode
+def struct_decoder(
+    fields: tuple[tuple[str, Any, Any], ...], float_hook: Callable[[str], Any] | None, *, is_closed: bool
+) -> msgspec.json.Decoder[Any]:
+    """Return a decoder of objects, given the name, type and default of each field.
+
+    If `is_closed`, it rejects other fields. Raise ValueError if JSON escapes one of the names.
+    """
+    specs = [
+        (f"f{at}", kind, msgspec.field(name=name, default=default))
+        for at, (name, kind, default) in enumerate(fields)
+    ]
+    row = msgspec.defstruct("Row", specs, kw_only=True, forbid_unknown_fields=is_closed, gc=False)
+    return msgspec.json.Decoder(row, float_hook=float_hook)
+
+
+def struct_columns(rows: list[Any], names: Iterable[str]) -> dict[str, list[Any]]:
+    """Return the leading fields of the results of a `struct_decoder` as columns."""
+    return {name: field_reader(f"f{at}")(rows) for at, name in enumerate(names)}
 
 
 @lru_cache(1024)
@@ -143,15 +156,23 @@ def typed_column(name: str, types: ColumnTypes, cells: list[Any]) -> list[Any]:
     if classes != {str}:
         is_typed = classes <= {_SCALARS.get(spec)} if types.is_native else str not in classes
         return cells if is_typed else list(map(convert, cells))
-    if spec in _PARSERS and (not types.is_native or spec.startswith("timestamp")):
-        with suppress(ValueError, ArithmeticError, msgspec.DecodeError):
-            if all(cells):
-                return _PARSERS[spec](cells)
-            values = iter(_PARSERS[spec](list(filter(None, cells))))
-            empty = {None: None, "": convert("")}
-            return [next(values) if cell else empty[cell] for cell in cells]
+    is_parsed = not types.is_native or spec in (*DATES, "time")
+    if is_parsed and (values := parsed_column(spec, cells, not types.is_native)) is not None:
+        return values
     distinct = {cell: convert(cell) for cell in set(cells)}
     return list(map(distinct.__getitem__, cells))
+
+
+def parsed_column(spec: str, cells: Sequence[Any], allows_empty: bool = False) -> list[Any] | None:
+    """Parse strings and nulls together, or return None if one is irregular. If allowed, "" is null."""
+    with suppress(KeyError, ValueError, ArithmeticError, msgspec.DecodeError):
+        values = _PARSERS[spec](list(filter(None, cells)))
+        if len(values) == len(cells):
+            return values
+        if allows_empty or "" not in cells:
+            remaining = iter(values)
+            return [next(remaining) if cell else None for cell in cells]
+    return None
 
 
 # -- parsers of whole columns, which raise an error if any cell is irregular ---------------------------------
@@ -172,21 +193,20 @@ def _doubles(cells: list[str]) -> list[float]:
 
 
 def _decimals(cells: list[str]) -> list[Decimal]:
-    values = list(map(Decimal, cells))
-    if not all(map(Decimal.is_finite, values)):
+    if "".join(cells).encode().translate(None, b"0123456789+-.Ee"):  # Python also accepts NaN and 1_000
         raise ValueError
-    return values
+    return list(map(Decimal, cells, repeat(EXACT)))
 
 
 def _timestamps(cells: list[str], is_utc: bool = False) -> list[datetime]:
-    """Parse RFC 3339. The layouts are checked because msgspec would round nanoseconds and keep other offsets."""
+    """Parse RFC 3339. The layouts are checked because msgspec would round nanoseconds."""
     text = "\n".join(cells).encode()
     layouts = map(_TIMESTAMP_LAYOUT.fullmatch, set(text.translate(_DIGITS_TO_ZERO).split(b"\n")))
     if not all(layout and bool(layout[2]) == is_utc for layout in layouts):
         raise ValueError
-    if is_utc and text.count(b"+") != text.count(b"+00:00"):
-        raise ValueError
-    return msgspec.convert(cells, list[datetime])
+    values = msgspec.convert(cells, list[datetime])
+    has_offsets = is_utc and text.count(b"Z") < len(cells)
+    return list(map(datetime.astimezone, values, repeat(timezone.utc))) if has_offsets else values
 
 
 _PARSERS: Final[dict[str, Callable[[list[str]], list[Any]]]] = {
@@ -194,6 +214,8 @@ _PARSERS: Final[dict[str, Callable[[list[str]], list[Any]]]] = {
     "double": _doubles,
     IEEE_DOUBLE: _doubles,
     "decimal": _decimals,
+    "date": lambda cells: msgspec.convert(cells, list[date]),
+    "time": lambda cells: list(map(datetime.time, _timestamps([f"1970-01-01T{cell}" for cell in cells]))),
     "timestamp": _timestamps,
     "timestamptz": lambda cells: _timestamps(cells, is_utc=True),
 }

@@ -10,7 +10,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from streamlog.client.cluster.arrow_shapes import applied, arrow_type, with_json_text
+from streamlog.client.cluster.arrow_shapes import applied, with_json_text
+from streamlog.files.arrow_types import shape_type
 from streamlog.schemas import frames
 from streamlog.schemas.decoding import Group, Writer, may_be_registered
 from streamlog.schemas.key_subjects import KeySubjects
@@ -56,7 +57,7 @@ class RegisteredColumns:
     def empty(self) -> Any:
         """Return an empty array of the subject's type, or None if there is no subject."""
         schema = TopicSchema(self._registry, self._topic)
-        return None if schema.type is None else self._arrow.array([], arrow_type(self._arrow, schema.shape))
+        return None if schema.type is None else self._arrow.array([], shape_type(self._arrow, schema.shape))
 
     def keys(self, part: Columns, is_identity: bool = False) -> list[bytes | None]:
         """Return the keys, with the registered ones as the text of their latest version."""
@@ -122,9 +123,9 @@ class RegisteredColumns:
         values = applied(with_json_text(shape), list(map(converted.get, range(len(column)))))
         try:
             with suppress(TypeError):  # JSON Schema leaves a time that it cannot parse as a string
-                return self._arrow.array(values, arrow_type(self._arrow, shape))
+                return self._arrow.array(values, shape_type(self._arrow, shape))
             values = [_without_raw_times(value, shape, self._topic) for value in values]
-            return self._arrow.array(values, arrow_type(self._arrow, shape))
+            return self._arrow.array(values, shape_type(self._arrow, shape))
         except (TypeError, OverflowError) as error:
             raise ValueError(str(error)) from None
 

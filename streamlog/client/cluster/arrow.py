@@ -25,6 +25,7 @@ from contextlib import suppress
 from datetime import datetime
 from functools import cache
 from importlib import import_module
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -43,6 +44,7 @@ from streamlog.errors import ConfigError, DeserializationError, UnsupportedOpera
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import invalid_argument
 from streamlog.files.arrow_columns import validate_json
+from streamlog.files.arrow_types import origin_types
 from streamlog.files.change_headers import is_truncation, warn_of_truncation
 from streamlog.files.imported_rows import ImportedRows
 from streamlog.files.typed_columns import BatchTypes
@@ -148,13 +150,13 @@ class TopicView:
     def table(self) -> Any:
         """Return all selected records as one table."""
         parts = list(self._parts())
-        self._find_schemas(parts)
+        self._find_schemas(parts, keeps_arrays=not self._latest)
         if self._latest:
             newest = self._newest(parts)
             parts = [kept for part in parts if (kept := _only(part, newest))]
         blocks = list(map(self._promoted, parts, self._observed(lambda: parts, len(parts))))
         table = self._arrow.concat_tables([self._schema.empty_table(), *blocks])
-        return self._flat(table, [headers for part in parts for headers in part.headers or ()])
+        return self._flat(table, list(chain.from_iterable(part.headers or () for part in parts)))
 
     def batches(self) -> Any:
         """Return a reader that yields the selected records in blocks.
@@ -168,14 +170,14 @@ class TopicView:
         schema = self._flat(self._schema.empty_table(), []).schema
         return self._arrow.RecordBatchReader.from_batches(schema, self._batches(newest))
 
-    def _find_schemas(self, parts: Iterable[Columns]) -> None:
+    def _find_schemas(self, parts: Iterable[Columns], keeps_arrays: bool = False) -> None:
         """Find all registered schemas and declared types first, because a late record may add or widen columns."""
         needs_records = any(column.needs_records for column in self._declared.values())
         for part in parts if self._registered or needs_records else ():
             if self._registered:
                 self._registered.observe(part)
             for side, column in self._declared.items():
-                column.observe((part.keys if side == "key" else part.values) or [])
+                column.observe((part.keys if side == "key" else part.values) or [], keeps_arrays)
         if needs_records:
             self._schema = self._block(self._no_records).schema
 
@@ -298,11 +300,12 @@ class TopicView:
             values = self._string_or_binary(part.values, self._value)
         elif registered is None or (values := registered.values(part)) is None:
             values = self._values(part.values or [])
+        partition, offset, timestamp = origin_types(arrow)
         return arrow.table(
             {
-                "offset": arrow.array(part.offsets, arrow.int64()),
-                "partition": arrow.repeat(arrow.scalar(part.partition, arrow.int32()), count),
-                "timestamp": arrow.array(part.timestamps, arrow.timestamp("ms", "UTC")),
+                "offset": arrow.array(part.offsets, offset),
+                "partition": arrow.repeat(arrow.scalar(part.partition, partition), count),
+                "timestamp": arrow.array(part.timestamps, timestamp),
                 "key": self._keys(keys or []),
                 "headers": self._headers(part.headers or []),
                 "value": values,
@@ -316,7 +319,7 @@ class TopicView:
             return arrow.array(column, kind)
         # The records of an import have equal headers, which are half of their size. Their blocks share one array.
         if self._repeated is None or self._repeated[0] != column[0] or len(self._repeated[1]) < len(column):
-            self._repeated = column[0], arrow.repeat(arrow.scalar(column[0], kind), len(column))
+            self._repeated = column[0], arrow.array(column[:1], kind).take(arrow.repeat(0, len(column)))
         return self._repeated[1].slice(0, len(column))
 
     def _keys(self, keys: list[bytes | None]) -> Any:

@@ -9,14 +9,19 @@ from __future__ import annotations
 import warnings
 from typing import Any, Final
 
-from streamlog.files.arrow_columns import type_of_kind, typed_array
+from streamlog.files.arrow_columns import typed_array
+from streamlog.files.arrow_types import (
+    ARROW_TYPES,
+    DECIMAL128_DIGITS,
+    DECIMAL256_DIGITS,
+    decimal_type,
+    named_type,
+)
 from streamlog.files.column_types import ColumnTypes
 from streamlog.files.typed_columns import BatchTypes, typed_column
 from streamlog.values.inference import MIXED, common_kind, promoted
 from streamlog.values.numbers import digits_of, is_altered
 
-_DECIMAL128_DIGITS: Final = 38
-_DECIMAL256_DIGITS: Final = 76
 _INTEGER_DIGITS: Final = 19
 
 
@@ -56,7 +61,7 @@ class CsvColumns:
             before, after = digits_of(value for value in values if value is not None)
             known = self._digits.get(name, (_INTEGER_DIGITS, 0))
             self._digits[name] = max(before, known[0]), max(after, known[1])
-        return "string" if sum(self._digits.get(name, ())) > _DECIMAL256_DIGITS else types.types[name]
+        return "string" if sum(self._digits.get(name, ())) > DECIMAL256_DIGITS else types.types[name]
 
     def warn_of_conflicts(self) -> None:
         """Warn about the columns that remain strings although some records have a type for them."""
@@ -99,7 +104,6 @@ class CsvColumns:
         arrow = self._arrow
         if self._kinds[name] == "decimal":
             before, after = self._digits.get(name, (_INTEGER_DIGITS, 0))
-            if before + after <= _DECIMAL128_DIGITS:
-                return arrow.decimal128(_DECIMAL128_DIGITS, after)
-            return arrow.decimal256(_DECIMAL256_DIGITS, after)
-        return type_of_kind(arrow, self._kinds[name])
+            precision = DECIMAL128_DIGITS if before + after <= DECIMAL128_DIGITS else DECIMAL256_DIGITS
+            return decimal_type(arrow, precision, after)
+        return named_type(arrow, ARROW_TYPES[self._kinds[name]])

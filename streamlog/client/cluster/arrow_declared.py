@@ -8,13 +8,17 @@ from __future__ import annotations
 
 from contextlib import suppress
 from decimal import Decimal
+from importlib import import_module
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.arrow_shapes import applied, arrow_type, with_json_text
+from streamlog.client.cluster.arrow_shapes import applied, with_json_text
 from streamlog.columns import Columns
+from streamlog.files.arrow_columns import parsed_array
+from streamlog.files.arrow_types import DECIMAL128_DIGITS, shape_type
 from streamlog.files.column_types import types_of
+from streamlog.files.described_columns import DescribedColumns
 from streamlog.files.imported_rows import ImportedRows
 from streamlog.values.described_values import UNDECODABLE, decoder_of
 from streamlog.values.descriptions import Encoding
@@ -23,7 +27,10 @@ from streamlog.values.numbers import digits_of
 from streamlog.values.shapes import TypeShape, from_json
 from streamlog.values.times import timestamp_of
 
-_DECIMAL128_DIGITS: Final = 38
+_SPECS: Final = {"decimal": ("decimal",), "date": ("date",), "local": ("timestamptz", "timestamp")}
+"""The ways in which Arrow can parse the strings of each kind."""
+_Fields = list[tuple[Any, list[Any]]]
+"""For each field, its array and the cells that decide its type, or else None and all its cells."""
 
 
 class DeclaredColumn:
@@ -35,14 +42,25 @@ class DeclaredColumn:
         self._shape = shape.mapped(lambda part: TypeShape("local") if part.kind == "timestamp" else part)
         self.is_typed = shape.kind != "any"
         self.needs_records = self._shape.contains("decimal", "local")
+        self._is_text = encoding.format == "text" and shape.kind in ("string", "uuid")
+        self._columns, self._declared = DescribedColumns(encoding), self._shape.fields
+        self._kept: dict[int, tuple[object, _Fields]] = {}
+        """The observed batches by their `id`. Each entry holds its batch, so that the `id` stays unique."""
+        self._errors = (*UNDECODABLE, OverflowError, arrow.ArrowException)
 
     def decoded(self, column: list[bytes | None]) -> list[Any]:
         """Return keys or values in JSON form."""
         return applied(self._decode, column)
 
-    def observe(self, column: list[bytes | None]) -> None:
-        """Widen the types for these keys or values."""
+    def observe(self, column: list[bytes | None], keeps_arrays: bool = False) -> None:
+        """Widen the types for these keys or values. With `keeps_arrays`, `array` need not decode them again."""
         if self.needs_records:
+            with suppress(*self._errors):
+                if len(column) > 1 and (fields := self._fields(column)):
+                    self._shape = _with_fitted_fields(self._shape, [cells for _, cells in fields])
+                    if keeps_arrays and all(array is not None for array, _ in fields):
+                        self._kept[id(column)] = column, fields
+                    return
             with suppress(*UNDECODABLE):
                 self._shape = _fitted(self._shape, self.decoded(column))
                 return
@@ -56,11 +74,43 @@ class DeclaredColumn:
 
     def array(self, column: list[bytes | None]) -> Any:
         """Convert observed keys or values. Raise one of `UNDECODABLE` if any has another type."""
-        values = self.decoded(column)
-        _fitted(self._shape, values)  # Arrow would truncate a fraction for an integer column
-        values = applied(with_json_text(self._shape), applied(from_json(self._shape), values))
+        with suppress(*self._errors):
+            if self._is_text:
+                return self._arrow.array(column, self._arrow.binary()).cast(self._arrow.string())
+            if fields := self._kept.pop(id(column))[1] if id(column) in self._kept else self._fields(column):
+                return self._struct(column, fields)
+        return self._converted(self._shape, self.decoded(column))
+
+    def _fields(self, column: list[bytes | None]) -> _Fields:
+        """Decode a batch field by field. The result is empty if a record is irregular."""
+        cells = self._columns.read(column)
+        return [self._field(field.shape, cells[field.name]) for field in self._declared] if cells else []
+
+    def _field(self, shape: TypeShape, cells: list[Any]) -> tuple[Any, list[Any]]:
+        arrow = self._arrow
+        if shape.kind in ("boolean", "long", "double", "string", "uuid"):
+            return arrow.array(cells, shape_type(arrow, shape)), []
+        for spec in _SPECS.get(shape.kind, ()):
+            if (array := parsed_array(arrow, spec, arrow.array(cells, arrow.string()))) is not None:
+                return array, _widest(array, cells) if spec == "decimal" else [next(filter(None, cells))]
+        return (None, cells) if shape.contains("decimal", "local") else (self._converted(shape, cells), [])
+
+    def _struct(self, column: list[bytes | None], fields: _Fields) -> Any:
+        """Give the fields of a batch their final types, and combine them."""
+        arrow, types = self._arrow, list(shape_type(self._arrow, self._shape, DECIMAL128_DIGITS))
+        arrays = [
+            self._converted(field.shape, cells) if array is None else array.cast(final.type)
+            for field, final, (array, cells) in zip(self._shape.fields, types, fields, strict=True)
+        ]
+        tombstones = None if all(column) else arrow.array([data is None for data in column])
+        return arrow.StructArray.from_arrays(arrays, fields=types, mask=tombstones)
+
+    def _converted(self, shape: TypeShape, values: list[Any]) -> Any:
+        """Convert values in JSON form one by one. Decimals get the precision that their sums may need."""
+        _fitted(shape, values)  # Arrow would truncate a fraction for an integer column
+        values = applied(with_json_text(shape), applied(from_json(shape), values))
         try:
-            return self._arrow.array(values, arrow_type(self._arrow, self._shape.mapped(_with_spare_digits)))
+            return self._arrow.array(values, shape_type(self._arrow, shape, DECIMAL128_DIGITS))
         except (TypeError, OverflowError) as error:
             raise ValueError(str(error)) from None
 
@@ -92,15 +142,16 @@ def _fitted(shape: TypeShape, values: list[Any]) -> TypeShape:
         return replace(
             shape, precision=max(before, (shape.precision or 0) - (shape.scale or 0)) + scale, scale=scale
         )
-    fields = [
-        replace(field, shape=_fitted(field.shape, [value.get(field.name) for value in values]))
-        for field in shape.fields
-    ]
-    return replace(shape, fields=tuple(fields))
+    return _with_fitted_fields(shape, [[value.get(field.name) for value in values] for field in shape.fields])
 
 
-def _with_spare_digits(shape: TypeShape) -> TypeShape:
-    """Give a decimal the precision that its sums may need."""
-    if shape.kind != "decimal":
-        return shape
-    return replace(shape, precision=max(shape.precision or 0, _DECIMAL128_DIGITS))
+def _with_fitted_fields(shape: TypeShape, columns: list[list[Any]]) -> TypeShape:
+    pairs = zip(shape.fields, columns, strict=True)
+    return replace(shape, fields=tuple(replace(one, shape=_fitted(one.shape, cells)) for one, cells in pairs))
+
+
+def _widest(decimals: Any, cells: list[Any]) -> list[Any]:
+    """Return a few numbers that need as many digits as all the cells of an array of decimals."""
+    least, greatest = import_module("pyarrow.compute").min_max(decimals).as_py().values()
+    # 0 has a digit before the point, but 0.5 and 0.0 have none.
+    return [least, greatest, *({"0", "-0"}.intersection(cells) if -1 < least <= greatest < 1 else ())]

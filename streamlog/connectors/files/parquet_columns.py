@@ -15,7 +15,8 @@ from functools import reduce
 from typing import Any, Final
 
 from streamlog.connectors.databases.column_values import json_text
-from streamlog.files.column_types import ARROW_TYPES, SCHEMA_TYPES, ColumnTypes
+from streamlog.files.arrow_types import ARROW_TYPES, DECIMAL128_DIGITS, decimal_type, named_type
+from streamlog.files.column_types import SCHEMA_TYPES, ColumnTypes
 from streamlog.values.inference import INTEGERS, MIXED, common_kind, kind_of, kinds_of, promoted
 from streamlog.values.numbers import digits_of, is_exact
 from streamlog.values.shapes import TypeShape, widened
@@ -33,7 +34,7 @@ PLAIN_KEY: Final = "plain key"
 UNTYPED: Final = "untyped"
 """The type of a column that has only been null. It is stored as strings, and can become any other type."""
 STRINGS: Final = (STRING, RECORD_KEY, PLAIN_KEY)
-PRECISION: Final = 38
+PRECISION: Final = DECIMAL128_DIGITS
 SCALE_MIN: Final = 18
 """The scale of a new decimal column, if its integer digits permit. It leaves room for most earlier floats."""
 
@@ -117,10 +118,8 @@ def wider(first: str, second: str) -> str:
 def arrow_type(arrow: Any, kind: str) -> Any:
     """Return the pyarrow type for a column type."""
     if kind.startswith(DECIMAL):
-        return arrow.decimal128(PRECISION, _scale_of(kind))
-    if kind == TIMESTAMPTZ:
-        return arrow.timestamp("us", "UTC")
-    return arrow.type_for_alias(STRING if kind in (*STRINGS, UNTYPED) else kind)
+        return decimal_type(arrow, PRECISION, _scale_of(kind))
+    return named_type(arrow, STRING if kind in (*STRINGS, UNTYPED) else kind)
 
 
 def array_of(arrow: Any, values: list[Any], kind: str) -> Any:

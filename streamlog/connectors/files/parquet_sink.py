@@ -60,8 +60,9 @@ from streamlog.connectors.running.sink import BatchLimits
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath
 from streamlog.files.arrow_columns import text_arrays, typed_array
+from streamlog.files.arrow_types import ARROW_TYPES, origin_types
 from streamlog.files.change_headers import is_change
-from streamlog.files.column_types import ARROW_TYPES, ColumnTypes, converter, types_of
+from streamlog.files.column_types import ColumnTypes, converter, types_of
 from streamlog.files.json_numbers import LOSSLESS, may_be_inexact
 from streamlog.files.typed_columns import (
     BatchTypes,
@@ -372,7 +373,7 @@ class ParquetFormat:
 
     def _origins(self, records: list[Record]) -> dict[str, Any]:
         arrow = self._arrow
-        types, columns = (arrow.int32(), arrow.int64(), arrow.timestamp("ms", "UTC")), {}
+        types, columns = origin_types(arrow), {}
         for name, kind in zip(ORIGIN, types, strict=True):
             numbers = field_reader(name.removeprefix("_"))(records)
             if name == "_timestamp" and NO_TIMESTAMP in numbers:

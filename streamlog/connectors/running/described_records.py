@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from decimal import Decimal
 from functools import lru_cache
+from itertools import filterfalse
 from typing import Any, Final
 
 import msgspec
@@ -24,7 +25,9 @@ from streamlog.connectors.running.schema_headers import (
     with_key_versions,
 )
 from streamlog.errors import DeserializationError
-from streamlog.files.column_types import SCHEMA_TYPES, native_headers, types_of
+from streamlog.files.column_types import DECIMAL_STRING, SCHEMA_TYPES, native_headers, types_of
+from streamlog.files.described_columns import CELL_TYPES, DescribedColumns
+from streamlog.files.typed_columns import parsed_column
 from streamlog.record import Headers, Record
 from streamlog.values.described_values import UNDECODABLE, decoder_of, defaults_of, split_window
 from streamlog.values.descriptions import EVENTS, TABLE, Description, Encoding
@@ -64,8 +67,19 @@ class DescribedRecords:
             if field.shape.kind != field.shape.actual.kind == "decimal"
         }
         self._headers = lru_cache(256)(self._new_headers)
+        self._columns = DescribedColumns(value)
+        self._kinds, self._unchecked = dict[str, str](), self._shapes
         self._marks_deletes = omits_keys and description.kind == TABLE
         self.changes_records = self._marks_deletes or self._converts_keys or self._decode_value is not None
+
+    def check_batch(self, records: list[Record]) -> None:
+        """Check stored values column by column. Call this for each batch, before converting its records."""
+        columns = self._columns.read([record.value for record in records if record.value is not None])
+        self._kinds = {
+            name: _regular_kind(columns[name], shape.kind) if columns else ""
+            for name, shape in self._shapes.items()
+        }
+        self._unchecked = {name: shape for name, shape in self._shapes.items() if not self._kinds[name]}
 
     def converted(self, record: Record, given: Record, stored: Record) -> Record:
         """Convert the result of the transform, whose argument was `given`.
@@ -121,15 +135,15 @@ class DescribedRecords:
         value, kind = _checked_cell(self._decode_value(record.value), self._value.shape)
         if not isinstance(value, dict):
             return self._with_json(record, value, {"value": kind}, ())
-        kinds = {}
-        for name, shape in self._shapes.items():
+        kinds = self._kinds.copy()
+        for name, shape in self._unchecked.items():
             try:
                 cell, kinds[name] = _checked_cell(value.get(name), shape)
             except ValueError as error:
                 raise ValueError(f"field {name!r}: {error}") from None
             if cell is not None:
                 value[name] = cell
-        return self._with_json(record, value, kinds, tuple(name for name in kinds if name not in value))
+        return self._with_json(record, value, kinds, tuple(filterfalse(value.__contains__, kinds)))
 
     def _with_remaining_types(self, record: Record) -> Record:
         """Give their types to the declared fields that a transform has left in a value."""
@@ -176,6 +190,16 @@ def _key_schema(description: Description, key: Encoding) -> KeySchema:
         windowed,
         description.is_declared,
     )
+
+
+def _regular_kind(cells: list[Any], kind: str) -> str:
+    """Return the kind that `_checked_cell` gives all the cells without changing any, or else an empty string."""
+    if kind in ("timestamp", "local"):
+        kinds = ("timestamp", "local") if all(cells) else ()
+        return next((one for one in kinds if parsed_column(_TYPES[one], cells)), "")
+    if kind == "decimal":
+        return kind if all(cell is None or DECIMAL_STRING.fullmatch(cell) for cell in cells) else ""
+    return kind if kind in CELL_TYPES and (kind != "date" or parsed_column(kind, cells)) else ""
 
 
 def _checked_cell(cell: Any, shape: TypeShape) -> tuple[Any, str]:

@@ -91,6 +91,8 @@ class SinkConversion:
             originals = [stored[id(record)] for record in arguments]
             failed = [(stored[id(record)], error) for record, error in failed]
         if self._uses_descriptions and self._needs_descriptions(polled):
+            for topic, described in self._described.items():
+                described.check_batch([record for record in originals if record.topic == topic])
             records, originals = _each(self._with_description, originals, undecodable, records, arguments)
         return Converted(records, originals, undecodable, failed)
 

@@ -25,6 +25,7 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog.files.typed_columns import parsed_column
 from streamlog.sql.conversions import CHANGED
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import EPOCH
@@ -40,7 +41,9 @@ from streamlog.sql.functions.types import (
     loses_values,
     unbounded,
 )
+from streamlog.sql.functions.zone_marks import is_marking
 from streamlog.sql.typedefs import Column, SqlValue
+from streamlog.values import times
 from streamlog.values.keys import unquoted
 from streamlog.values.numbers import DECODER
 
@@ -183,6 +186,17 @@ def _untruncated(value: SqlValue, integer: int) -> int | float:
 def from_json(column: Column, type: SqlType) -> Column:
     """Convert decoded JSON values to a declared type."""
     return conformed(unpacked(column, type), type)
+
+
+def parsed_strings(column: Column, type: SqlType) -> Column | None:
+    """Convert a whole column like `from_json`, if it has only regular strings, which lose nothing."""
+    is_parsed = type.name in TEMPORAL or (type.name == "DECIMAL" and type.scale is None)
+    if not is_parsed or not set(map(_type_of, column)) <= {str, NoneType}:
+        return None
+    if type.name != "TIMESTAMP" or (zoned := parsed_column("timestamptz", column)) is None:
+        return parsed_column(type.name.lower(), column)
+    naive = [value and EPOCH + (value - times.EPOCH) for value in zoned]  # much faster than `replace`
+    return [value and value.replace(fold=1) for value in naive] if is_marking.get() else naive
 
 
 def from_cells(column: Column, type: SqlType) -> Column:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Sequence
 from datetime import date
 from decimal import Decimal
-from functools import lru_cache, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -14,7 +14,7 @@ from streamlog._native import speedups
 from streamlog.files import log_lines
 from streamlog.files.column_types import ColumnTypes
 from streamlog.files.log_lines import line_of
-from streamlog.files.typed_columns import BatchTypes, field_reader, typed_column
+from streamlog.files.typed_columns import BatchTypes, field_reader, struct_decoder, typed_column
 from streamlog.sql.formats.column_decoders import (
     INVALID,
     Report,
@@ -23,6 +23,7 @@ from streamlog.sql.formats.column_decoders import (
     from_json,
     json_value,
     json_values,
+    parsed_strings,
     plain,
     report_losses,
     strings,
@@ -85,6 +86,8 @@ class ValueDecoder:
         report: Report,
     ) -> Column:
         type = self.columns[name]
+        if convert is from_json and (parsed := parsed_strings(given, type)) is not None:
+            return parsed
         converted = convert(given, type)
         if not (self.is_result and type.name == "DECIMAL" and None not in converted):
             report_losses(name, type, given, converted, report)
@@ -232,18 +235,19 @@ def _fields_in_python(
     if not all(map(can_be_field, names)):
         objects = _objects(values, range(len(values)), is_exact, report)
         return [[fields.get(name) for fields in objects] for name in names]
-    row, decode = _decoder(names, is_exact)
+    specs = tuple((name, Any, None) for name in names)
+    decoder = struct_decoder(specs, Decimal if is_exact else None, is_closed=False)
     rows: list[Any] = []
     failed, remaining = [], iter(values)
     while True:
         try:
-            rows.extend(map(decode, remaining))
+            rows.extend(map(decoder.decode, remaining))
             break
         except (TypeError, msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             failed.append(len(rows))
             rows.append(None)
     for index, fields in zip(failed, _objects(values, failed, is_exact, report), strict=True):
-        rows[index] = row(*map(fields.get, names))
+        rows[index] = decoder.type(**{f"f{number}": fields.get(name) for number, name in enumerate(names)})
     return [field_reader(f"f{number}")(rows) for number in range(len(names))]
 
 
@@ -282,19 +286,6 @@ def _match_in_any_case(
         for index, fields in zip(indexes, objects, strict=True) if others else ():
             if name not in fields:
                 column[index] = next((value for other, value in fields.items() if other in others), None)
-
-
-@lru_cache(256)
-def _decoder(names: tuple[str, ...], is_exact: bool) -> tuple[Any, Callable[[Any], Any]]:
-    """Create a struct type with the named fields, and a function that decodes it."""
-    fields = [f"f{number}" for number in range(len(names))]
-    row = msgspec.defstruct(
-        "Fields",
-        [(field, Any, None) for field in fields],
-        rename=dict(zip(fields, names, strict=True)),
-        gc=False,
-    )
-    return row, msgspec.json.Decoder(row, float_hook=Decimal if is_exact else None).decode
 
 
 class UnwrappedValues(ValueDecoder):

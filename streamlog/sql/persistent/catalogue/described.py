@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import cache, partial
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from streamlog.columns import Columns
-from streamlog.sql.formats.column_decoders import Report, ignore_losses
+from streamlog.files.described_columns import CELL_TYPES, DescribedColumns
+from streamlog.files.typed_columns import BatchTypes
+from streamlog.sql.formats.column_decoders import Report, from_json, ignore_losses
 from streamlog.sql.formats.shape_types import type_of_shape
+from streamlog.sql.formats.typed_json import is_supported, typed_columns
 from streamlog.sql.formats.value_formats import JsonValues, UnwrappedValues, ValueDecoder
 from streamlog.sql.functions.types import STRING, TEMPORAL, UNKNOWN, SqlType
 from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout
@@ -175,11 +179,17 @@ class ClassValues(JsonValues):
             field.name for field in fields if field.default is not None or field.aliases
         } | {encoding.tag}
         self._with_nested_defaults = {field.name for field in fields if completion(field.shape)}
+        self._batch_decoder = cache(partial(DescribedColumns, replace(encoding, format="json")))
+        self._scalars = {field.name for field in encoding.shape.fields if field.shape.kind in CELL_TYPES}
+        if len({field.name.upper() for field in encoding.shape.fields}) < len(encoding.shape.fields):
+            self._scalars.clear()  # a missing field may be read from the one in another letter case
 
     def uses_cell_types(self, name: str) -> bool:
         return (self.described if name in self.described.columns else self._others).uses_cell_types(name)
 
     def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
+        if (regular := self._regular_columns(part, names, report)) is not None:
+            return regular
         described = [name for name in names if name in self.described.columns]
         others = [name for name in names if name not in self.described.columns]
         if rows := self._incomplete_rows(part, list(names)):
@@ -189,6 +199,22 @@ class ClassValues(JsonValues):
             if some:
                 block |= zip(some, decoder.read(part, some, report), strict=True)
         return [block[name] for name in names]
+
+    def _regular_columns(self, part: Columns, names: Sequence[str], report: Report) -> list[Column] | None:
+        """Decode scalar fields in one pass, or return None if a record is irregular or was imported."""
+        is_plain = self._scalars.issuperset(names) and self._with_nested_defaults.isdisjoint(names)
+        if not is_plain or any(BatchTypes(part.headers or ())):
+            return None
+        # The C extension is faster, but needs every field, and leaves some types as strings.
+        strings = {name: STRING for name in names if not is_supported([name], self.columns)}
+        if (typed := typed_columns(part.values or [], names, self.columns | strings)) is not None:
+            return [
+                self._converted(name, column, from_json, report) if name in strings else column
+                for name, column in zip(names, typed, strict=True)
+            ]
+        if (cells := self._batch_decoder(tuple(names)).read(part.values or [])) is None:
+            return None
+        return [self._converted(name, cells[name], from_json, report) for name in names]
 
     def _incomplete_rows(self, part: Columns, names: list[str]) -> Sequence[int]:
         """Return the records that may lack a field with a default in these columns."""
