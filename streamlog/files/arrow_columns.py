@@ -6,9 +6,11 @@ A function returns None for input that is not regular. The caller then takes it 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from contextlib import suppress
 from importlib import import_module
 from math import isfinite
+from struct import Struct
 from typing import Any, Final
 
 import msgspec
@@ -18,8 +20,7 @@ from streamlog.files.column_types import DATES, ColumnTypes
 
 BLOCK_RECORDS: Final = 4_096
 _DATE: Final = r"[1-9]\d{3}-\d\d-\d\d"
-_CLOCK: Final = r"[T ]\d\d:\d\d:\d\d(\.\d{1,6})?"
-_TIMESTAMP: Final = _DATE + _CLOCK
+_TIMESTAMP: Final = _DATE + r"[T ]\d\d:\d\d:\d\d(\.\d{1,6})?"
 _REGULAR: Final = {
     "boolean": "(?i:true|false)",
     "integer": r"-?\d+",
@@ -27,12 +28,20 @@ _REGULAR: Final = {
     "decimal": r"-?(0|[1-9]\d{0,18})(\.\d{1,19})?",
     "date": _DATE,
     "timestamp": _TIMESTAMP,
-    "timestamptz": rf"({_TIMESTAMP}(Z|\+00:00)|[12]\d{{3}}-\d\d-\d\d{_CLOCK}[+-][01]\d:[0-5]\d)",
+    "timestamptz": _TIMESTAMP + r"(Z|\+00:00)",
 }
 """The cells that Arrow reads as `column_types` does. It would also accept others, such as 0x1F and the year 0."""
+_FIRST_US, _END_US = -62_135_510_400 * 10**6, 253_402_300_800 * 10**6
+"""Python's range of times, without its first day, which the year 0 can reach with an offset."""
 
 validate_json: Final = msgspec.json.Decoder(msgspec.Raw).decode
 """Validates one value. Arrow parses values together, so a malformed one could shift the rows after it."""
+
+
+def integer_array(arrow: Any, numbers: Sequence[int], kind: Any) -> Any:
+    """Build an array of integers or times without nulls. `arrow.array` is slower, and imports pandas."""
+    buffers = [None, arrow.py_buffer(Struct(f"{len(numbers)}q").pack(*numbers))]
+    return arrow.Array.from_buffers(arrow.int64(), len(numbers), buffers).cast(kind)
 
 
 def text_arrays(arrow: Any, values: list[bytes]) -> dict[str, Any] | None:
@@ -78,3 +87,12 @@ def parsed_array(arrow: Any, spec: str, cells: Any) -> Any:
     except arrow.ArrowInvalid:  # a number or a date is out of range
         return None
     return values if spec != "double" or isfinite(compute.sum(values).as_py()) else None
+
+
+def timestamp_array(arrow: Any, cells: Any, has_zone: bool) -> Any:
+    """Parse strings like `times.timestamp_of`, which reads all of Arrow's ISO 8601, or else return None."""
+    with suppress(arrow.ArrowInvalid):
+        values = cells.cast(named_type(arrow, ARROW_TYPES["timestamptz" if has_zone else "timestamp"]))
+        limits = import_module("pyarrow.compute").min_max(values.view(arrow.int64())).as_py()
+        return values if _FIRST_US <= limits["min"] <= limits["max"] < _END_US else None
+    return None

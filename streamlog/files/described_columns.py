@@ -61,7 +61,8 @@ class DescribedColumns:
         decode, row = self._decoder.decode, self._decoder.type
         nulls = row(**dict.fromkeys(row.__struct_fields__))
         try:
-            rows = [nulls if data is None else decode(data) for data in values]
+            with_tombstones = (nulls if data is None else decode(data) for data in values)
+            rows = list(map(decode, values) if all(values) else with_tombstones)
         except (*UNDECODABLE, ArithmeticError):
             return None
         return struct_columns(rows, self._names)

@@ -121,6 +121,9 @@ class BatchTypes:
 
     def __init__(self, headers: Sequence[Headers]) -> None:
         self.rows: dict[ColumnTypes | None, Sequence[int]]
+        if headers and not any(headers):
+            self.rows = {None: range(len(headers))}
+            return
         runs = [(types_of(header), len(list(same))) for header, same in groupby(headers)]
         if len({types for types, _ in runs}) == 1:
             self.rows = {runs[0][0]: range(len(headers))}

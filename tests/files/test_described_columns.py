@@ -15,11 +15,14 @@ from streamlog.client.cluster.descriptions import description_of
 from streamlog.columns import Columns
 from streamlog.connectors.running import described_records
 from streamlog.errors import DeserializationError
+from streamlog.files.arrow_columns import timestamp_array
 from streamlog.files.described_columns import DescribedColumns
+from streamlog.files.typed_columns import parsed_column
 from streamlog.record import Record
 from streamlog.sql.formats import column_decoders, typed_json, value_formats
 from streamlog.sql.functions.zone_marks import marking_zones
 from streamlog.sql.persistent.catalogue.described import Reading
+from streamlog.values.times import timestamp_of
 
 SEEDS = [range(250), pytest.param(range(250, 2_000), marks=pytest.mark.long)]
 
@@ -193,3 +196,20 @@ def test_defaults_and_tombstones_stay_on_the_batch_path(
     values = [encoded(cells), None, encoded(cells | {"total": '"1.5"'})]
     monkeypatch.setattr(module, parser, lambda *_: pytest.fail("a single value was parsed"))
     assert "0.125" in str(route(descriptions[1], [values], random.Random(0)))
+
+
+@pytest.mark.parametrize("count", [10_000, pytest.param(200_000, marks=pytest.mark.long)])
+def test_column_parsers_read_mutated_times_like_the_reference(count):
+    arrow, rng, accepted = pytest.importorskip("pyarrow"), random.Random(1), 0
+    for _ in range(count):
+        text = rng.choice(["2024-02-29", "0000-12-31", "0001-01-01", "9999-12-31", "1969-12-31"])
+        zone = rng.choice(["", "", "Z", "+02:00", "-23:59", "+0530", "-01"])
+        text += "T23:50:09.1234567"[: rng.choice([9, 16, rng.randrange(18)])] + zone
+        for at in rng.sample(range(len(text)), rng.randrange(3)):
+            text = text[:at] + rng.choice(["", *"01469 TtZz:+-.,"]) + text[at + rng.randrange(2) :]
+        if (array := timestamp_array(arrow, arrow.array([text], arrow.string()), bool(zone))) is not None:
+            accepted += 1
+            assert array.to_pylist() == [timestamp_of(text)], text
+        if values := parsed_column("timestamptz" if zone else "timestamp", [text]):
+            assert repr(values) == repr([timestamp_of(text)]), text
+    assert accepted > count / 10

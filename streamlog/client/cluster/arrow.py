@@ -43,7 +43,7 @@ from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import invalid_argument
-from streamlog.files.arrow_columns import validate_json
+from streamlog.files.arrow_columns import integer_array, validate_json
 from streamlog.files.arrow_types import origin_types
 from streamlog.files.change_headers import is_truncation, warn_of_truncation
 from streamlog.files.imported_rows import ImportedRows
@@ -303,9 +303,9 @@ class TopicView:
         partition, offset, timestamp = origin_types(arrow)
         return arrow.table(
             {
-                "offset": arrow.array(part.offsets, offset),
+                "offset": integer_array(arrow, part.offsets, offset),
                 "partition": arrow.repeat(arrow.scalar(part.partition, partition), count),
-                "timestamp": arrow.array(part.timestamps, timestamp),
+                "timestamp": integer_array(arrow, part.timestamps or (), timestamp),
                 "key": self._keys(keys or []),
                 "headers": self._headers(part.headers or []),
                 "value": values,

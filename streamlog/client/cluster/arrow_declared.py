@@ -9,13 +9,13 @@ from __future__ import annotations
 from contextlib import suppress
 from decimal import Decimal
 from importlib import import_module
-from typing import Any, Final
+from typing import Any
 
 from msgspec.structs import replace
 
 from streamlog.client.cluster.arrow_shapes import applied, with_json_text
 from streamlog.columns import Columns
-from streamlog.files.arrow_columns import parsed_array
+from streamlog.files.arrow_columns import parsed_array, timestamp_array
 from streamlog.files.arrow_types import DECIMAL128_DIGITS, shape_type
 from streamlog.files.column_types import types_of
 from streamlog.files.described_columns import DescribedColumns
@@ -27,8 +27,6 @@ from streamlog.values.numbers import digits_of
 from streamlog.values.shapes import TypeShape, from_json
 from streamlog.values.times import timestamp_of
 
-_SPECS: Final = {"decimal": ("decimal",), "date": ("date",), "local": ("timestamptz", "timestamp")}
-"""The ways in which Arrow can parse the strings of each kind."""
 _Fields = list[tuple[Any, list[Any]]]
 """For each field, its array and the cells that decide its type, or else None and all its cells."""
 
@@ -90,9 +88,14 @@ class DeclaredColumn:
         arrow = self._arrow
         if shape.kind in ("boolean", "long", "double", "string", "uuid"):
             return arrow.array(cells, shape_type(arrow, shape)), []
-        for spec in _SPECS.get(shape.kind, ()):
-            if (array := parsed_array(arrow, spec, arrow.array(cells, arrow.string()))) is not None:
-                return array, _widest(array, cells) if spec == "decimal" else [next(filter(None, cells))]
+        if shape.kind in ("decimal", "date", "local") and (first := next(filter(None, cells), None)):
+            strings = arrow.array(cells, arrow.string())
+            if shape.kind == "local":
+                array = timestamp_array(arrow, strings, timestamp_of(first).tzinfo is not None)
+            else:
+                array = parsed_array(arrow, shape.kind, strings)
+            if array is not None:
+                return array, _widest(array, cells) if shape.kind == "decimal" else [first]
         return (None, cells) if shape.contains("decimal", "local") else (self._converted(shape, cells), [])
 
     def _struct(self, column: list[bytes | None], fields: _Fields) -> Any:

@@ -13,7 +13,6 @@ Sources: Apache Parquet and pyarrow; Hive's `field=value` directories and its na
 from __future__ import annotations
 
 import os
-from array import array
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -59,7 +58,7 @@ from streamlog.connectors.running.schema_headers import ValueSchema, key_schema,
 from streamlog.connectors.running.sink import BatchLimits
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath
-from streamlog.files.arrow_columns import text_arrays, typed_array
+from streamlog.files.arrow_columns import integer_array, text_arrays, typed_array
 from streamlog.files.arrow_types import ARROW_TYPES, origin_types
 from streamlog.files.change_headers import is_change
 from streamlog.files.column_types import ColumnTypes, converter, types_of
@@ -380,9 +379,8 @@ class ParquetFormat:
                 columns[name] = arrow.array(
                     [None if time == NO_TIMESTAMP else time for time in numbers], kind
                 )
-            else:  # `arrow.array` imports pandas, which takes as long as writing 100,000 rows
-                buffers = [None, arrow.py_buffer(array("q", numbers))]
-                columns[name] = arrow.Array.from_buffers(arrow.int64(), len(numbers), buffers).cast(kind)
+            else:
+                columns[name] = integer_array(arrow, numbers, kind)
         return columns
 
     def _file(self, table: Any) -> bytes:

@@ -236,7 +236,7 @@ def _fields_in_python(
         objects = _objects(values, range(len(values)), is_exact, report)
         return [[fields.get(name) for fields in objects] for name in names]
     specs = tuple((name, Any, None) for name in names)
-    decoder = struct_decoder(specs, Decimal if is_exact else None, is_closed=False)
+    decoder: Any = struct_decoder(specs, Decimal if is_exact else None, is_closed=False)
     rows: list[Any] = []
     failed, remaining = [], iter(values)
     while True:
