@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import descriptions_of
+from streamlog.client.cluster.descriptions import declarations_of, descriptions_of
 from streamlog.connectors.files.csv_records import FINISHED_MS, CsvRecords
 from streamlog.connectors.files.earlier_reads import EarlierReads
 from streamlog.connectors.files.excluded_fields import ExcludedFields
@@ -66,6 +66,7 @@ from streamlog.files.csv_options import CsvOptions
 from streamlog.files.csv_reader import Exclusion
 from streamlog.record import Record
 from streamlog.runtime.clock import SystemClock
+from streamlog.values.descriptions import TABLE
 
 QUIET_MS: Final = 2_000
 """A multiline record is considered complete once its file has not grown for this long."""
@@ -167,6 +168,15 @@ class FileSource(Source):
             described = replace(described, has_row_keys=has_row_keys(cluster, topic))
             self._repeated_keys = RepeatedKeys(destination, described)
         destination.describe(topic, described if has_rows else None)
+        if has_rows and not destination.is_transformed:
+            self._check_declared_key(destination, "its rows have no keys")
+
+    def _check_declared_key(self, destination: Destination, effect: str) -> None:
+        """Warn if the topic is declared as a table with typed keys, and the source has no key column."""
+        declarations = () if self._options.key else declarations_of(destination.cluster, destination.topic)
+        if any(one.kind == TABLE and one.key and one.key.format != "bytes" for one in declarations):
+            message = f"it is declared as a table, but the import names no key column, so {effect}"
+            pitfalls.warn("import-lacks-key", f"topic {destination.topic!r}", message, count=0)
 
     def report_unread(self) -> None:
         for path in sorted(self.unfinished):

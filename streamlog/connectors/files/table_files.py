@@ -54,6 +54,7 @@ class TableFiles(FileSource):
 
     def attach(self, destination: Destination) -> None:
         self.destination = destination
+        self._check_declared_key(destination, "row numbers become its keys")
 
     def may_exceed(self, size: int) -> bool:
         return True
@@ -161,7 +162,8 @@ class TableFiles(FileSource):
             elif record.key is None or has_other_key or file_of(record) is None:
                 raise ConnectorError(
                     f"cannot replace the records of topic {topic!r}, because they were not imported from files with "
-                    f"the same key; use a new topic, or first run `streamlog topics delete {topic}`"
+                    "the same key. To keep them and add the files' rows, use --append (append=True) instead. Otherwise "
+                    f"use a new topic, or first run `streamlog topics delete {topic}`"
                 )
             else:
                 rows[record.key] = _digest(record)

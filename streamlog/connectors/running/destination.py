@@ -164,7 +164,7 @@ class Destination:
             has_new_format = own.key and rows.key and own.key.format != rows.key.format
             has_new_columns = own.key_columns != rows.key_columns and not deletes_old_keys
             is_mixed = bool(has_new_format or has_new_columns) and any(self.cluster.topic(topic).read())
-        if is_mixed:
+        if is_mixed and not self._holds_declared_rows(topic):  # converted keys all have the declared format
             describe(self.cluster, topic, _OTHER_RECORDS)
         rows = replace(rows, source=self.connector if own is None else own.source)
         if rows != own:

@@ -157,6 +157,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Name the log's zone, as in `CONVERT_TZ(time, 'America/New_York', 'UTC')`.",
     ),
     Pitfall(
+        "import-lacks-key",
+        "Files are imported into a declared table without a key column.",
+        "Name the column with `--key` (`key=`).",
+    ),
+    Pitfall(
         "import-repeats-key",
         "The keys of imported files were unique until a later file repeated one, probably to correct its row.",
         "If each file is the whole table, import the latest with `--replace`. Otherwise declare the topic in SQL: with "

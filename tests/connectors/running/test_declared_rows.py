@@ -1,6 +1,7 @@
 """Sources convert what people save to a topic's class, and reject the rest under their error policy."""
 
 import json
+from contextlib import nullcontext
 from dataclasses import make_dataclass
 from datetime import date, datetime, timedelta
 from decimal import Decimal
@@ -118,6 +119,32 @@ def test_one_bad_cell_does_not_reject_the_others_of_its_column(cluster):
     copy(cluster, SOURCES["csv"](), errors_tolerance="all")
     assert current(topic) == {1: Decimal("9.50"), 3: 1200}
     assert pitfalls.take() == []
+
+
+@pytest.mark.parametrize("source", ["csv", "replace"])
+def test_missing_key_option_is_named(cluster, source):
+    topic = declare(cluster, int)
+    save((7, 5))
+    with nullcontext() if source == "replace" else pytest.raises(ConnectorError):
+        copy(cluster, connectors.files("in.csv", format="csv", replace=source == "replace"))
+    [message] = pitfalls.take()
+    assert "--key" in message
+    copy(cluster, SOURCES[source]())
+    assert list(map(tuple, cluster.sql("SELECT key, x FROM t"))) == [(7, 5)]
+    assert current(topic)[7] == 5
+
+
+def test_table_that_a_program_has_edited_takes_appended_rows(cluster):
+    model = KINDS["dataclass"](x=int)
+    topic = cluster.declare_topic("t", key=int, value=model, table=True, partitions=2)
+    save((1, 1))
+    copy(cluster, SOURCES["replace"]())
+    topic.write(model(9), key=9)
+    save((1, 2))
+    with pytest.raises(ConnectorError, match="append=True"):
+        copy(cluster, SOURCES["replace"]())
+    copy(cluster, connectors.files("in.csv", format="csv", key="id", append=True))
+    assert current(topic) == {1: 2, 9: 9}
 
 
 def test_error_names_the_topic_field_and_value(cluster):
