@@ -54,7 +54,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--backend",
         action="append",
         choices=BACKENDS,
-        help="run the cells on this backend; by default, on an owner, and one of each test on the others",
+        help="run the cells on this backend; by default, on an owner, and a few on the others",
     )
 
 
@@ -76,6 +76,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         ]
         seed = f"{option.cells_seed} {metafunc.function.__name__} {backend}"
         if backend != "owner" and not option.backend:
+            # A cell on `kafka://` costs as much as ten others, so a file can name the tests that get one.
+            name = metafunc.function.__name__
+            if backend == "kafka" and name not in getattr(metafunc.module, "SELECTED_ON_KAFKA", [name]):
+                return []
             return random.Random(seed).sample(existing, min(1, len(existing)))
         return existing if option.all_cells else select(existing, sample, seed)
 

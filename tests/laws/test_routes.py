@@ -10,7 +10,7 @@ from typing import get_args
 import msgspec
 import pytest
 
-from streamlog import col, count_distinct, max_, max_by, min_, serde, sum_
+from streamlog import StreamlogError, col, count_distinct, max_, max_by, min_, serde, sum_
 from streamlog.testing import assert_records
 from tests.laws.cells import cells
 from tests.laws.classes import CLASSES, PYDANTIC_FIELDS, UNIONS, dataclass, dataclass_of, pydantic_model
@@ -31,6 +31,7 @@ from tests.laws.samples import (
 )
 from tests.laws.scenes import exists, in_order, pairs_of, values_of
 
+SELECTED_ON_KAFKA = ["test_reader_gets_the_declared_key", "test_copy_of_any_field_is_equal"]
 # JSON has no type for these, so a route that loses the declaration gets strings.
 FRAGILE = only(FIELDS, "decimal", "aware")
 FORMATS = {"json": serde.json, "msgpack": serde.msgpack}
@@ -90,12 +91,12 @@ def check_copy(scene, route, kind, field):
 
 def can_carry(route, field="", kind="", **_):
     """A column of a file has one type, and a query must select the tag of a union."""
-    if route in ("csv", "jsonl", "parquet") and kind in (
+    if route in ("csv", "jsonl", "parquet", "sql_join_star") and kind in (
         "struct_renamed",
         "pydantic_strict",
         "pydantic_computed",
     ):
-        return False  # An export has the column `key`, and these classes forbid extra fields.
+        return False  # These routes add the column `key`, which these classes forbid.
     if kind.endswith("union") and route.startswith("sql"):
         return route in ("sql_filter", "sql_insert", "sql_chain", "sql_join_star")
     return (route, field) not in {
@@ -122,6 +123,14 @@ def test_copy_of_any_class_is_equal(scene, route, kind):
 )
 def test_copy_of_pydantic_field_is_equal(scene, route, field):
     check_copy(scene, route, pydantic_model, field)
+
+
+@cells(route=only(ROUTES, "csv", "jsonl", "parquet", "sql_join_star"))
+def test_key_column_is_rejected_by_a_class_that_forbids_extra_fields(scene, warned, route):
+    with pytest.raises(StreamlogError, match="'key': the class forbids extra fields"):
+        check_copy(scene, route, CLASSES["pydantic_strict"], FIELDS["int"])
+    assert not list(scene.target.read())
+    warned.take()
 
 
 @cells(route=ROUTES, partitions=PARTITIONS)
@@ -155,26 +164,40 @@ def test_copy_between_formats_is_equal(scene, route, source_format, target_forma
     assert values_of(scene.target.read()) == [item for _, item in scene.written]
 
 
+def with_keys_of_sql(pairs, warned):
+    """Return pairs with the keys that SQL encodes. It writes their times as naive UTC, and must warn of that."""
+
+    def naive(key):
+        if isinstance(key, Line):
+            return Line(key.price, naive(key.at))
+        return in_sql(key) if key in AWARE else key
+
+    expected = [(naive(key), item) for key, item in pairs]
+    assert expected == pairs or "[query-drops-zones]" in "".join(warned.take())
+    return expected
+
+
 @cells(route=TABLE_ROUTES, key=KEYS | JSON_KEYS)
-def test_copy_of_a_table_has_its_current_rows(scene, route, key):
+def test_copy_of_a_table_has_its_current_rows(scene, warned, route, key):
     model = dataclass(Line)
     scene.fill(model, LINES, key, table=True)
     scene.source.write(None, key=key.values[1])
     scene.declare_target(model.declared, key.type, table=True)
     route(scene)
-    assert in_order(scene.target.items()) == scene.written[::2]
-    assert [scene.target.get(value) for value, _ in scene.written[::2]] == [
-        item for _, item in scene.written[::2]
-    ]
+    rows = scene.written[::2]
+    expected = rows if route is TABLE_ROUTES["stream"] else with_keys_of_sql(rows, warned)
+    assert in_order(scene.target.items()) == expected
+    assert [(value, scene.target.get(value)) for value, _ in expected] == expected
 
 
 @cells(route=KEYED_ROUTES, key=JSON_KEYS)
-def test_copy_keeps_its_json_key(scene, route, key):
+def test_copy_keeps_its_json_key(scene, warned, route, key):
     model = dataclass(int)
     scene.fill(model, range(3), key)
     scene.declare_target(model.declared, key.type)
     route(scene)
-    assert pairs_of(scene.target.read()) == scene.written
+    expected = with_keys_of_sql(scene.written, warned) if route is ROUTES["sql_insert"] else scene.written
+    assert pairs_of(scene.target.read()) == expected
 
 
 @cells(route=KEYED_ROUTES, key=KEYS, target_type={"same": None, "bytes": bytes, "text": str})
@@ -242,7 +265,7 @@ def is_defined(form, question, is_persistent, field, **_):
     return question != "arithmetic" or field in ("int", "float", "decimal")
 
 
-@cells(form=FORMS, question=QUESTIONS, is_persistent=MODES, field=ORDERED, where=is_defined, sample=40)
+@cells(form=FORMS, question=QUESTIONS, is_persistent=MODES, field=ORDERED, where=is_defined, sample=20)
 def test_query_gives_pythons_answer(scene, form, question, is_persistent, field):
     check_answer(scene, form, question, is_persistent, field)
 

@@ -45,6 +45,7 @@ from tests.laws.writers import (
     stored,
 )
 
+SELECTED_ON_KAFKA = ["test_unfit_value_is_rejected", "test_declared_output_takes_future_event_time"]
 COMMON_CLASSES = only(CLASSES, "dataclass", "pydantic")
 
 
@@ -149,7 +150,7 @@ def is_unfit(writer, misfit, backend):
     return exists(backend, writer=writer) and (writer, misfit) != ("import_csv", "none_for_str")
 
 
-@cells(writer=WRITERS, misfit=MISFITS, where=is_unfit, sample=40)
+@cells(writer=WRITERS, misfit=MISFITS, where=is_unfit)
 def test_unfit_value_is_rejected(scene, warned, writer, misfit):
     model = dataclass(misfit.type)
     scene.declare_target(model.declared)
