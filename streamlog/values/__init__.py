@@ -17,6 +17,6 @@
 | `written_shapes`, `pydantic_serializers` | the data that a class really writes |
 | `class_changes` | the changes to a class that affect old records |
 | `defaults` | the defaults that a description stores |
-| `foreign_types`, `pydantic_models` | pydantic models, and NumPy and pandas values |
+| `foreign_types`, `pydantic_models`, `pydantic_aliases` | pydantic models, and NumPy and pandas values |
 | `round_trips` | the differences between a value and what is read back |
 """

@@ -14,6 +14,7 @@ from streamlog.values.accepted_types import ANYTHING, NULL, STRING, Accepted, Ac
 from streamlog.values.dataclass_unions import TAG, tags_of
 from streamlog.values.defaults import json_form, stable_default
 from streamlog.values.foreign_types import is_pydantic, pydantic_adapter, union_members
+from streamlog.values.pydantic_aliases import validation_paths
 from streamlog.values.pydantic_serializers import Schema, serialized, written_type
 
 _KINDS: Final = {
@@ -219,10 +220,7 @@ class _Pydantic:
 
     def _field(self, attribute: str, field: Schema, config: Schema) -> AcceptedField:
         inner, name = field["schema"], field.get("serialization_alias") or attribute
-        alias = (config.get("validate_by_alias", True) and field.get("validation_alias")) or attribute
-        paths = [[alias]] if isinstance(alias, str) else alias if isinstance(alias[0], list) else [alias]
-        if config.get("validate_by_name") or config.get("populate_by_name"):
-            paths = [*paths, [attribute]]
+        paths = validation_paths(attribute, field.get("validation_alias"), config)
         # A field that can come from within another one need not be present itself.
         is_required = field.get("required", inner["type"] != "default") and max(map(len, paths)) == 1
         names = tuple(dict.fromkeys(path[0] for path in paths if len(path) == 1))

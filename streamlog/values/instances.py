@@ -9,6 +9,7 @@ from typing import Any, Final, Literal, NamedTuple, get_type_hints
 import msgspec
 
 from streamlog.values.foreign_types import is_pydantic
+from streamlog.values.pydantic_aliases import config_of, validation_paths
 from streamlog.values.shapes import unexpected
 
 NO_DEFAULT: Final = msgspec.NODEFAULT
@@ -41,12 +42,7 @@ def _default(value: Any, factory: Any) -> Any:
 def _readable_name(cls: Any, name: str, info: Any) -> str:
     """Return a name under which pydantic accepts a field, preferring the one that it writes."""
     alias = info.validation_alias or info.alias or name
-    options = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", None) or {}
-    accepted = [choice for choice in getattr(alias, "choices", [alias]) if isinstance(choice, str)]
-    if options.get("validate_by_alias") is False:
-        accepted = []
-    if options.get("populate_by_name") or options.get("validate_by_name"):
-        accepted.append(name)
+    accepted = [path[0] for path in validation_paths(name, alias, config_of(cls)) if len(path) == 1]
     preferred = [candidate for candidate in (info.serialization_alias, name) if candidate in accepted]
     return str(next(iter(preferred + accepted), alias))  # an AliasPath is not a valid name in any format
 

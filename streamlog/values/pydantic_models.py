@@ -11,7 +11,7 @@ Readers make up for this, rather than writers, so that a model keeps its bytes a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Literal, NamedTuple, get_args, get_origin
@@ -20,6 +20,7 @@ import msgspec
 
 from streamlog.values.foreign_types import is_pydantic, pydantic_adapter, union_members
 from streamlog.values.numbers import DECODER, ENCODER
+from streamlog.values.pydantic_aliases import config_of, validation_paths
 
 
 class _Field(NamedTuple):
@@ -71,23 +72,14 @@ def is_complete(adapter: Any) -> bool:
 
 def is_table_model(cls: Any) -> bool:
     """Return whether a class is a SQLModel with `table=True`."""
-    return bool(_config(cls).get("table"))
-
-
-def _config(cls: Any) -> Mapping[str, Any]:
-    return getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", None) or {}
+    return bool(config_of(cls).get("table"))
 
 
 @lru_cache(1024)
 def _fields(cls: Any) -> list[_Field]:
-    config, fields = _config(cls), []
+    config, fields = config_of(cls), []
     for name, info in (cls.model_fields if hasattr(cls, "model_fields") else cls.__pydantic_fields__).items():
-        alias = (
-            config.get("validate_by_alias") is not False and (info.validation_alias or info.alias)
-        ) or name
-        paths = [getattr(choice, "path", [choice]) for choice in getattr(alias, "choices", [alias])]
-        if config.get("populate_by_name") or config.get("validate_by_name"):
-            paths.append([name])
+        paths = validation_paths(name, info.validation_alias or info.alias, config)
         is_json = any(type(mark).__name__ == "Json" for mark in info.metadata)
         written_name = info.serialization_alias or info.alias or name
         fields.append(_Field(written_name, paths, info.annotation, is_json, info.is_required()))
@@ -97,7 +89,7 @@ def _fields(cls: Any) -> list[_Field]:
 @lru_cache(1024)
 def _extra_names(cls: Any) -> list[str]:
     """Return the names that a model writes, and would then reject or keep as extra fields."""
-    if _config(cls).get("extra") not in ("forbid", "allow"):
+    if config_of(cls).get("extra") not in ("forbid", "allow"):
         return []
     names = [field.info.alias or name for name, field in cls.__pydantic_decorators__.computed_fields.items()]
     names += [field.written_name for field in _fields(cls)]
