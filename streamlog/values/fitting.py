@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from streamlog.values.accepted_types import Accepted, AcceptedField, alternatives, implied_by, kinds_at
+from streamlog.values.class_changes import varying_fields
 from streamlog.values.described_values import UNDECODABLE, from_text
 from streamlog.values.descriptions import Encoding, type_name
 from streamlog.values.numbers import DECODER, is_exact
@@ -58,7 +59,7 @@ class Fitted(NamedTuple):
 
     data: bytes
     doubt: str | None = None
-    """The reason why the class may be unable to read it."""
+    """The reason why the class may be unable to read it, or may read another value each time."""
 
 
 class _Column(NamedTuple):
@@ -105,7 +106,9 @@ class RowFitter:
         """Encode decoded JSON or Python values for the newest declaration that can read them. Raises `Misfit`."""
         declaration, value, doubts = self._best(_Cells(row) if self._has_cells and type(row) is dict else row)
         try:
-            return Fitted(declaration.encode(value), str(doubts[0]) if doubts else None)
+            return Fitted(
+                declaration.encode(value), str(doubts[0]) if doubts else declaration.varying_doubt(value)
+            )
         except (ValueError, OverflowError) as error:
             raise Misfit(f"{self._subject}: {row!r:.60}: {error}") from None
 
@@ -143,6 +146,15 @@ class _Declaration:
         self.types = encoding.accepted or (implied_by(encoding.shape),)
         self._is_recorded = bool(encoding.accepted) or encoding.format in ("text", "int64")
         self._is_binary = encoding.format == "msgpack"
+        self._has_omitted_varying = False
+        """Whether any row has lacked a field whose default varies. Until then, no row is searched for one."""
+
+    def varying_doubt(self, value: Any) -> str | None:
+        """Describe the fields that a fitted value leaves to a default factory such as `uuid4`, if any."""
+        if self._has_omitted_varying and (changes := list(varying_fields(value, self.types[0], self.types))):
+            names = ", ".join(sorted({change.field for change in changes}))
+            return f"a row lacks {names}, whose default factory may give another value at each read, and none in SQL"
+        return None
 
     def encode(self, value: Any) -> bytes:
         """Return the bytes of a value that has been fitted."""
@@ -323,6 +335,7 @@ class _Declaration:
                 if name is None:
                     if field.is_required:
                         raise Misfit(f"it has no column {field.name!r}, only {', '.join(given):.200}")
+                    self._has_omitted_varying |= field.default_varies
                     continue
                 value = row[name]
                 if has_cells and value in (None, ""):
@@ -337,6 +350,7 @@ class _Declaration:
                     value = self._empty_cell(None, field)  # SQL reads an absent field as NULL
                 if value is msgspec.NODEFAULT:
                     del row[name]
+                    self._has_omitted_varying |= field.default_varies
                     continue
                 value = self._part(field.name, value, field.type, doubts)
             except Misfit as error:

@@ -494,3 +494,50 @@ def test_class_that_narrows_during_the_upgrade_is_noticed(cluster, warned):
     remove_accepted_types(cluster)
     declare(cluster, Tight)
     assert "[class-cannot-read-topic]" in warned.take()[0]
+
+
+@pytest.mark.parametrize("table, key, warns", [(True, "a", False), (True, "b", True), (False, "a", True)])
+def test_replaced_row_is_not_checked(cluster, warned, table, key, warns):
+    declare = partial(cluster.declare_topic, "t", key=str, table=table, partitions=2)
+    topic = declare(value=(old := dataclass({"n": int | None})))
+    topic.write(old(None), key="a")
+    topic.write(old(1), key=key)
+    declare(value=dataclass({"n": int}))
+    assert ("[class-cannot-read-topic]" in "".join(warned.take())) == warns
+
+
+GIVEN_ID = UUID(int=7)
+
+
+def import_text(format, cluster, path, text):
+    path.write_text(text + "\n")
+    with connectors.Worker(cluster) as worker:
+        worker.source(path.name, connectors.files(path, format=format), to="t")
+        worker.run(stop_at_end=True)
+
+
+def insert_text(cluster, _, text):
+    cluster.sql(f"INSERT INTO t {text}")
+
+
+OMITTING_WRITERS = {
+    "csv": (partial(import_text, "csv"), f"n,id\n1,{GIVEN_ID}", "n,other\n2,x"),
+    "empty_cell": (partial(import_text, "csv"), f"n,ID\n1,{GIVEN_ID}", "n,id\n2,"),
+    "json": (partial(import_text, "json"), f'{{"n": 1, "id": "{GIVEN_ID}"}}', '{"n": 2}'),
+    "insert": (insert_text, f"(n, id) VALUES (1, '{GIVEN_ID}')", "(n) VALUES (2)"),
+}
+
+
+@pytest.mark.parametrize("kind", ["dataclass", "pydantic"])
+@pytest.mark.parametrize("writer", OMITTING_WRITERS)
+def test_omitted_varying_default_is_reported(cluster, warned, tmp_path, kind, writer):
+    write, complete, incomplete = OMITTING_WRITERS[writer]
+    cls = KINDS[kind]({"n": int}, id=(UUID, uuid4), tags=(list[str], lambda: ["new"]))
+    topic = cluster.declare_topic("t", value=cls, partitions=2)
+    write(cluster, tmp_path / "complete", complete)
+    assert [record.value for record in topic.read()] == [cls(n=1, id=GIVEN_ID)]
+    assert not warned.take()
+    write(cluster, tmp_path / "incomplete", incomplete)
+    [message] = warned.take()
+    assert "lacks 'id', whose" in message and "[row-may-not-fit]" in message
+    assert sorted(record.value.n for record in topic.read()) == [1, 2]

@@ -71,6 +71,8 @@ class DeclarationCheck:
         changes = [] if is_settled else changes
         if problem := self._unreadable(records, "key") or self._other_spelling(records):
             self._warn("declared-keys-differ", f"it is declared with keys as {self._key}, but {problem}")
+        if self._formats.is_table:  # a replaced value is not a row
+            records = list({(record.partition, record.key): record for record in records}.values())
         narrowed = [f"{one.field} no longer accepts {one.lost}" for one in changes if one.kind == NARROWED]
         if missing:
             message = f"the class requires {missing}, so it cannot read the records of an earlier class"

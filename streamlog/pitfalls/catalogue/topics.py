@@ -68,8 +68,9 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "row-may-not-fit",
-        "A query or connector wrote a row that the class of a declared topic may be unable to read.",
-        "Convert the column to the field's type, or leave such rows out. "
+        "A query or connector wrote a row that the class of a declared topic may be unable to read, or reads "
+        "differently each time.",
+        "Supply a column with values of the field's type, or leave such rows out. "
         "If an earlier release declared the topic, declare it again.",
     ),
     Pitfall(
