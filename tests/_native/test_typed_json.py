@@ -80,6 +80,13 @@ def test_decimals(check, precision, scale):
     assert check([b'{"a":0.125}'], a=type) == (scale >= 3)  # only the plain path reports rounding
 
 
+def test_decimals_without_a_scale(check):
+    numbers = b"0 0.10 -0 -0.0 1e2 1E-99 9e999 1e9999999999999999999 0.12345678901234567890123 01 NaN".split()
+    for token in [*TOKENS, *numbers, *(b'"%b"' % one for one in numbers)]:
+        check([b'{"a":%b}' % token], a=SqlType("DECIMAL"))
+    assert check([b'{"a":"1.50"}', None, b'{"a":null}', b'{"a":2}'], a=SqlType("DECIMAL"))
+
+
 def test_missing_and_repeated_fields(check):
     complete = b'{"b":"x","a":1}'
     assert check([complete, None, b'{"a":1,"a":2,"b":null,"c":[]}'], a=BIGINT, b=STRING)

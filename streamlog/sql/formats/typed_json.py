@@ -14,7 +14,7 @@ import msgspec
 
 from streamlog._native import speedups
 from streamlog.sql.formats.column_decoders import can_be_field
-from streamlog.sql.functions.types import DECIMAL, SqlType
+from streamlog.sql.functions.types import SqlType
 from streamlog.sql.functions.zone_marks import (
     is_marking,
 )
@@ -36,7 +36,7 @@ _decode: Final = msgspec.json.Decoder().decode
 
 def is_supported(names: Sequence[str], types: Mapping[str, SqlType]) -> bool:
     """Return whether the fast path is available for these fields."""
-    is_known = all(types[name].name in _KINDS and types[name] != DECIMAL for name in names)
+    is_known = all(types[name].name in _KINDS for name in names)
     return _typed_fields is not None and is_known and can_be_field("".join(names))
 
 
@@ -57,11 +57,12 @@ def typed_columns(
 
 
 def _decimals(strings: list[Any], type: SqlType) -> list[Decimal | None] | None:
-    """Pad numbers to the scale of a DECIMAL type. Return None if it cannot hold one exactly."""
-    if type.precision is None or type.scale is None:
-        return None
-    exact = list(map(Decimal, filter(None, strings)))
+    """Pad numbers to the scale of a DECIMAL type, if any. Return None if it cannot hold one exactly."""
     try:
+        if type.precision is None or type.scale is None:
+            # "-0" keeps its sign only if it was in quotes, which is not known here.
+            return None if "-0" in strings else [text and Decimal(text) for text in strings]
+        exact = list(map(Decimal, filter(None, strings)))
         rounded = list(map(EXACT.quantize, exact, repeat(Decimal((0, (1,), -type.scale)))))
     except ArithmeticError:
         return None
