@@ -806,7 +806,7 @@ class Topic(TopicInfo[K, V]):
 
         An `on_error` function runs in the event loop, and may be a coroutine function.
         """
-        prepare = partial(records_of(self._blocking).reading, key, since, last, on_error)
+        prepare = partial(copy_context().run, records_of(self._blocking).reading, key, since, last, on_error)
         reading = await self._workers.submit(prepare, waits=True)  # the key's schema may have to be looked up
         batches = reading.batches()
         while (batch := await self._workers.submit(partial(next, batches, None), waits=True)) is not None:

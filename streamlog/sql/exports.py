@@ -53,7 +53,8 @@ class Export:
     def check_queries(self) -> None:
         for entry in self._queries():
             with suppress(StreamlogError):  # For example, this user may not describe the query's group.
-                if not self._context.group(entry).runners():
+                worker = self._context.workers.get(entry.name)  # It may not have joined its group yet.
+                if not (worker and worker.is_running) and not self._context.group(entry).runners():
                     self._check(entry, "is paused" if entry.is_paused else "is not running")
 
     def tables(self) -> dict[str, str]:

@@ -12,6 +12,7 @@ from streamlog.client.cluster.internals import backend_of, check_open
 from streamlog.client.cluster.latest import LatestRecords
 from streamlog.client.cluster.log_follower import ALL_FIELDS
 from streamlog.client.cluster.record_decoder import RecordDecoder, records_in
+from streamlog.client.cluster.stale_reads import QueryCheck
 from streamlog.client.cluster.stored_rows import Spelling
 from streamlog.client.cluster.table_replica import replica_of, warn_of_hidden_write
 from streamlog.client.groups.processing import ProcessWorker
@@ -32,6 +33,7 @@ class TableRows:
 
     def __init__(self, cluster: Cluster, decoder: RecordDecoder) -> None:
         self._cluster, self._decoder, self._topic = cluster, decoder, decoder.topic
+        self.queries = QueryCheck(cluster, self._topic)
         codec = decoder.formats.key
         name = codec.name, getattr(codec, "of_type", None) or codec.deserialize
         self._spelling = None if decoder.has_one_spelling else Spelling(name, decoder.canonical_keys)
@@ -50,6 +52,7 @@ class TableRows:
     def items(self) -> list[tuple[Any, Any]]:
         """Implement `Topic.items`."""
         check_open(self._cluster)
+        self.queries.run_if_due()
         parts, views = replica_of(self._cluster, self._topic).snapshot()
         rows = self._latest((record for part in parts for record in records_in(part)), len(views))
         if isinstance(worker := current_worker.get(), ProcessWorker):
@@ -60,6 +63,7 @@ class TableRows:
 
     def _row(self, key: Any) -> Record | None:
         check_open(self._cluster)
+        self.queries.run_if_due()
         if key is None:
             return None
         canonical, worker = self._decoder.canonical_key(key), current_worker.get()

@@ -46,6 +46,8 @@ class TopicReading:
         on_error: str | Callable[[Record, Exception], Any],
     ) -> None:
         """Raise ConfigError or SerializationError if an argument is invalid."""
+        from streamlog.client.cluster.stale_reads import check_pending_outputs  # not needed to write
+
         if not (callable(on_error) or on_error in ("raise", "skip")):
             raise invalid_argument(
                 "on_error", on_error, "'raise', 'skip' or a callable that takes (record, exception)"
@@ -56,6 +58,9 @@ class TopicReading:
         self._may_be_seconds = isinstance(since, int) and 0 < since < SECONDS_MAX
         self._key = None if key is None else decoder.canonical_key(key)
         self._since_ms = 0 if since is None else _since_ms(since, runtime_of(cluster).clock.wall_ms())
+        if last != 0:
+            keys, spelling = None if self._key is None else [self._key], decoder.formats.key.name
+            check_pending_outputs(cluster, decoder.topic, keys, decoder.identify, spelling, self._since_ms)
 
     def records(self) -> Iterator[Record]:
         """Yield the records, and apply the error policy."""

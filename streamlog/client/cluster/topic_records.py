@@ -159,4 +159,6 @@ class TopicRecords:
         self, key: Any, since: object, last: int | None, on_error: str | Callable[[Record, Exception], Any]
     ) -> TopicReading:
         """Check the arguments of `Topic.read`, and return its implementation."""
+        if self._formats.is_table:
+            self.rows.queries.run_if_due()
         return TopicReading(self._cluster, self._decoder, key, since, last, on_error)

@@ -243,7 +243,7 @@ class ProcessWorker(GroupWorker):
         self._by_key: dict[str, dict[bytes | None, list[Output]]] = {}
         """The same outputs by key, for the topics that the handler has read in this poll."""
         self._stored: dict[tuple[str, int, int], Record] = {}
-        self._rows: dict[str, tuple[int, dict[bytes, Record]]] = {}
+        self._rows: dict[tuple[str, object], tuple[int, dict[bytes, Record]]] = {}
         """For each table that the handler has read in this poll, a number of outputs and the last one of each key."""
         self.written_topics: set[str] = set()
         self._handled = Handled([], 0, 0, 0)
@@ -276,10 +276,12 @@ class ProcessWorker(GroupWorker):
             if topic in self._by_key:
                 self._by_key[topic][_key_of(output)].append(output)
 
-    def pending_outputs(self, backend: object, topic: str, key: bytes) -> list[Output]:
-        """Return the serialized outputs of the current poll for one key of a cluster's topic."""
+    def pending_outputs(self, backend: object, topic: str, key: bytes | None) -> list[Output]:
+        """Return the serialized outputs of the current poll to a cluster's topic, for one key or else for all."""
         if backend is not self._run._backend:
             return []
+        if key is None:
+            return self._outputs.get(topic, [])
         if (by_key := self._by_key.get(topic)) is None:
             by_key = defaultdict(list)
             for output in self._outputs.get(topic, ()):
@@ -288,18 +290,21 @@ class ProcessWorker(GroupWorker):
         return by_key.get(key, [])
 
     def pending_rows(
-        self, backend: object, topic: str, identify: Callable[[Record], bytes]
+        self, backend: object, topic: str, identify: Callable[[Record], bytes], spelling: object = None
     ) -> dict[bytes, Record]:
-        """Return each key's last output of the current poll to a cluster's table, by the result of `identify`."""
+        """Return each key's last output of the current poll to a cluster's table, by the result of `identify`.
+
+        Calls with the same `spelling` share an index, so their functions must give the same results.
+        """
         if backend is not self._run._backend:
             return {}
-        count, rows = self._rows.get(topic, (0, {}))
+        count, rows = self._rows.get((topic, spelling), (0, {}))
         outputs = self._outputs.get(topic, [])[count:]
         for output in outputs:
             record = output if isinstance(output, Record) else Record(topic, key=output[0], value=output[1])
             if record.key is not None:
                 rows[identify(record)] = record
-        self._rows[topic] = count + len(outputs), rows
+        self._rows[topic, spelling] = count + len(outputs), rows
         return rows
 
     async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:

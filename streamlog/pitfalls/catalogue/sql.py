@@ -13,7 +13,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "query-behind",
-        "A sink or `streamlog consume` reads the topic of a persistent query that is stopped and has unprocessed input.",
+        "A sink, `streamlog consume` or a table's handle reads the topic of a stopped persistent query that has "
+        "unprocessed input.",
         "Run the query with `streamlog sql --run` or `cluster.sql.run()`, or first SELECT from its stream or table.",
     ),
     Pitfall(

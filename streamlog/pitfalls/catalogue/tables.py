@@ -29,6 +29,12 @@ PITFALLS: Final = (
         "lookup",
     ),
     Pitfall(
+        "read-omits-pending-outputs",
+        "SQL or `read` in a `process` handler misses that worker's outputs, which are stored at the end of the poll.",
+        "Use the table's `get` or `items`, which include them, or pass max_poll_records=1 to process().",
+        "read",
+    ),
+    Pitfall(
         "table-too-large",
         "A table's rows exceed the memory limit, so each lookup reads the whole topic.",
         "Set the environment variable STREAMLOG_TABLE_MEMORY_MB to a higher limit, or to 0 to scan on purpose.",

@@ -22,7 +22,8 @@ from msgspec.structs import replace
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster.latest import selected_records
-from streamlog.client.cluster.log_follower import LogFollower
+from streamlog.client.cluster.log_follower import ALL_FIELDS, LogFollower
+from streamlog.client.cluster.stale_reads import check_pending_outputs
 from streamlog.client.cluster.stored_rows import Check, Spelling
 from streamlog.client.cluster.table_replica import replica_of
 from streamlog.client.events.reading import has_key_index, records_between
@@ -128,7 +129,11 @@ class KeyLookup:
         ):
             return None
         keys = self._written(list(product(*columns)))
-        return None if None in keys else {*keys, None}
+        if None in keys:
+            return None
+        spelling = self._spelling.name if self._spelling else "bytes"
+        check_pending_outputs(self._cluster, self._topic.name, keys, self._identify, spelling)
+        return {*keys, None}
 
     def indexed(self, keys: set[bytes | None], fields: set[str], check: Check | None) -> list[Columns] | None:
         """Return the records of some keys. Return None if a table's other rows matter, as when they fail `check`."""
@@ -177,6 +182,10 @@ class KeyLookup:
         if isinstance(value, str) and _CLASSES[type.name] in (int, date):
             return parse_constant(value, type)
         return value
+
+    def _identify(self, record: Record) -> bytes:
+        canonical = self._canonical_keys(columns_of([record], ALL_FIELDS))[0] if self._spelling else None
+        return canonical or record.key or b""
 
     def _canonical_keys(self, part: Columns) -> list[bytes | None]:
         return self._written(list(zip(*self._topic.decoded_keys(part), strict=True)))
