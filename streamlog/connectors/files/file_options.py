@@ -92,18 +92,7 @@ def files(
     """
     listed = [paths] if isinstance(paths, (str, os.PathLike)) else list(paths)
     names = [os.path.expanduser(local_path(path, "paths")) for path in listed]
-    if format is None:
-        found = [file.path for file in Listing(names, LAKE_HIDDEN).files]
-        format = implied_format(found or names, items)
-    if items is not None and (format != "json" or not isinstance(items, str)):
-        raise ConfigError(f"items={items!r}: expected a path, and JSON files", option="items", value=items)
-    if format == "parquet":
-        arrow()
-    if format not in (None, "json", "csv", "parquet") or (format and (first_line or pattern)):
-        allowed = "'json', 'csv', 'parquet'; first_line and pattern require that no format is set"
-        raise ConfigError(
-            f"format={format!r}; allowed: {allowed}", option="format", value=format, allowed=allowed
-        )
+    format = _checked_format(format, names, items, has_pattern=bool(first_line or pattern))
     groups = None if pattern is None else compile_pattern(pattern)
     layout: dict[str, Any] = {
         "encoding": encoding,
@@ -145,6 +134,23 @@ def files(
         format, complete or replace, start, groups, csv, envelopes, items, keys, strip_cr, excluded, append
     )
     return TableFiles(names, options) if replace else FileSource(names, options)
+
+
+def _checked_format(format: str | None, names: list[str], items: str | None, has_pattern: bool) -> str | None:
+    """Return the given or implied format. Raise `ConfigError` if it conflicts with another option."""
+    if format is None:
+        found = [file.path for file in Listing(names, LAKE_HIDDEN).files]
+        format = implied_format(found or names, items)
+    if items is not None and (format != "json" or not isinstance(items, str)):
+        raise ConfigError(f"items={items!r}: expected a path, and JSON files", option="items", value=items)
+    if format == "parquet":
+        arrow()
+    if format not in (None, "json", "csv", "parquet") or (format and has_pattern):
+        allowed = "'json', 'csv', 'parquet'; first_line and pattern require that no format is set"
+        raise ConfigError(
+            f"format={format!r}; allowed: {allowed}", option="format", value=format, allowed=allowed
+        )
+    return format
 
 
 def _compile_first_line(first_line: str) -> re.Pattern[bytes]:
