@@ -471,6 +471,11 @@ def _msgspec_serde(codec: str, of_type: Any, untagged: str = "", hook: Any = enc
     return TypedSerde(checked(encode), decode, name, checked(encode_key), of_type=of_type, direct=direct)
 
 
+def with_untagged(codec: Serde[Any], class_name: str) -> Serde[Any]:
+    """Return the serde of a union of dataclasses that reads data without a class name as the given class."""
+    return rebuilt(codec, untagged=class_name)
+
+
 def rebuilt(codec: Serde[Any], *, untagged: str = "", hook: Any = encode_hook) -> Serde[Any]:
     """Return a variant of a JSON or MessagePack serde.
 

@@ -43,7 +43,7 @@ WITHOUT_MODULE = {"Connectors"}
 """Exported classes that earlier releases recorded under their bare names."""
 INSIDE = {
     *("ClusterConfig", "ConsumerConfig", "Option", "ProducerConfig", "TopicConfig"),
-    *("T", "only_bytes", "resolve_deserializer", "resolve_serializer", "to_bytes", "with_untagged"),
+    *("T", "only_bytes", "resolve_deserializer", "resolve_serializer", "to_bytes"),
 }
 """Names in `streamlog.config` and `streamlog.serde` that are internal."""
 OPAQUE = {

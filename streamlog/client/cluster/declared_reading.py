@@ -52,7 +52,7 @@ def bound_formats(cluster: Cluster, topic: str, formats: Formats, stored: Encodi
     """Return the formats of a handle. `stored` is the topic's merged description of its values."""
     codec = formats.value
     if stored is not None and stored.dataclass in stored.members:
-        codec = serde.rebuilt(codec, untagged=stored.dataclass)
+        codec = serde.with_untagged(codec, stored.dataclass)
     if not isinstance(codec, serde.TypedSerde) or codec.of_type is None:
         return formats
     cluster, encoding = without_handle(cluster), encoding_of(codec)
