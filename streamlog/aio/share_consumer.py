@@ -126,7 +126,7 @@ class ShareConsumer(NeedsAsyncWith, NeedsAsyncFor, Generic[K_co, V_co]):
         await self._close()
 
     async def _close(self, *, exit_exception: BaseException | None = None, is_explicit: bool = True) -> None:
-        """Close the consumer. Whoever does so, no job is accepted."""
+        """Close the consumer. This never accepts a job, so `is_explicit` has no effect."""
         if not self._calls.is_finished:
             await self._calls.close_with(lambda blocking: blocking.__exit__(None, exit_exception, None))
 

@@ -251,11 +251,6 @@ class _TaskQueueWorker(QueueWorker):
             if not self._run.is_stopping:
                 await self._calls.wait_for(lambda _: self._fetch(WAIT_MS, 1))
 
-    async def _deserialized(self, job: Job) -> Job:
-        if self._uses_registry:
-            return await self._call(partial(self._engine.deserialized, job))
-        return self._engine.deserialized(job)
-
     async def _is_own_cancellation(self, failure: BaseException) -> bool:
         if not isinstance(failure, asyncio.CancelledError):
             return False

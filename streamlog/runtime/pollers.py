@@ -20,7 +20,7 @@ _RECORD_MODULES: Final = ("streamlog.record", "streamlog.columns")
 
 
 class State(Enum):
-    """How far a poller has got."""
+    """The progress of a poller."""
 
     RUNNING = auto()
     RETURNED = auto()

@@ -78,8 +78,8 @@ def exists(reader, ending, moment, **_):
 
 def commits_each(reader, ending, moment):
     """Return whether no finished record may be delivered again."""
-    is_cut_short = moment == "stuck" or ending not in ("stop", "close")
-    return reader in ("run", "queue") or (reader in RUNS and not is_cut_short)
+    is_interrupted = moment == "stuck" or ending not in ("stop", "close")
+    return reader in ("run", "queue") or (reader in RUNS and not is_interrupted)
 
 
 def are_stopping(cluster):

@@ -83,7 +83,7 @@ def files(
         null_values: The CSV cells or groups of a pattern that mean null in every column, such as `["NULL"]`.
         strip_cr: Whether to remove the carriage return from lines that have Windows line endings.
         exclude: The column, or list of columns, to leave out. It requires a format or a pattern. A line whose
-            columns cannot be told apart is then skipped.
+            columns cannot be distinguished is then skipped.
         append: Whether each file has only new or corrected rows, even if it has the name of an earlier file. This
             silences the warnings that the topic keeps earlier rows.
 
@@ -111,18 +111,10 @@ def files(
         types=types,
         null_values=null_values,
     )
-    for name in names:
-        if format == "csv" and name.lower().endswith(SPREADSHEETS):
-            message = f"{name}: spreadsheet files cannot be read; save it as CSV"
-            raise ConfigError(message, option="paths", value=name)
+    _reject_spreadsheets(names, format)
     start = None if first_line is None else _compile_first_line(first_line)
     keys = _key_columns(key, has_columns=bool(format or pattern))
-    if replace and format is None:
-        raise ConfigError(
-            "replace needs files with rows; set a format, such as --format csv", option="replace"
-        )
-    if replace and append:
-        raise ConfigError("replace and append contradict each other; choose one", option="append")
+    _check_replace(replace, append, format)
     excluded = ExcludedColumns(exclude)
     if excluded and (not (format or pattern) or any(map(excluded.matches, keys))):
         message = (
@@ -151,6 +143,22 @@ def _checked_format(format: str | None, names: list[str], items: str | None, has
             f"format={format!r}; allowed: {allowed}", option="format", value=format, allowed=allowed
         )
     return format
+
+
+def _reject_spreadsheets(names: list[str], format: str | None) -> None:
+    for name in names:
+        if format == "csv" and name.lower().endswith(SPREADSHEETS):
+            message = f"{name}: spreadsheet files cannot be read; save it as CSV"
+            raise ConfigError(message, option="paths", value=name)
+
+
+def _check_replace(replace: bool, append: bool, format: str | None) -> None:
+    if replace and format is None:
+        raise ConfigError(
+            "replace needs files with rows; set a format, such as --format csv", option="replace"
+        )
+    if replace and append:
+        raise ConfigError("replace and append contradict each other; choose one", option="append")
 
 
 def _compile_first_line(first_line: str) -> re.Pattern[bytes]:

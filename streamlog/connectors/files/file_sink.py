@@ -290,7 +290,7 @@ def _csv_rows(format: OutputFormat, records: list[Record], path: str, is_new: bo
     keys = _key_column(records, {*described, *cells.columns}) if _has_keys(format, records) else {}
     if format.include_keys and records and header and keys.keys().isdisjoint(header):
         raise OutputChangedError(
-            f"{path} has no column for keys; delete it to write all records again with theirs"
+            f"{path} has no column for keys; delete it to write all records again with their keys"
         )
     fields = {csv_cell(name, format.escape_formulas): name for name in (*keys, *described, *cells.columns)}
     unknown = {
