@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from streamlog.broker.replication.network import METADATA, is_lossless
 from streamlog.core.replica.leadership import is_under_min_isr
 from streamlog.errors import StreamlogError
 from streamlog.record import TopicPartition
@@ -95,6 +94,8 @@ def copies_in_progress(cluster: BrokerCluster, topics: Iterable[str]) -> list[Co
 
 
 def _is_healthy(cluster: BrokerCluster, broker_id: int, leader_id: int) -> bool:
+    from streamlog.broker.replication.network import METADATA, is_lossless  # a single broker never loads it
+
     broker, network = cluster.peers.running(broker_id), cluster.peers.network
     if broker is None or broker.paused or broker.disk_is_full or network.is_cut(broker_id, METADATA):
         return False

@@ -52,7 +52,7 @@ def test_unknown_figures_are_none():
     assert {name for name, value in json.loads(report.to_json()).items() if value is None} == {
         "handler_latency",
         *("records_per_second", "end_to_end_latency", "processing_latency", "commit_latency"),
-        *("late", "dropped"),
+        *("late", "dropped", "reached_end"),
     }
     assert str(report).startswith("app: 0 records in 0.000 s\n")
     with pytest.raises(AttributeError):

@@ -127,7 +127,7 @@ def test_copy_of_pydantic_field_is_equal(scene, route, field):
 
 @cells(route=only(ROUTES, "csv", "jsonl", "parquet", "sql_join_star"))
 def test_key_column_is_rejected_by_a_class_that_forbids_extra_fields(scene, warned, route):
-    with pytest.raises(StreamlogError, match="'(key|_offset)': the class forbids extra fields"):
+    with pytest.raises(StreamlogError, match=r"'(key|_offset)': the class forbids extra fields"):
         check_copy(scene, route, CLASSES["pydantic_strict"], FIELDS["int"])
     assert not list(scene.target.read())
     warned.take()

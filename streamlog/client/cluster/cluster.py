@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.broker.replication.min_isr import check_min_isr
+from streamlog.broker.partitions.min_isr import check_min_isr
 from streamlog.client import signatures
 from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.client.cluster.clients import OpenConsumers, OpenProducers

@@ -7,8 +7,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast, overload
 
 from streamlog import pitfalls
+from streamlog.broker.partitions.min_isr import check_min_isr
 from streamlog.broker.partitions.reading import corrupt_at, settled_view_of, view_of
-from streamlog.broker.replication.min_isr import check_min_isr
 from streamlog.client.cluster.options import topic_overrides
 from streamlog.client.cluster.replicas import ReplicaStatus, replica_states
 from streamlog.client.handles import DEFAULT_BYTES, DEFAULT_JSON, Formats, Handle, K, T, V

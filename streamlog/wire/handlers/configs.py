@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from streamlog.broker.replication.min_isr import check_min_isr
+from streamlog.broker.partitions.min_isr import check_min_isr
 from streamlog.broker.requests.coordinator_api import share_events
 from streamlog.cluster.dynamic_config import DYNAMIC_OPTIONS, alter_config
 from streamlog.cluster.remote_clients.serving_clients import (

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from streamlog.broker.replication.min_isr import check_min_isr
+from streamlog.broker.partitions.min_isr import check_min_isr
 from streamlog.broker.requests.api import CreatePartitions, CreateTopic, DeleteRecords
 from streamlog.cluster.remote_clients.serving_clients import check_new_partitions, check_new_topic
 from streamlog.config import TopicConfig
