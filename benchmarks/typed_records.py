@@ -44,6 +44,9 @@ import pydantic
 
 import streamlog
 
+SYNC: Final = "full"
+"""The durability of both sides. SQLite has the same name for it."""
+
 GOALS: Final = {"send": 1.1, "read": 1.1, "group": 1.0, "sum": 0.3, "arrow": 0.35}
 """The speed of each step relative to its peer, with the dataclass."""
 STEPS: Final = [*GOALS, "write", "guest"]
@@ -87,7 +90,7 @@ class Log:
     """The steps in streamlog."""
 
     def __init__(self, folder: Path, values: list[Any]) -> None:
-        self.values, self.cluster = values, streamlog.open(folder / "streamlog", shared=True)
+        self.values, self.cluster = values, streamlog.open(folder / "streamlog", shared=True, sync=SYNC)
         self.orders = self.cluster.declare_topic("orders", key=str, value=type(values[0]), partitions=4)
 
     def send(self) -> None:
@@ -133,7 +136,7 @@ class Peer:
             sqlite3.connect(folder / "orders.db"),
         )
         self.database.executescript(
-            "PRAGMA journal_mode=WAL; PRAGMA synchronous=FULL;"
+            f"PRAGMA journal_mode=WAL; PRAGMA synchronous={SYNC};"
             "CREATE TABLE IF NOT EXISTS orders(key, value); CREATE TABLE IF NOT EXISTS positions(position)"
         )
 

@@ -10,6 +10,7 @@ import csv
 import json
 import re
 import shutil
+from dataclasses import make_dataclass
 from pathlib import Path
 
 import pyarrow.parquet
@@ -225,6 +226,12 @@ def declared_totals(cluster):
     cluster.declare_topic("totals", key=str, value="json", partitions=2).write({"n": 7}, key="mill")
 
 
+def typed_totals(cluster):
+    total = make_dataclass("Total", [("n", int)])
+    cluster.declare_topic("totals", key=str, value=total, partitions=2)
+    stream_totals(cluster)
+
+
 def rides(cluster):
     topic = cluster.declare_topic("rides", value="json", partitions=2)
     topic.write({"station": "mill", "n": 7})
@@ -250,7 +257,7 @@ def export(cluster, kind, name, **options):
 
 
 @cells(
-    write={"declared": declared_totals, "stream": stream_totals, "sql": sql_totals},
+    write={"declared": declared_totals, "stream": stream_totals, "typed": typed_totals, "sql": sql_totals},
     sink={"csv": "csv", "jsonl": "jsonl"},
 )
 def test_file_has_the_keys_or_an_option_adds_them(cluster, warned, write, sink):

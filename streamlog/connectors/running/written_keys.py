@@ -13,9 +13,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog import pitfalls
 from streamlog.client.cluster.descriptions import description_of
+from streamlog.client.cluster.flow_registry import components
 from streamlog.connectors.running.schema_headers import key_spellings
 from streamlog.files.change_headers import is_change
 from streamlog.values.described_values import UNDECODABLE
+from streamlog.values.descriptions import TABLE, Description
 from streamlog.values.numbers import DECODER
 
 if TYPE_CHECKING:
@@ -56,13 +58,22 @@ class WrittenKeys:
         ):
             self._unreported.remove(record.topic)
             description = description_of(self._cluster, record.topic)
-            if description and description.key and not description.key_columns:
+            if description and self._needs_keys(record.topic, description):
                 message = f"the file lacks the record keys, such as {key_spellings(record)[0]!r:.60}"
                 remedy = (
                     "Export to a new file with --include-keys (include_keys=True), or confirm with "
                     "--no-include-keys (include_keys=False)"
                 )
                 pitfalls.warn("export-omits-key", subject, message, count=0, remedy=remedy)
+
+    def _needs_keys(self, topic: str, description: Description) -> bool:
+        """Return False for events of a declared class, whose JSON Lines are complete objects of that class."""
+        if not description.key or description.key_columns:
+            return False
+        has_class = description.is_declared and description.value and description.value.shape.fields
+        if not has_class or description.kind == TABLE:
+            return True
+        return any(topic in writer.tables for writer in components(self._cluster).values())
 
 
 def _has_key_in_value(record: Record) -> bool:

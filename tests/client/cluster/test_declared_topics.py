@@ -69,6 +69,7 @@ def test_declared_topic_is_written_read_and_described(kind, tmp_path):
     with cluster_of_kind(kind, tmp_path) as cluster:
         for _ in range(2):
             orders = cluster.declare_topic("orders", key=str, value=Order, partitions=2)
+        assert cluster.topic("_streamlog_flow")[0].high_watermark == 2  # the outline and the types
         position, handled = orders.write(ORDER, key="alice"), []
         cluster.consumer_group("billing", orders).run(handled.append, stop_at_end=True)
         assert pairs(handled) == pairs(orders.read()) == [("alice", ORDER)]
@@ -76,7 +77,6 @@ def test_declared_topic_is_written_read_and_described(kind, tmp_path):
         assert pairs(cluster.topic("orders").read()) == [(b"alice", b'{"id":1,"total":"9.50"}')]
         assert orders.config["retention.ms"] == "-1"
         assert columns(cluster) == {"id": "long", "total": "decimal"}
-        assert cluster.topic("_streamlog_flow")[0].high_watermark == 2  # the outline and the types
 
 
 @pytest.mark.parametrize(

@@ -90,7 +90,7 @@ NEW_WARNINGS: dict[str, list[NewWarning]] = {
         NewWarning(
             ["sinks/new", "sinks/stored"],
             "export-omits-key",
-            topics("customers", "transfers"),
+            topics("customers"),
             "the JSON Lines do not say whose rows they are",
         ),
         NewWarning(
