@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from contextlib import suppress
-from datetime import datetime
+from datetime import date, datetime
+from decimal import Decimal
 from functools import lru_cache
 from inspect import getattr_static, isdatadescriptor, ismemberdescriptor
-from typing import Any, NamedTuple, get_args, get_type_hints
+from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
 import msgspec
 
@@ -22,6 +23,8 @@ from streamlog.values.foreign_types import (
 )
 from streamlog.values.instances import fields_of_class, has_fields
 
+_SCALARS: Final = (str, int, float, type(None), Decimal, date)
+
 
 class Change(NamedTuple):
     """A part of a value that readers get in another form."""
@@ -33,7 +36,7 @@ class Change(NamedTuple):
 
 def changed_class(written: Any, read: Any) -> tuple[type, type] | None:
     """Return the class of an object in `written` and the one that it has in `read`, if any object's differs."""
-    if isinstance(read, (str, int, float)):
+    if isinstance(read, _SCALARS):
         return None
     if isinstance(written, (list, tuple)) and isinstance(read, (list, tuple)):
         pairs = list(zip(written, read, strict=False))
@@ -45,7 +48,10 @@ def changed_class(written: Any, read: Any) -> tuple[type, type] | None:
         pairs = [(getattr(written, name, None), getattr(read, name, None)) for name in names]
     else:
         return None if field_names(type(written)) is None else (type(written), type(read))
-    return next(filter(None, (changed_class(*pair) for pair in pairs)), None)
+    for written_part, read_part in pairs:
+        if classes := changed_class(written_part, read_part):
+            return classes
+    return None
 
 
 def keeps_values(of_type: Any) -> bool:
