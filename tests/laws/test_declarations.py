@@ -206,9 +206,9 @@ def test_sample_is_bounded_and_an_unchanged_declaration_reads_nothing(cluster, m
     fill(cluster, None, (False, 2_000), {"x": 1}, {"x": 1})
     counts, read = [], LogFollower.read
 
-    def counting(self, ranges, apply):
+    def counting(self, ranges):
         counts.extend(map(len, ranges.values()))
-        read(self, ranges, apply)
+        return read(self, ranges)
 
     monkeypatch.setattr(LogFollower, "read", counting)
     declare(cluster, kind({"x": int}))

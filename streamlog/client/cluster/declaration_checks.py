@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -32,7 +33,6 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.cluster.descriptions import Declared
     from streamlog.client.handles import Formats
-    from streamlog.columns import Columns
     from streamlog.record import Record
     from streamlog.values.descriptions import Description
 
@@ -162,37 +162,32 @@ def _fields(changes: Iterable[Change], kind: str) -> str:
     return ", ".join(sorted({change.field for change in changes if change.kind == kind}))
 
 
-class _SampleIsFull(Exception):
-    """The sample has reached `SAMPLE_BYTES`."""
-
-
 def _sample(cluster: Cluster, topic: str) -> tuple[list[Record], bool]:
     """Return records from both ends of the partitions, except dead letters, and whether there are no others."""
     records: list[Record] = []
-    size, is_complete = 0, False
-
-    def keep(part: Columns) -> None:
-        nonlocal size
-        for record in records_in(part):
-            if not is_truncation(record.headers) and not any(
-                ERROR_HEADER.match(name) for name, _ in record.headers
-            ):
-                records.append(record)
-            size += len(record.value or b"")
-        if size > SAMPLE_BYTES:
-            raise _SampleIsFull
-
+    size = 0
     try:
         if any(partition.leader is None for partition in cluster.topic(topic)):  # a read would wait for one
             return [], False
-        with closing(LogFollower(cluster, topic)) as follower, suppress(_SampleIsFull):
+        with closing(LogFollower(cluster, topic)) as follower:
             spans = [range(view.log_start_offset, view.last_stable_offset) for view in follower.views()[1]]
             # At least two offsets at each end, because the last may be that of a transaction's marker.
             filled = [(number, span) for number, span in enumerate(spans) if span][: SAMPLE_RECORDS // 4]
             count = SAMPLE_RECORDS // 2 // max(len(filled), 1)
-            follower.read({number: span[:count] for number, span in filled}, keep)
-            follower.read({number: span[count:][-count:] for number, span in filled}, keep)
-            is_complete = sum(len(span[: 2 * count]) for _, span in filled) == sum(map(len, spans))
+            oldest = follower.read({number: span[:count] for number, span in filled})
+            newest = follower.read({number: span[count:][-count:] for number, span in filled})
+            for part in chain(oldest, newest):
+                records += filter(_is_ordinary, records_in(part))
+                size += sum(len(value or b"") for value in part.values or ())
+                if size > SAMPLE_BYTES:
+                    return records, False
+            return records, sum(len(span[: 2 * count]) for _, span in filled) == sum(map(len, spans))
     except StreamlogError as error:  # a writer may lack the permission to read
         Logger("streamlog.topics").log(INFO, "the records of topic %r were not checked: %s", topic, error)
-    return records, is_complete
+    return records, False
+
+
+def _is_ordinary(record: Record) -> bool:
+    """Return whether a record is neither a dead letter nor the mark of a truncated table."""
+    headers = record.headers
+    return not is_truncation(headers) and not any(ERROR_HEADER.match(name) for name, _ in headers)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.broker.partitions.reading import aborted_of, corrupt_at
@@ -77,31 +77,31 @@ class LogFollower:
         config = readable_config(self._cluster, self._topic)
         return int(config.get("delete.retention.ms", ASSUMED_TOMBSTONE_RETENTION_MS)) // 2
 
-    def read(self, ranges: Mapping[int, range], apply: Callable[[Columns], object]) -> None:
-        """Call `apply` with the records in each partition's range of offsets, which must all be stable.
+    def read(self, ranges: Mapping[int, range]) -> Generator[Columns, None, None]:
+        """Yield the records in each partition's range of offsets, which must all be stable.
 
-        After an exception, some of the records may have been applied.
+        A caller that stops early must close the generator or this object before it reads again.
         """
         unread = {
             TopicPartition(self._topic, number): offsets for number, offsets in ranges.items() if offsets
         }
         if not is_remote(self._cluster):
-            self._read_directly(unread, apply)
+            yield from self._read_directly(unread)
         elif unread:
             try:
-                self._consume(self.consumer, unread, apply)
+                yield from self._consume(self.consumer, unread)
             except BaseException:
                 self.close()  # an interrupted consumer cannot be used again
                 raise
 
-    def _read_directly(self, unread: dict[TopicPartition, range], apply: Callable[[Columns], object]) -> None:
+    def _read_directly(self, unread: dict[TopicPartition, range]) -> Iterator[Columns]:
         """Read a directory's logs. For a few records, assigning a consumer would take longer than this."""
         for tp, offsets in unread.items():
             start = offsets.start
             while start is not None and start < offsets.stop:
                 part, start, _ = self._fetch(tp, start, offsets.stop)
                 if part := part and _before(part, offsets.stop):
-                    apply(part)
+                    yield part
 
     @retried
     def _fetch(self, tp: TopicPartition, start: int, end: int) -> Any:
@@ -120,9 +120,7 @@ class LogFollower:
         except CorruptRecordError as error:
             raise corrupt_at(*tp, start, error) from error
 
-    def _consume(
-        self, consumer: Consumer, unread: dict[TopicPartition, range], apply: Callable[[Columns], object]
-    ) -> None:
+    def _consume(self, consumer: Consumer, unread: dict[TopicPartition, range]) -> Iterator[Columns]:
         consumer.assign(unread)
         for tp, offsets in unread.items():
             consumer.seek(tp, offsets.start)
@@ -131,7 +129,7 @@ class LogFollower:
             parts = consumer.poll_columns(1.0, fields=FIELDS)
             for part in parts:
                 if part := _before(part, unread[TopicPartition(part.topic, part.partition)].stop):
-                    apply(part)
+                    yield part
             for tp in [tp for tp, offsets in unread.items() if consumer.position(tp) >= offsets.stop]:
                 del unread[tp]
                 consumer.pause(tp)

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Hashable, Sequence
 from datetime import datetime, timezone
 from decimal import Decimal
 from itertools import repeat
-from typing import TYPE_CHECKING, Any, Final
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog.client import serde
 from streamlog.client.batch_decoder import BatchDecoder
+from streamlog.client.cluster.latest import selected, selected_records
 from streamlog.client.record_serdes import RecordSerializer, bound_deserializer, record_deserializer
 from streamlog.errors import DeserializationError, SerializationError
-from streamlog.files.column_types import HEADER, NATIVE_HEADER
-from streamlog.files.imported_rows import IMPORT_HEADERS
 from streamlog.record import Headers, Record
 from streamlog.values.identity import identity
 
@@ -22,7 +22,29 @@ if TYPE_CHECKING:
     from streamlog.client.handles import Formats
     from streamlog.columns import Columns
 
-_DECODING_HEADERS: Final = frozenset({"__key_schema_id", "__value_schema_id", HEADER, NATIVE_HEADER})
+_SEARCHED_KEYS_MAX: Final = 4
+"""The number of keys up to which a search for each is faster than hashing all the keys of a batch."""
+
+
+class Spelling(NamedTuple):
+    """A reader's rule for which stored keys are equal. Rules with equal names must give equal results."""
+
+    name: Hashable
+    canonical_keys: Callable[[Columns], Sequence[bytes | None]]
+    """Returns the same bytes for equal keys, and None for unreadable ones."""
+    identify: Callable[[Record], bytes]
+    """Returns the canonical key of one record, or its stored key if that is unreadable."""
+
+    def select(self, part: Columns, keys: Collection[bytes | None]) -> Columns:
+        """Return the records that have one of some distinct canonical keys."""
+        canonical = self.canonical_keys(part)
+        if len(keys) > _SEARCHED_KEYS_MAX:
+            return selected_records(part, list(map(keys.__contains__, canonical)))
+        return selected(part, sorted(index for key in keys for index in _indexes_of(key, canonical)))
+
+
+AS_STORED: Final = Spelling("bytes", lambda part: part.keys or [], attrgetter("key"))
+"""The rule that keys are equal only if their bytes are."""
 
 
 def records_in(part: Columns) -> list[Record]:
@@ -40,13 +62,21 @@ class RecordDecoder:
 
     def __init__(self, cluster: Cluster, topic: str, formats: Formats) -> None:
         self.topic, self.formats = topic, formats
-        self.has_one_spelling = (
-            formats.key is serde.STR or formats.key is serde.BYTES or formats.key is serde.INT64
-        )
+        codec = formats.key
+        self._has_one_spelling = codec is serde.STR or codec is serde.BYTES or codec is serde.INT64
         self._serialize = RecordSerializer(formats.key, None, cluster, ("key", "value")).serialize
         self._batch = BatchDecoder(formats.key, formats.value)
         self._key_of = record_deserializer(bound_deserializer(formats.key, "key", cluster), "key")
         self._value_of = record_deserializer(bound_deserializer(formats.value, "value", cluster), "value")
+
+    @property
+    def spelling(self) -> Spelling:
+        """The rule by which the declared type compares stored keys."""
+        if self._has_one_spelling:
+            return AS_STORED
+        codec = self.formats.key
+        name = codec.name, getattr(codec, "of_type", None) or codec.deserialize
+        return Spelling(name, self._canonical_keys, self.identify)
 
     def decoded(self, record: Record, remedy: str) -> Record:
         """Decode one record, or raise a DeserializationError that ends with `remedy`, which may contain `{key}`."""
@@ -83,17 +113,15 @@ class RecordDecoder:
         """Return the canonical key of a stored record, or its key as it is if that cannot be decoded."""
         return self._canonical(record.key, record.headers) or record.key
 
-    def canonical_keys(self, part: Columns) -> Sequence[bytes | None]:
+    def _canonical_keys(self, part: Columns) -> Sequence[bytes | None]:
         """Return the canonical form of stored keys, with None for those that cannot be decoded."""
         keys = part.keys or []
-        if self.has_one_spelling:
-            return keys
         distinct = dict(zip(keys, part.headers or repeat(()), strict=False))
         canonical = {key: self._canonical(key, headers) for key, headers in distinct.items()}
         return list(map(canonical.__getitem__, keys))
 
     def _canonical(self, data: bytes | None, headers: Headers) -> bytes | None:
-        if self.has_one_spelling or self._key_of is None:
+        if self._has_one_spelling or self._key_of is None:
             return data
         try:
             key = self._key_of(Record(self.topic, key=data, headers=headers))
@@ -108,11 +136,11 @@ class RecordDecoder:
             return data
 
 
-def decoding_headers(headers: Headers) -> Headers:
-    """Return the headers that describe how a record is encoded."""
-    return tuple(header for header in headers if header[0] in _DECODING_HEADERS)
-
-
-def kept_headers(headers: Headers) -> Headers:
-    """Return the decoding headers, or else the bare names of those that mark an imported row."""
-    return decoding_headers(headers) or tuple((name, None) for name, _ in headers if name in IMPORT_HEADERS)
+def _indexes_of(key: bytes | None, keys: Sequence[bytes | None]) -> list[int]:
+    """Return the positions of a key. `index` passes over the other keys several times faster than a loop does."""
+    indexes: list[int] = []
+    while True:
+        try:
+            indexes.append(keys.index(key, indexes[-1] + 1 if indexes else 0))
+        except ValueError:
+            return indexes

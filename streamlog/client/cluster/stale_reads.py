@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -18,6 +18,7 @@ from streamlog.record import NO_TIMESTAMP, Record
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster.record_decoder import Spelling
 
 
 class QueryCheck:
@@ -44,23 +45,15 @@ class QueryCheck:
 
 
 def check_pending_outputs(
-    cluster: Cluster,
-    topic: str,
-    keys: Iterable[bytes | None] | None,
-    identify: Callable[[Record], bytes],
-    spelling: Hashable,
-    since_ms: int = 0,
+    cluster: Cluster, topic: str, keys: Iterable[bytes | None] | None, spelling: Spelling, since_ms: int = 0
 ) -> None:
-    """Warn if the calling worker has outputs with these canonical keys, or with any key if `keys` is None.
-
-    See `ProcessWorker.pending_rows` for `identify` and `spelling`.
-    """
+    """Warn if the calling worker has outputs with these canonical keys, or with any key if `keys` is None."""
     if not isinstance(worker := current_worker.get(), ProcessWorker):
         return
     if keys is None:
         outputs = worker.pending_outputs(backend_of(cluster), topic, None)
     else:
-        rows = worker.pending_rows(backend_of(cluster), topic, identify, spelling)
+        rows = worker.pending_rows(backend_of(cluster), topic, spelling.identify, spelling.name)
         outputs = [rows[key] for key in keys if key in rows]
     times_ms = (output.timestamp if isinstance(output, Record) else NO_TIMESTAMP for output in outputs)
     if any(time_ms == NO_TIMESTAMP or time_ms >= since_ms for time_ms in times_ms):

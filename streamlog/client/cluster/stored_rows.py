@@ -6,13 +6,15 @@ Tombstones are kept, because a key can have an older record in another partition
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterator
 from itertools import islice
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
-from streamlog.client.cluster.record_decoder import kept_headers
+from streamlog.client.cluster.record_decoder import AS_STORED, Spelling
 from streamlog.columns import Columns
+from streamlog.files.column_types import HEADER, NATIVE_HEADER
+from streamlog.files.imported_rows import IMPORT_HEADERS
 from streamlog.record import Headers, Record
 
 ROW_BYTES: Final = 170
@@ -22,14 +24,7 @@ _PREFIX: Final = Struct("<qqqI?")
 whether it is a tombstone. A tuple of these would double the memory of a row."""
 _BATCH_ROWS: Final = 2_000
 _SPELLINGS_MAX: Final = 8
-
-
-class Spelling(NamedTuple):
-    """A reader's rule for which stored keys are equal. Rules with equal names must give equal results."""
-
-    name: Hashable
-    canonical_keys: Callable[[Columns], Sequence[bytes | None]]
-    """Returns the same bytes for equal keys, and None for unreadable ones. Only the keys that change take memory."""
+_DECODING_HEADERS: Final = frozenset({"__key_schema_id", "__value_schema_id", HEADER, NATIVE_HEADER})
 
 
 class Check(NamedTuple):
@@ -50,7 +45,7 @@ class StoredRows:
         self._headers: list[Headers] = [()]
         self._header_numbers: dict[Headers, int] = {(): 0}
         self._aliases: dict[Hashable, tuple[Spelling, dict[bytes | None, set[bytes]]]] = {}
-        """For each spelling, the stored keys that are not canonical, by their canonical key."""
+        """For each spelling, the stored keys that are not canonical, by their canonical key. Only they take memory."""
         self._checks: dict[Hashable, Check | None] = {}
         """The checks that have been requested, with None for those that have failed."""
 
@@ -66,7 +61,7 @@ class StoredRows:
                 first_offset, growth = offset, growth + len(key) + ROW_BYTES - _PREFIX.size
             else:
                 first_offset, growth = unpack(old)[0], growth - len(old)
-            number = self._number_of(kept_headers(headers)) if headers else 0
+            number = self._number_of(_kept_headers(headers)) if headers else 0
             row = rows[key] = pack(first_offset, offset, timestamp, number, value is None) + (value or b"")
             growth += len(row)
         self.size_bytes += growth
@@ -77,10 +72,10 @@ class StoredRows:
             if check is not None and not check.accepts(part):
                 self._checks[name] = None
 
-    def find(self, keys: Collection[bytes | None], spelling: Spelling | None) -> list[Record]:
+    def find(self, keys: Collection[bytes | None], spelling: Spelling) -> list[Record]:
         """Return the records of some canonical keys, in the order in which a scan first meets them."""
         stored = {key for key in keys if key is not None}
-        if spelling is not None and (aliases := self._aliases_of(spelling)):
+        if spelling is not AS_STORED and (aliases := self._aliases_of(spelling)):
             stored.update(*(aliases.get(key, ()) for key in keys))
         found = [
             (number, _PREFIX.unpack_from(rows[key]), key, rows[key][_PREFIX.size :])
@@ -144,3 +139,9 @@ class StoredRows:
             if key is not None and key != canonical and key not in aliases[canonical]:
                 aliases[canonical].add(key)
                 self.size_bytes += 2 * (len(key) + ROW_BYTES)
+
+
+def _kept_headers(headers: Headers) -> Headers:
+    """Return the headers that describe a record's encoding, or else the bare names of those that mark an import."""
+    decoding = tuple(header for header in headers if header[0] in _DECODING_HEADERS)
+    return decoding or tuple((name, None) for name, _ in headers if name in IMPORT_HEADERS)

@@ -21,7 +21,8 @@ from streamlog.client.cluster.duplicates import without_duplicates
 from streamlog.client.cluster.internals import backend_of, closed_with, component_of, runtime_of
 from streamlog.client.cluster.latest import selected_records
 from streamlog.client.cluster.log_follower import LogFollower, stable_ranges
-from streamlog.client.cluster.stored_rows import Check, Spelling, StoredRows
+from streamlog.client.cluster.record_decoder import AS_STORED, Spelling
+from streamlog.client.cluster.stored_rows import Check, StoredRows
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import invalid_argument
 
@@ -51,10 +52,6 @@ class Found(NamedTuple):
     """Whether all records of the table have a key, and pass the lookup's check."""
 
 
-class _TooLarge(Exception):
-    """Ends a read when the rows exceed the memory limit."""
-
-
 def replica_of(cluster: Cluster, topic: str) -> TableReplica:
     """Return the cluster's replica of a topic. A forked child gets a new one."""
     return component_of(cluster, (TableReplica, topic), lambda cluster: TableReplica(cluster, topic))
@@ -80,10 +77,8 @@ class TableReplica:
         """Free the rows. The cluster closes the consumer."""
         self._rows = None
 
-    def find(
-        self, keys: Collection[bytes | None], spelling: Spelling | None, check: Check | None = None
-    ) -> Found:
-        """Look up some canonical keys. Without a `spelling`, each stored key is canonical."""
+    def find(self, keys: Collection[bytes | None], spelling: Spelling, check: Check | None = None) -> Found:
+        """Look up some canonical keys."""
         with self._lock:
             rows, views = self._updated(), self._views
             if rows is not None:
@@ -107,7 +102,7 @@ class TableReplica:
             rows, views = self._updated(), self._views
             parts = [] if rows is None else list(rows.parts())
         if rows is None:
-            parts = list(self._scanned(views, None, None, None)[0].parts())
+            parts = list(self._scanned(views, None, AS_STORED, None)[0].parts())
         self._check_writes(views, None)
         starts = [view.log_start_offset for view in views]
         parts = [
@@ -174,42 +169,31 @@ class TableReplica:
     def _read(self, rows: StoredRows, ranges: dict[int, range]) -> int | None:
         """Apply some records, and return their number. Return None if the rows exceed the memory limit."""
         count = 0
-
-        def apply(part: Columns) -> None:
-            nonlocal count
-            check_cancelled()
-            count += len(part)
-            rows.add(without_duplicates(part, self._cluster.consumer))
-            if rows.size_bytes > self._limit_bytes:
-                raise _TooLarge
-
-        try:
-            self._follower.read(ranges, apply)
-        except _TooLarge:
-            return None
+        with closing(self._follower.read(ranges)) as parts:
+            for part in parts:
+                count += len(part)
+                self._add(rows, part)
+                if rows.size_bytes > self._limit_bytes:
+                    return None
         return count
+
+    def _add(self, rows: StoredRows, part: Columns) -> None:
+        check_cancelled()
+        rows.add(without_duplicates(part, self._cluster.consumer))
 
     def _scanned(
         self,
         views: Sequence[ReplicaState],
         keys: set[bytes | None] | None,
-        spelling: Spelling | None,
+        spelling: Spelling,
         check: Check | None,
     ) -> tuple[StoredRows, bool]:
         """Read the whole topic. Return the rows of some keys or of all, and whether all records pass the check."""
         rows, passes = StoredRows(self._topic), True
-
-        def apply(part: Columns) -> None:
-            nonlocal passes
-            check_cancelled()
-            passes = passes and (check is None or check.accepts(part))
-            if keys is not None:
-                canonical = part.keys or [] if spelling is None else spelling.canonical_keys(part)
-                part = selected_records(part, list(map(keys.__contains__, canonical)))
-            rows.add(without_duplicates(part, self._cluster.consumer))
-
         with closing(LogFollower(self._cluster, self._topic)) as follower:
-            follower.read(stable_ranges(views), apply)
+            for part in follower.read(stable_ranges(views)):
+                passes = passes and (check is None or check.accepts(part))
+                self._add(rows, part if keys is None else spelling.select(part, keys))
         return rows, passes
 
     # -- this process's writes -------------------------------------------------------------------------------

@@ -11,9 +11,8 @@ from streamlog import pitfalls
 from streamlog.client.cluster.internals import backend_of, check_open
 from streamlog.client.cluster.latest import LatestRecords
 from streamlog.client.cluster.log_follower import ALL_FIELDS
-from streamlog.client.cluster.record_decoder import RecordDecoder, records_in
+from streamlog.client.cluster.record_decoder import AS_STORED, RecordDecoder, records_in
 from streamlog.client.cluster.stale_reads import QueryCheck
-from streamlog.client.cluster.stored_rows import Spelling
 from streamlog.client.cluster.table_replica import replica_of, warn_of_hidden_write
 from streamlog.client.groups.processing import ProcessWorker
 from streamlog.client.groups.worker import current_worker
@@ -34,9 +33,7 @@ class TableRows:
     def __init__(self, cluster: Cluster, decoder: RecordDecoder) -> None:
         self._cluster, self._decoder, self._topic = cluster, decoder, decoder.topic
         self.queries = QueryCheck(cluster, self._topic)
-        codec = decoder.formats.key
-        name = codec.name, getattr(codec, "of_type", None) or codec.deserialize
-        self._spelling = None if decoder.has_one_spelling else Spelling(name, decoder.canonical_keys)
+        self._spelling = decoder.spelling
         self._unstable: tuple[object, set[bytes | None]] = None, set()
         """The offsets of the partitions, and the keys that then followed an open transaction."""
 
@@ -86,7 +83,7 @@ class TableRows:
             latest.add(columns_of(own, ALL_FIELDS), keys, own, identities=keys)
         rows = {entry[-2]: entry[-1] for _, entries in latest.by_partition() for entry in entries}
         if (
-            self._spelling is not None
+            self._spelling is not AS_STORED
             and len(rows) < len(ordered)
             and not needs_record(self._decoder.formats.key)
         ):
@@ -107,7 +104,8 @@ class TableRows:
                 return
 
     def _pending(self, worker: ProcessWorker) -> dict[bytes, Record]:
-        return worker.pending_rows(backend_of(self._cluster), self._topic, self._decoder.identify)
+        name, _, identify = self._spelling
+        return worker.pending_rows(backend_of(self._cluster), self._topic, identify, name)
 
     def _check_outputs(self, worker: ProcessWorker, views: Sequence[ReplicaState], key: bytes | None) -> None:
         """Warn if an open transaction hides a change of a key, or of any key, in a table that the worker writes."""

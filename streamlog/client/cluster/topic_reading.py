@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing
 from inspect import iscoroutine
 from operator import attrgetter
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog import pitfalls
 from streamlog.client.cluster.duplicates import without_duplicates
 from streamlog.client.cluster.internals import check_open, runtime_of
-from streamlog.client.cluster.latest import selected, selected_records
+from streamlog.client.cluster.latest import selected_records
 from streamlog.client.cluster.log_follower import LogFollower, stable_ranges
 from streamlog.client.cluster.record_decoder import RecordDecoder, records_in
 from streamlog.columns import FIELDS, Columns
@@ -56,11 +56,10 @@ class TopicReading:
             raise invalid_argument("last", last, "an integer >= 0")
         self._cluster, self._decoder, self._last, self._on_error = cluster, decoder, last, on_error
         self._may_be_seconds = isinstance(since, int) and 0 < since < SECONDS_MAX
-        self._key = None if key is None else decoder.canonical_key(key)
+        self._keys = None if key is None else [decoder.canonical_key(key)]
         self._since_ms = 0 if since is None else _since_ms(since, runtime_of(cluster).clock.wall_ms())
         if last != 0:
-            keys, spelling = None if self._key is None else [self._key], decoder.formats.key.name
-            check_pending_outputs(cluster, decoder.topic, keys, decoder.identify, spelling, self._since_ms)
+            check_pending_outputs(cluster, decoder.topic, self._keys, decoder.spelling, self._since_ms)
 
     def records(self) -> Iterator[Record]:
         """Yield the records, and apply the error policy."""
@@ -122,15 +121,12 @@ class TopicReading:
         """Return the newest `count` among the last `count` matching records of each partition."""
         unread = {tp.partition: offsets for tp, offsets in self._ranges(follower).items()}
         tails: dict[int, list[Record]] = {number: [] for number in unread}
-
-        def keep(part: Columns) -> None:
-            if part := self._matching(part):
-                records = tails[part.partition] + records_in(part.between(-count, len(part)))
-                tails[part.partition] = sorted(records, key=attrgetter("offset"))[-count:]
-
         step = count
         while unread:
-            follower.read({number: offsets[-step:] for number, offsets in unread.items()}, keep)
+            for part in follower.read({number: offsets[-step:] for number, offsets in unread.items()}):
+                if part := self._matching(part):
+                    records = tails[part.partition] + records_in(part.between(-count, len(part)))
+                    tails[part.partition] = sorted(records, key=attrgetter("offset"))[-count:]
             unread = {
                 number: offsets[:-step]
                 for number, offsets in unread.items()
@@ -146,8 +142,8 @@ class TopicReading:
                 f"read(since={self._since_ms}) starts in 1970, because a number counts milliseconds from then"
             )
             pitfalls.warn("since-in-seconds", f"topic {self._decoder.topic!r}", message, count=0)
-        if (wanted := self._key) is not None:
-            part = selected(part, _indexes_of(wanted, self._decoder.canonical_keys(part)))
+        if self._keys is not None:
+            part = self._decoder.spelling.select(part, self._keys)
         if self._since_ms > 0:  # timestamps can be out of order
             part = selected_records(part, [time >= self._since_ms for time in part.timestamps or ()])
         return without_duplicates(part, self._cluster.consumer)
@@ -161,16 +157,6 @@ class TopicReading:
                 yield from (decoded, error)
                 decoded = []
         yield decoded
-
-
-def _indexes_of(key: bytes, keys: Sequence[bytes | None]) -> list[int]:
-    """Return the positions of a key. `index` passes over the other keys several times faster than a loop does."""
-    indexes: list[int] = []
-    while True:
-        try:
-            indexes.append(keys.index(key, indexes[-1] + 1 if indexes else 0))
-        except ValueError:
-            return indexes
 
 
 def _since_ms(since: object, now_ms: int) -> int:

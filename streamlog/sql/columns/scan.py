@@ -127,7 +127,9 @@ class Scan:
                 if found is not None:
                     return found
             elif not topic.is_table:
-                parts = filter(len, (lookup.matching(keys, part) for part in self._parts(fields | {"key"})))
+                parts = filter(
+                    len, (lookup.spelling.select(part, keys) for part in self._parts(fields | {"key"}))
+                )
         if self._condition is not None and set(self._condition[0]) < set(names):
             return self._prefiltered(parts, *self._condition)
         return parts

@@ -21,10 +21,10 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from streamlog.client.cancellation import check_cancelled
-from streamlog.client.cluster.latest import selected_records
 from streamlog.client.cluster.log_follower import ALL_FIELDS, LogFollower
+from streamlog.client.cluster.record_decoder import AS_STORED, Spelling
 from streamlog.client.cluster.stale_reads import check_pending_outputs
-from streamlog.client.cluster.stored_rows import Check, Spelling
+from streamlog.client.cluster.stored_rows import Check
 from streamlog.client.cluster.table_replica import replica_of
 from streamlog.client.events.reading import has_key_index, records_between
 from streamlog.columns import Columns, columns_of
@@ -102,7 +102,9 @@ class KeyLookup:
         # Writing a key with a registered schema could register that schema.
         self._write = (layout if layout.registered is None else layout.as_plain()).write
         name = repr(replace(layout, registered=None)), topic.reading and topic.reading.key_format
-        self._spelling = None if topic.key_layout is None else Spelling(name, self._canonical_keys)
+        self.spelling = (
+            AS_STORED if topic.key_layout is None else Spelling(name, self._canonical_keys, self._identify)
+        )
         self.is_indexed = not topic.keeps_copies and (
             topic.is_table or has_key_index(self._cluster, topic.name)
         )
@@ -116,7 +118,7 @@ class KeyLookup:
             [self._value(node, type) for node in nodes if not self._is_null(node)]
             for nodes, type in zip(self._listed, self._types, strict=True)
         ]
-        if self._spelling is None and any(
+        if self.spelling is AS_STORED and any(
             type(value) is bytes and strings([value]) != [value] for value in columns[0]
         ):
             name, message = (
@@ -131,8 +133,7 @@ class KeyLookup:
         keys = self._written(list(product(*columns)))
         if None in keys:
             return None
-        spelling = self._spelling.name if self._spelling else "bytes"
-        check_pending_outputs(self._cluster, self._topic.name, keys, self._identify, spelling)
+        check_pending_outputs(self._cluster, self._topic.name, keys, self.spelling)
         return {*keys, None}
 
     def indexed(self, keys: set[bytes | None], fields: set[str], check: Check | None) -> list[Columns] | None:
@@ -142,27 +143,20 @@ class KeyLookup:
             return list(topic.without_copies(_by_partition(self._events(keys), fields | {"headers"}), fields))
         if topic.captured_table() is not None:
             return None
-        records, _, is_regular = replica_of(self._cluster, topic.name).find(keys, self._spelling, check)
+        records, _, is_regular = replica_of(self._cluster, topic.name).find(keys, self.spelling, check)
         parts = _by_partition(records, fields)
         if any(len(part) > 1 and topic.has_equal_keys(part) for part in parts):
             parts = _by_partition(sorted(records, key=attrgetter("partition", "offset")), fields)
         return parts if is_regular else None
 
-    def matching(self, keys: set[bytes | None], part: Columns) -> Columns:
-        """Return the records that have one of the keys."""
-        canonical = part.keys or [] if self._spelling is None else self._canonical_keys(part)
-        return selected_records(
-            part, () if keys.isdisjoint(canonical) else list(map(keys.__contains__, canonical))
-        )
-
     def _events(self, keys: set[bytes | None]) -> list[Record]:
         """Read the index of every partition, because producers can put a key in any of them."""
         cluster, name = self._cluster, self._topic.name
-        if self._spelling is None:
+        if self.spelling is AS_STORED:
             views = LogFollower(cluster, name).views()[1]
             stored = [(number, key) for number in range(len(views)) for key in keys if key is not None]
         else:  # The index has only bytes. The last event of each key shows how it is spelled, such as 042 for 42.
-            lasts, views, _ = replica_of(cluster, name).find(keys, self._spelling)
+            lasts, views, _ = replica_of(cluster, name).find(keys, self.spelling)
             stored = [(record.partition, record.key) for record in lasts]
         records: list[Record] = []
         for number, key in stored:
@@ -184,8 +178,7 @@ class KeyLookup:
         return value
 
     def _identify(self, record: Record) -> bytes:
-        canonical = self._canonical_keys(columns_of([record], ALL_FIELDS))[0] if self._spelling else None
-        return canonical or record.key or b""
+        return self._canonical_keys(columns_of([record], ALL_FIELDS))[0] or record.key or b""
 
     def _canonical_keys(self, part: Columns) -> list[bytes | None]:
         return self._written(list(zip(*self._topic.decoded_keys(part), strict=True)))

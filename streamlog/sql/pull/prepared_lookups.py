@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from streamlog import pitfalls
 from streamlog.client.cluster.log_follower import LogFollower
+from streamlog.client.cluster.record_decoder import AS_STORED
 from streamlog.client.cluster.sql import CATALOGUE
 from streamlog.client.cluster.stored_rows import Check
 from streamlog.client.cluster.table_replica import replica_of
@@ -115,7 +116,7 @@ class PreparedLookup:
             ("plain", known.name),
             lambda part: known.accepts(part) and not any(map(types_of, part.headers or ())),
         )
-        return replica_of(self._context.cluster, topic.name).find((), None, check).is_regular
+        return replica_of(self._context.cluster, topic.name).find((), AS_STORED, check).is_regular
 
     def _views_of(self, topic: str) -> object:
         try:

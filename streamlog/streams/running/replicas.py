@@ -12,6 +12,7 @@ Invariants:
 
 from __future__ import annotations
 
+from contextlib import closing
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
@@ -233,7 +234,9 @@ class Replicas:
         }
         unread = {number: offsets for number, offsets in ranges.items() if offsets}
         try:
-            self._follower.read(unread, self._apply)
+            with closing(self._follower.read(unread)) as parts:
+                for part in parts:
+                    self._apply(part)
         except BaseException:
             for number in unread:
                 del self._replicas[number]  # some of its records may have been applied
