@@ -20,6 +20,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
+from streamlog.client.groups.processing import collecting_yields
 from streamlog.runtime.signals import task_ended_by_sigterm
 
 
@@ -74,9 +75,16 @@ def in_loop(function: Any) -> Any:
         result = function(*arguments)
         if isinstance(result, Awaitable):
             result = await result
-        if isinstance(result, AsyncGenerator):
-            return [output async for output in result]
-        return list(result) if isinstance(result, Generator) else result
+        if not isinstance(result, (AsyncGenerator, Generator)):
+            return result
+        with collecting_yields(arguments[0]) as results:
+            if isinstance(result, Generator):
+                for output in result:
+                    results.append(output)
+            else:
+                async for output in result:
+                    results.append(output)
+        return results
 
     def call(*arguments: Any) -> Any:
         if loop.is_closed():

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
@@ -54,7 +54,7 @@ class TableRows:
         rows = self._latest((record for part in parts for record in records_in(part)), len(views))
         if isinstance(worker := current_worker.get(), ProcessWorker):
             self._check_outputs(worker, views, None)
-            rows |= self._pending(worker)
+            rows.update(self._pending(worker))
         decoded = (self._decoder.decoded(row, _REMEDY) for row in rows.values() if row.value is not None)
         return [(row.key, row.value) for row in decoded]
 
@@ -103,9 +103,8 @@ class TableRows:
                 pitfalls.warn("table-key-stored-twice", f"topic {self._topic!r}", message, count=0)
                 return
 
-    def _pending(self, worker: ProcessWorker) -> dict[bytes, Record]:
-        name, _, identify = self._spelling
-        return worker.pending_rows(backend_of(self._cluster), self._topic, identify, name)
+    def _pending(self, worker: ProcessWorker) -> Mapping[bytes, Record]:
+        return worker.pending_rows(backend_of(self._cluster), self._topic, self._spelling)
 
     def _check_outputs(self, worker: ProcessWorker, views: Sequence[ReplicaState], key: bytes | None) -> None:
         """Warn if an open transaction hides a change of a key, or of any key, in a table that the worker writes."""

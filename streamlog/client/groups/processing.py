@@ -18,11 +18,12 @@ Source: KIP-447.
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import nullcontext
+from collections import ChainMap, defaultdict
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from operator import itemgetter
+from types import GeneratorType
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
@@ -31,7 +32,7 @@ from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.groups.handling import GroupRun
 from streamlog.client.groups.passed_keys import PassedKeys, class_of
-from streamlog.client.groups.worker import GroupWorker, Handled, complete
+from streamlog.client.groups.worker import GroupWorker, Handled, complete, current_worker
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
@@ -59,12 +60,15 @@ if TYPE_CHECKING:
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.letters import DeadLetters
     from streamlog.client.cluster.offset_history import OffsetHistory
+    from streamlog.client.cluster.record_decoder import Spelling
     from streamlog.client.cluster.record_sizes import OutputSizes
     from streamlog.client.cluster.schemas import HasSchemas
     from streamlog.client.groups.error_policy import ErrorPolicy
     from streamlog.client.producing.producer import Producer
 
 Output = tuple[Any, Any] | Record
+_Indexes = dict[tuple[str, Hashable], tuple[int, dict[bytes, Record]]]
+"""For a table and the name of a `Spelling`, the number of results indexed so far and the last output of each key."""
 NO_PARTITION: Final = -1
 SERIALIZERS: Final = ("key_serializer", "value_serializer")
 PAUSE_MS: Final = 50
@@ -187,6 +191,11 @@ class ProcessRun(GroupRun):
             key, value, _ = self._to_serializer.serialize(self._to_name, key, result, None)
             self.sizes.check(RECORD_OVERHEAD_BYTES + len(key or b"") + len(value), self._to_name)
             return [(self.to, (key, value))]
+        if type(result) is GeneratorType:
+            with collecting_yields(record) as results:
+                for output in result:
+                    results.append(output)
+            result = results
         return [self._checked(producer, record, output) for output in results_of(result)]
 
     def _checked(self, producer: Producer, read: Record, result: Any) -> tuple[str | None, Output]:
@@ -243,8 +252,10 @@ class ProcessWorker(GroupWorker):
         self._by_key: dict[str, dict[bytes | None, list[Output]]] = {}
         """The same outputs by key, for the topics that the handler has read in this poll."""
         self._stored: dict[tuple[str, int, int], Record] = {}
-        self._rows: dict[tuple[str, object], tuple[int, dict[bytes, Record]]] = {}
-        """For each table that the handler has read in this poll, a number of outputs and the last one of each key."""
+        self._rows: _Indexes = {}
+        """The same outputs as rows, for the tables that the handler has read in this poll."""
+        self._yields: tuple[Record, list[Any], _Indexes] | None = None
+        """While a handler is yielding: its record, its results so far, and those as rows."""
         self.written_topics: set[str] = set()
         self._handled = Handled([], 0, 0, 0)
         self._singly = 0
@@ -289,23 +300,23 @@ class ProcessWorker(GroupWorker):
             self._by_key[topic] = by_key
         return by_key.get(key, [])
 
-    def pending_rows(
-        self, backend: object, topic: str, identify: Callable[[Record], bytes], spelling: object = None
-    ) -> dict[bytes, Record]:
-        """Return each key's last output of the current poll to a cluster's table, by the result of `identify`.
-
-        Calls with the same `spelling` share an index, so their functions must give the same results.
-        """
+    def pending_rows(self, backend: object, topic: str, spelling: Spelling) -> Mapping[bytes, Record]:
+        """Return each key's last output of the current poll to a cluster's table, by canonical key."""
         if backend is not self._run._backend:
             return {}
-        count, rows = self._rows.get((topic, spelling), (0, {}))
-        outputs = self._outputs.get(topic, [])[count:]
-        for output in outputs:
-            record = output if isinstance(output, Record) else Record(topic, key=output[0], value=output[1])
-            if record.key is not None:
-                rows[identify(record)] = record
-        self._rows[topic, spelling] = count + len(outputs), rows
-        return rows
+        name, outputs = (topic, spelling.name), self._outputs.get(topic, [])
+        count, rows = self._rows.get(name, (0, {}))
+        rows |= _rows_of(topic, outputs[count:], spelling)
+        self._rows[name] = len(outputs), rows
+        if self._yields is None:
+            return rows
+        # These have their own index, because they are discarded if the handler fails.
+        record, results, indexes = self._yields
+        count, yielded = indexes.get(name, (0, {}))
+        indexes[name] = len(results), yielded  # first, because an output's validator may read the table too
+        checked = (self._run._checked(self._producer, record, one) for one in results_of(results[count:]))
+        yielded |= _rows_of(topic, [output for to, output in checked if to == topic], spelling)
+        return ChainMap(yielded, rows)
 
     async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
         letter = letters.letter(record, error, self, self._producer.config.max_request_size)
@@ -375,6 +386,25 @@ class ProcessWorker(GroupWorker):
             if isinstance(aborted.__cause__, _REJECTIONS):
                 return self._run.sizes.explained(aborted.__cause__)  # the dead letter was rejected too
             return None  # the record is read again, and `on_error` applies again
+
+
+@contextmanager
+def collecting_yields(record: Record) -> Iterator[list[Any]]:
+    """Provide a list for the results of a handler that yields. The handler's lookups see what is in it."""
+    results: list[Any] = []
+    if not isinstance(worker := current_worker.get(), ProcessWorker):
+        yield results
+        return
+    worker._yields = record, results, {}
+    try:
+        yield results
+    finally:
+        worker._yields = None
+
+
+def _rows_of(topic: str, outputs: list[Output], spelling: Spelling) -> dict[bytes, Record]:
+    records = (one if isinstance(one, Record) else Record(topic, key=one[0], value=one[1]) for one in outputs)
+    return {spelling.identify(record): record for record in records if record.key is not None}
 
 
 def _key_of(output: Output) -> bytes | None:

@@ -199,6 +199,24 @@ def test_process_handler_sees_its_pending_outputs(kind, tmp_path):
         assert dict(table.items()) == {1: 10, 4: 7}
 
 
+@pytest.mark.parametrize("key", [str, int])
+def test_process_handler_sees_its_yields_unless_it_fails(cluster, key):
+    def add(record):
+        for amount in record.value:
+            yield None
+            yield Record(other, key=record.key, value=1_000)
+            yield table.get(record.key, 0) + 10 // amount
+            assert table.items() == [(record.key, table.get(record.key))]
+
+    table, amounts = declare(cluster, key), cluster.declare_topic("in", key=key, value=list[int])
+    other, errors = cluster.declare_topic("other", key=key, value=int), []
+    for value in [1, 2], [1, 1, 0], [5, 10]:
+        amounts.write(value, key=key(7))
+    options = {"to": table, "stop_at_end": True, "on_error": lambda _, error: errors.append(type(error))}
+    cluster.process(cluster.consumer_group("sum", [amounts]), add, **options)
+    assert ([record.value for record in table.read()], errors) == ([10, 15, 17, 18], [ZeroDivisionError])
+
+
 def test_process_handler_is_warned_of_its_hidden_outputs(cluster):
     table, amounts = declare(cluster), cluster.declare_topic("in", key=str, value=int, partitions=2)
     amounts.write(1, key="a")
@@ -216,10 +234,15 @@ def test_process_handler_is_warned_of_its_hidden_outputs(cluster):
             ).result()
 
 
-def test_asyncio():
+@pytest.mark.parametrize("yields", [False, True])
+def test_asyncio(yields):
     async def main():
         async def add(record):
             return await table.get(record.key, 0) + record.value
+
+        async def add_in_steps(record):
+            for _ in range(record.value):
+                yield await table.get(record.key, 0) + 1
 
         async with aio.open(":memory:") as cluster:
             table, amounts = (
@@ -228,9 +251,8 @@ def test_asyncio():
             )
             for amount in (1, 2, 3):
                 await amounts.write(amount, key="a")
-            await cluster.process(
-                cluster.consumer_group("sum", [amounts], max_poll_records=3), add, to=table, stop_at_end=True
-            )
+            group = cluster.consumer_group("sum", [amounts], max_poll_records=3)
+            await cluster.process(group, add_in_steps if yields else add, to=table, stop_at_end=True)
             assert await table.items() == [("a", 6)] and "a" in table and table[0] in table
 
     asyncio.run(main())
