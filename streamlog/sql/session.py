@@ -18,14 +18,14 @@ from streamlog.errors import IllegalStateError, QueryCancelledError, SqlError
 from streamlog.runtime import call_all
 from streamlog.runtime.signals import ended_by_sigterm
 from streamlog.sql import syntax
-from streamlog.sql.columns.zoned_windows import check_bounds
+from streamlog.sql.columns.zoned_windows import check_bounds, mentions_bounds
 from streamlog.sql.context import Context
 from streamlog.sql.conversions import collecting, null_warnings
 from streamlog.sql.execution import check_may_change, collecting_warnings, reading_only
 from streamlog.sql.functions.aggregates import AGGREGATES, REPLACEABLE
 from streamlog.sql.functions.registry import register
 from streamlog.sql.functions.types import TIME, cast, type_of
-from streamlog.sql.functions.zone_marks import marking_zones, without_zone
+from streamlog.sql.functions.zone_marks import marking_zones, with_zones, without_marks, without_zone
 from streamlog.sql.parsing.parser import ScriptStatement, parse_parts, parse_type
 from streamlog.sql.parsing.tree_transforms import with_counts
 from streamlog.sql.persistent.catalogue.entries import ConcurrentChangeError
@@ -123,7 +123,10 @@ class Sql:
         check_cancelled()
         if part.has_counts:
             part = part._replace(statement=with_counts(text, part.statement, parameters))
-        check_bounds(part.text, part.statement, parameters, self._context.planner.calendar_of)
+        if mentions_bounds(part.text):
+            check_bounds(part.statement, with_zones(parameters), self._context.planner.calendar_of)
+            if not isinstance(part.statement, (syntax.InsertValues, syntax.InsertQuery)):
+                parameters = without_marks(parameters)
         if isinstance(part.statement, syntax.Query):
             return self._query(text, part.statement, parameters)
         if not isinstance(part.statement, _READS):
@@ -244,8 +247,8 @@ def batch_results(cluster: Cluster, text: str, batch: Iterable[Parameters]) -> I
 
 
 def _parameters(text: str, values: Parameters) -> tuple[Any, ...]:
-    """Convert the parameters of a script. An INSERT into a declared topic must know which times had a zone."""
-    if "INSERT" not in text.upper():
+    """Convert the parameters of a script. An INSERT and the check of window bounds must know which times had a zone."""
+    if "INSERT" not in text.upper() and not mentions_bounds(text):
         return tuple(map(_parameter, values))
     with marking_zones():
         return tuple(map(_parameter, values))

@@ -1,13 +1,21 @@
-"""Warn of times without a zone, which SQL reads as UTC, where they meet windows that have a time zone."""
+"""Warn of times without a zone, which SQL reads as UTC, where they meet windows that have a time zone.
+
+INSERT ... VALUES stores a time that has a zone as naive UTC, unless the topic is declared. Its text then looks like a
+local time, so the statement leaves a note in the topic of `flow_registry`, which exempts that column:
+
+    utc-times:TOPIC_ID:COLUMN    true
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from datetime import date, time
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from streamlog.client.cluster.flow_registry import latest_values, write_values
+from streamlog.errors import StreamlogError
 from streamlog.sql import syntax
 from streamlog.sql.columns.time_strings import is_time_string
 from streamlog.sql.execution import warn_by_name
@@ -18,6 +26,7 @@ from streamlog.sql.typedefs import Parameters
 from streamlog.streams.rows.event_time import as_local, check_zone, format_time
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
     from streamlog.values.calendars import Calendar
 
@@ -32,41 +41,75 @@ def _zoned_windows(query: syntax.Query) -> Iterator[tuple[syntax.Window, str]]:
             yield part, part.calendar.zone
 
 
-def event_time_check(query: syntax.Query, event_time: EventTime | None) -> Callable[[Columns], None] | None:
+def event_time_check(
+    cluster: Cluster, query: syntax.Query, event_time: EventTime | None
+) -> Callable[[Columns], None] | None:
     """Return a check for each batch of a source's JSON records, if a query has windows with a time zone."""
     for window, zone in _zoned_windows(query):
         if isinstance(window.time, syntax.Name) and window.time.name.lower() != "rowtime":
             event_time = EventTime(window.time.name)
         if event_time is not None and not _ZONE_IN_PATTERN.search(event_time.pattern or ""):
-            return partial(_check_event_times, event_time, zone)
+            return _EventTimeCheck(cluster, event_time, zone)
     return None
 
 
-def _check_event_times(event_time: EventTime, zone: str, part: Columns) -> None:
-    """Check the stored text of the first and the last time. A decoded TIMESTAMP has lost its zone."""
-    values, column = part.values or [], event_time.column
-    rows = [row for row in json_values(values[:1] + values[-1:]) if isinstance(row, dict)]
-    times = [value for row in rows for name, value in row.items() if name.lower() == column.lower()]
-    if event_time.pattern is not None:
-        times = [format_time(ms).removesuffix(" UTC") for ms in milliseconds(times, event_time.pattern) if ms]
-        column = "FROM_UNIXTIME(rowtime)"  # the column itself is a string in another format
-    remedy = (
-        f"Write the times with an offset, or use a stream WITH (timestamp='utc') that selects CONVERT_TZ({column}, "
-        f"'{zone}', 'UTC') AS utc. If they are already in UTC, select {column} AS utc"
-    )
-    check_zone(part.topic, times, zone, remedy)
+class _EventTimeCheck:
+    """The check of one source, which ends at the first time without a zone."""
+
+    def __init__(self, cluster: Cluster, event_time: EventTime, zone: str) -> None:
+        self._cluster, self._event_time, self._zone = cluster, event_time, zone
+        self._is_done = False
+
+    def __call__(self, part: Columns) -> None:
+        """Check the stored text of the first and the last time. A decoded TIMESTAMP has lost its zone."""
+        if self._is_done:
+            return
+        values, column, pattern = part.values or [], self._event_time.column, self._event_time.pattern
+        rows = [row for row in json_values(values[:1] + values[-1:]) if isinstance(row, dict)]
+        times = [value for row in rows for name, value in row.items() if name.lower() == column.lower()]
+        if pattern is not None:
+            times = [format_time(ms).removesuffix(" UTC") for ms in milliseconds(times, pattern) if ms]
+            column = "FROM_UNIXTIME(rowtime)"  # the column itself is a string in another format
+        self._is_done = any(as_local(time, self._zone) for time in times)
+        if self._is_done and not self._has_utc_times(part.topic):
+            remedy = (
+                "Write the times with an offset, or use a stream WITH (timestamp='utc') that selects "
+                f"CONVERT_TZ({column}, '{self._zone}', 'UTC') AS utc. If they are already in UTC, select {column} AS utc"
+            )
+            check_zone(part.topic, times, self._zone, remedy)
+
+    def _has_utc_times(self, topic: str) -> bool:
+        with suppress(StreamlogError):
+            return _note_key(self._cluster, topic, self._event_time.column) in latest_values(self._cluster)
+        return False
+
+
+def note_utc_times(cluster: Cluster, topic: str, columns: Iterable[str]) -> None:
+    """Record that times with a zone are about to be stored in these columns as naive UTC."""
+    with suppress(StreamlogError):  # the only effect of a missing note is a warning
+        keys = {_note_key(cluster, topic, column) for column in columns}
+        if keys and (missing := keys.difference(latest_values(cluster))):
+            write_values(cluster, dict.fromkeys(sorted(missing), b"true"))
+
+
+def _note_key(cluster: Cluster, topic: str, column: str) -> bytes:
+    return f"utc-times:{cluster.topic(topic).topic_id}:{column.lower()}".encode()
+
+
+def mentions_bounds(text: str) -> bool:
+    """Return whether SQL text may use the bounds of windows."""
+    return _BOUND.search(text) is not None
 
 
 def check_bounds(
-    text: str, statement: syntax.Node, parameters: Parameters, calendar_of: Callable[[str], Calendar | None]
+    statement: syntax.Node, parameters: Parameters, calendar_of: Callable[[str], Calendar | None]
 ) -> None:
     """Warn if the bounds of windows with a time zone are compared with the start or end of a day in UTC.
 
     Args:
+        parameters: The values of the placeholders, in which times still have their zones.
         calendar_of: Returns the calendar of the windows in a table or topic, given its name.
     """
-    if not _BOUND.search(text):
-        return
     parts = list(parts_of(statement))
     constants = list(_compared_constants(parts, parameters))
     sources = [part.name for part in parts if isinstance(part, syntax.TableReference) and part.name]

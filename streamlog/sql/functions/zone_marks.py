@@ -60,6 +60,11 @@ def with_zones(column: Column) -> Column:
     return _replaced(column, lambda marked: marked.replace(tzinfo=timezone.utc, fold=0))
 
 
+def without_marks(column: Column) -> Column:
+    """Make the marked times of a column ordinary naive times."""
+    return _replaced(column, lambda marked: marked.replace(fold=0))
+
+
 def with_offsets(column: Column) -> Column:
     """Convert the marked times of a column to strings that sort by time. With Z, 10:00:00 would follow 10:00:00.5."""
     return _replaced(column, lambda marked: f"{marked.isoformat()}+00:00")

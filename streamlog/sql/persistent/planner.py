@@ -183,7 +183,7 @@ class Planner:
         if use.query is not None:
             check_untyped_fields(topic, source.alias or source.name, use.query, use.is_pull)
         query = use.query or (query_of(before) if before is not None and before.query else None)
-        if query is not None and (check := event_time_check(query, topic.event_time)):
+        if query is not None and (check := event_time_check(self._cluster, query, topic.event_time)):
             topic.check_times = None if self.feeding([source.name]) else check  # queries write times in UTC
         return known, topic
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from datetime import date, datetime
+from datetime import date, datetime, timezone
 from zoneinfo import ZoneInfo
 
 from streamlog import Streams, col, tumbling
@@ -73,6 +73,28 @@ def naive_event_time_in_sql(shop, way):
         assert totals(name) == expected and not warned()
 
 
+@follows("[naive-event-time]", ways="literal parameter persistent")
+def naive_event_time_in_insert(shop, way):
+    def months(stream, value, *parameters):
+        shop.sql(
+            f"CREATE STREAM {stream} (key STRING KEY, kwh INT, time TIMESTAMP, sent TIMESTAMP) WITH (timestamp='time')"
+        )
+        query = MONTHS.format(stream).replace("SELECT", "SELECT FROM_UNIXTIME(windowstart) AS month,")
+        if way == "persistent":
+            shop.sql(f"CREATE TABLE of_{stream} AS {query}")
+            query = f"SELECT month FROM of_{stream}"
+        shop.sql(f"INSERT INTO {stream} VALUES ('a', 7, {value}, '2024-12-01T00:00:00Z')", *parameters)
+        return [row.month for row in shop.sql(query)]
+
+    assert months("naive", "'2024-10-31 23:30:00'") == [datetime(2024, 10, 31, 23)]
+    explicit = quoted(shop.warning("naive-event-time"), r"it is (\S+)\. Write")
+    value = ("?", datetime.fromisoformat(explicit)) if way == "parameter" else (f"'{explicit}'",)
+    assert months("aware", *value) == [datetime(2024, 9, 30, 22)] and not warned()
+    assert [b'"2024-10-31T22:30:00"' in record.value for record in shop.cluster.topic("aware").read()] == [
+        True
+    ]
+
+
 @follows("[window-bound-in-utc]")
 def month_selected_by_dates(shop):
     charges_of(shop, OSLO)
@@ -92,6 +114,11 @@ def month_selected_by_dates(shop):
         assert [row.kwh for row in shop.sql(query.format(*explicit))] == [100] and not warned()
     for parameters, total in [
         ([datetime(2024, month, 1, tzinfo=OSLO) for month in (10, 11)], 100),
+        ([datetime(2024, month, 1, tzinfo=timezone.utc) for month in (10, 11)], 7),
         (["2024-10-01T00:00:00Z", "2024-11-01T00:00:00Z"], 7),
     ]:
         assert [row.kwh for row in shop.sql(query.format("?", "?"), *parameters)] == [total] and not warned()
+    (row,) = shop.sql(
+        "SELECT ? AS at FROM months WHERE windowstart > ?", *[datetime(2024, 10, 1, tzinfo=OSLO)] * 2
+    )
+    assert repr(row.at) == repr(datetime(2024, 9, 30, 22))
