@@ -52,7 +52,7 @@ class RowHistory:
         """The parts of the records that `inspected` needs. It is empty if there is nothing to check."""
         self._is_for_rowtime = False
         """Whether that pseudo-column has turned a described table into its changes."""
-        if topic.has_definition or topic.is_table or source.is_topic:
+        if topic.has_definition or topic.is_table or source.is_topic or source.as_of is not None:
             return
         if asks_for_changes(query):
             self._is_for_rowtime = self._is_described_table and reads_changes_for_rowtime(query)

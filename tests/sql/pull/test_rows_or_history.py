@@ -42,6 +42,18 @@ def test_new_table_is_warned_of_changes(cluster):
     assert "omit rowtime" in warning.message
 
 
+def test_temporal_join_reads_the_history_on_purpose(cluster):
+    visits = cluster.declare_topic("visits", key=int, value=int, partitions=2)
+    for time in (1, 2):
+        visits.write(1, key=1, timestamp=time)
+    created = cluster.sql(
+        "CREATE TABLE w AS SELECT t.ward, COUNT(*) AS n "
+        "FROM visits v JOIN t FOR SYSTEM_TIME AS OF v.rowtime ON v.key = t.key GROUP BY t.ward"
+    )
+    assert created.warnings == ()
+    assert list(cluster.sql("SELECT * FROM w ORDER BY ward")) == [("north", 1), ("south", 1)]
+
+
 @pytest.mark.parametrize(
     "text",
     [
