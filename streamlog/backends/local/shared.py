@@ -539,6 +539,10 @@ class SharedDirectory:
         guest = self.connect()
         return (self._staying_brokers() or guest).topic(name)
 
+    def topic_views(self, name: str) -> Any:
+        """Forward the call without `__getattr__`, which is slow for something that every key lookup needs."""
+        return self.connect().topic_views(name)
+
     def partition(self, topic: str, number: int) -> Any:
         return self.for_clients().partition(topic, number)
 

@@ -295,9 +295,9 @@ class ClusterReader:
 
     def _refresh(self, stores: Stores) -> ClusterImage:
         stores.audit(self.directory)  # raises if the metadata store is stale
-        mark = visible_commit(stores.metadata)
-        if mark == self._image_mark:
+        if stores.metadata.last_transaction_id() == self._image_mark:  # faster than `visible_commit`
             return self._image
+        mark = visible_commit(stores.metadata)
         with self._refresh_lock:
             if mark != self._image_mark:
                 with stores.metadata.snapshot() as snapshot:
