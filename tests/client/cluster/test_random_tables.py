@@ -165,7 +165,10 @@ class Model:
         for seed in range(3 if kind == "kafka" else 12)
     ],
 )
-def test_table_equals_a_dict(kind, seed, tmp_path):
+@pytest.mark.parametrize("is_scanned", [False, True])
+def test_table_equals_a_dict(kind, seed, is_scanned, tmp_path, monkeypatch):
+    if is_scanned:
+        monkeypatch.setenv("STREAMLOG_TABLE_MEMORY_MB", "0")
     with ExitStack() as resources, warnings_as_errors():
         model = Model(kind, tmp_path, seed, resources)
         steps = (
