@@ -19,6 +19,7 @@ from streamlog.connectors.files.file_reports import SKIPPED_FIELD
 from streamlog.connectors.resetting import adopted_logs, clear_fields, clear_source, slots
 from streamlog.connectors.running.connector import FAILED, FINISHED, PAUSED, STOPPED
 from streamlog.connectors.running.positions import keep_paused, paused_connectors, stored_positions
+from streamlog.connectors.running.recreated_topics import written_ids_key
 from streamlog.connectors.running.requests import ask_workers
 from streamlog.connectors.running.source_part import PREFIX
 from streamlog.connectors.running.standby import runner_lock
@@ -69,6 +70,7 @@ class Control:
         with self._stopped("reset", name) as kind:
             if kind == "sink":
                 self._cluster.consumer_group(PREFIX + name).reset_offsets("earliest")
+                write_values(self._cluster, {written_ids_key(name): None})
                 return
             for (other, topic), fields in adopted_logs(self._cluster, name).items():
                 with self._stopped("reset", other):
@@ -85,7 +87,8 @@ class Control:
                 cluster.delete_topic(f"{PREFIX}{name}-tasks")
             if name in paused_connectors(cluster):
                 keep_paused(cluster, name, False)
-            write_values(cluster, {Component(kind="source", name=name).key.encode(): None})
+            keys = Component(kind="source", name=name).key.encode(), written_ids_key(name)
+            write_values(cluster, dict.fromkeys(keys))
             ask_workers(cluster, {"verb": "delete", "name": name})
 
     @contextmanager

@@ -1,7 +1,7 @@
 """Law 5: a copy equals its source, keys included, after every run. A source that cannot be read deletes nothing.
 
-Where the sink or SQL differs from the source, a named warning gives a remedy, and the test follows it. Polling is
-documented to miss deletes. The cases that need PostgreSQL are in `tests/integration/connectors`.
+Where the sink or SQL differs from the source, a named warning gives a remedy, and the test follows it. The cases
+that need PostgreSQL are in `tests/integration/connectors`.
 """
 
 from __future__ import annotations
@@ -19,12 +19,13 @@ import pytest
 from streamlog import Streams, col, connectors, pitfalls, sum_
 from streamlog.connectors.databases.query_source import polled_table
 from streamlog.connectors.files import file_source
+from tests.connectors.http_server import serving
 from tests.laws.cells import cells
 from tests.promises.archives import execute
 
 URL, SELECT = "sqlite:///source.db", "SELECT id, n, at FROM t"
 COLUMNS = ("id", "n", "at")
-MONDAY, TUESDAY, FRIDAY = (f"2026-01-0{day} 10:00:00" for day in (5, 6, 9))
+MONDAY, TUESDAY, THURSDAY, FRIDAY = (f"2026-01-0{day} 10:00:00" for day in (5, 6, 8, 9))
 FIRST_ROWS = [(1, 10, MONDAY), (2, 20, TUESDAY)]
 
 SOURCES = {
@@ -47,6 +48,7 @@ SECOND_RUNS = {
     "update": ([(1, 11, FRIDAY), FIRST_ROWS[1]], False),
     "delete_first": (FIRST_ROWS[1:], False),
     "delete_last": (FIRST_ROWS[:1], False),
+    "delete_and_insert": ([FIRST_ROWS[1], (3, 30, FRIDAY)], False),
     "equal_times": ([*FIRST_ROWS, (3, 30, TUESDAY), (4, 40, TUESDAY)], False),
     "new_type": ([(1, "10", MONDAY), (2, "20", TUESDAY), (3, "12b", FRIDAY)], False),
     "recreated": (FIRST_ROWS, True),
@@ -124,6 +126,9 @@ class Pipeline:
         if message := warnings.get("query-key-not-unique"):
             assert "into a new topic with key=['id']" in message
             self.topic, self.options["key"] = "second", ["id"]
+        elif message := warnings.get("import-misses-changes"):
+            assert "into a new topic with --table NAME (connectors.tables)" in message
+            self.topic, self.factory, self.options = "third", *SOURCES["table"]
         elif message := warnings.get("import-keeps-old-rows"):
             assert "replace=True" in message
             self.topic, self.options["replace"] = "second" if "new topic" in message else self.topic, True
@@ -139,12 +144,7 @@ class Pipeline:
             self.sink = None
 
 
-@cells(
-    source=SOURCES,
-    sink=SINKS,
-    second_run=SECOND_RUNS,
-    where=lambda source, second_run, **_: not (source.startswith("poll") and second_run.startswith("delete")),
-)
+@cells(source=SOURCES, sink=SINKS, second_run=SECOND_RUNS)
 def test_copy_equals_its_source_or_a_remedy_makes_it_so(cluster, warned, source, sink, second_run):
     pipeline, (rows, is_recreated) = Pipeline(cluster, source, sink), second_run
     save(FIRST_ROWS)
@@ -164,6 +164,87 @@ def test_copy_equals_its_source_or_a_remedy_makes_it_so(cluster, warned, source,
         assert warnings.keys() - ABOUT_TYPES, f"{copies} differ from the source without a warning"
         pipeline.follow(warnings)
     pytest.fail("the remedies did not correct the copy")
+
+
+POLLS = {
+    "serial": (connectors.query, {"select": "t"}),
+    "time": (polled_table, {"select": "t", "poll": "at"}),
+    "statement": (connectors.query, {"select": SELECT, "column": "at", "key": "id"}),
+    "two_columns": (connectors.query, {"select": "t", "column": "at", "key": ["n", "id"]}),
+}
+
+
+@cells(poll=POLLS, remedy={"append": "append", "tombstone": "tombstone"})
+def test_polling_reports_a_deleted_row_while_the_topic_has_it(cluster, warned, poll, remedy):
+    pipeline = Pipeline(cluster, (poll[0], {"url": URL, "settle_ms": 0, **poll[1]}))
+    for rows in (FIRST_ROWS, [(1, 10, THURSDAY), FIRST_ROWS[1]]):
+        save(rows)
+        pipeline.run()
+    assert not named(warned)
+    save([FIRST_ROWS[1], (3, 30, FRIDAY)])
+    for _ in range(2):
+        pipeline.run()
+        message = named(warned)["import-misses-changes"]
+        assert "keeps 1 row " in message and "append=True" in message
+    if remedy == "append":
+        pipeline.options["append"] = True
+    else:
+        deleted = next(record for record in cluster.topic("first").read() if b'"id":1,' in record.value)
+        with cluster.producer() as producer:
+            producer.send("first", None, key=deleted.key, partition=deleted.partition)
+    pipeline.run()
+
+
+def test_time_that_is_named_as_the_key_keeps_each_version_without_a_warning(cluster):
+    options = {"url": URL, "select": "t", "column": "at", "key": "at", "settle_ms": 0}
+    for rows in (FIRST_ROWS, SECOND_RUNS["update"][0]):
+        save(rows)
+        Pipeline(cluster, (connectors.query, options)).run()
+    assert len(list(cluster.topic("first").read())) == 3
+
+
+def test_rows_of_another_source_are_not_taken_for_deleted_ones(cluster):
+    save(FIRST_ROWS)
+    with connectors.Worker(cluster) as worker:
+        for number in (1, 2):
+            source = connectors.query(URL, f"{SELECT} WHERE id = {number}", settle_ms=0)
+            worker.source(f"shard-{number}", source, to="first")
+            worker.run(stop_at_end=True)
+    assert len(list(cluster.topic("first").read())) == 2
+
+
+@cells(
+    sink={"search": connectors.search, "webhook": connectors.webhook},
+    second_run={"shorter": FIRST_ROWS[1:], "empty": []},
+    intent={name: name for name in ("unknown", "append", "deleted_connector")},
+)
+def test_server_that_keeps_rows_of_a_recreated_topic_is_reported(cluster, warned, sink, second_run, intent):
+    def fill(rows):
+        topic = cluster.create_topic("first", partitions=2)
+        for id, n, _ in rows:
+            topic.write(json.dumps({"id": id, "n": n}).encode(), key=b"%d" % id)
+
+    def copy():
+        with connectors.Worker(cluster) as worker:
+            worker.sink("out", sink(f"{server.url}/rows", append=intent == "append"), "first")
+            worker.run(stop_at_end=True)
+        sent = [json.loads(line) for body in server.bodies for line in body.splitlines()]
+        return as_text((row["id"], row["n"]) for row in sent if "id" in row)
+
+    with serving(lambda request: (200, {}, b'{"errors":false}')) as server:
+        fill(FIRST_ROWS)
+        assert copy() == copy() == as_text(FIRST_ROWS) and not named(warned)
+        if intent == "deleted_connector":
+            cluster.connectors.delete("out")
+        cluster.topic("first").delete()
+        fill(second_run)
+        assert copy() == as_text(FIRST_ROWS + second_run)
+        if intent == "unknown":
+            message = named(warned)["sink-topic-recreated"]
+            assert "streamlog connect reset out" in message and "append=True" in message
+            server.requests.clear()
+            cluster.connectors.reset("out")
+            assert copy() == as_text(second_run)
 
 
 LONG = "9" * 3_000_000
@@ -232,6 +313,11 @@ def typed_totals(cluster):
     stream_totals(cluster)
 
 
+def typed_events(cluster):
+    total = make_dataclass("Total", [("n", int)])
+    cluster.declare_topic("totals", key=str, value=total, partitions=2).write(total(7), key="mill")
+
+
 def rides(cluster):
     topic = cluster.declare_topic("rides", value="json", partitions=2)
     topic.write({"station": "mill", "n": 7})
@@ -257,7 +343,13 @@ def export(cluster, kind, name, **options):
 
 
 @cells(
-    write={"declared": declared_totals, "stream": stream_totals, "typed": typed_totals, "sql": sql_totals},
+    write={
+        "declared": declared_totals,
+        "stream": stream_totals,
+        "typed": typed_totals,
+        "events": typed_events,
+        "sql": sql_totals,
+    },
     sink={"csv": "csv", "jsonl": "jsonl"},
 )
 def test_file_has_the_keys_or_an_option_adds_them(cluster, warned, write, sink):
@@ -266,6 +358,13 @@ def test_file_has_the_keys_or_an_option_adds_them(cluster, warned, write, sink):
         assert "--include-keys" in named(warned)["export-omits-key"]
     assert export(cluster, sink, "keyed", include_keys=True) == [("mill", "7")]
     assert export(cluster, sink, "keyless", include_keys=False) == [("None", "7")]
+
+
+@cells(write={"events": (typed_events, []), "table": (typed_totals, ["export-omits-key"])})
+def test_named_format_states_that_objects_of_a_class_are_enough_for_events(cluster, warned, write):
+    write[0](cluster)
+    assert export(cluster, "jsonl", "plain", format="jsonl") == [("None", "7")]
+    assert list(named(warned)) == write[1]
 
 
 def test_key_that_the_value_repeats_needs_no_warning(cluster):

@@ -88,7 +88,7 @@ COLLECTION_OBJECTS: Final = 100_000
 _NEEDS: Final = {
     "key": "input files or a database to write to, or --poll",
     "replace": "input files",
-    "append": "input files",
+    "append": "input files, --poll, or a search index or webhook to write to",
     "exclude": "input files, or a database as the first endpoint",
     "strip_cr": "input files",
     "include_keys": "a CSV or JSON Lines file to write to",
@@ -187,7 +187,8 @@ def _add_input_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--append",
         action="store_true",
-        help="each input file has only new or corrected rows, even if it has the name of an earlier file",
+        help="each input file has only new or corrected rows, even if it has the name of an earlier file; with "
+        "--poll, a search index or a webhook, the copy may keep rows that its source no longer has",
     )
     parser.add_argument(
         "--exclude",
@@ -444,6 +445,8 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
             options = {"poll": arguments.poll, "key": arguments.key}
         elif source.startswith(("http://", "https://")) and arguments.items is not None:
             options["items"] = arguments.items
+        if arguments.append and ("poll" in options or endpoints.takes(target, "append")):
+            options["append"] = True
         if arguments.exclude and endpoints.takes(source, "exclude", is_source=True):
             options["exclude"] = arguments.exclude
         if arguments.include_keys is not None and endpoints.takes(target, "include_keys"):

@@ -5,7 +5,7 @@
 A transaction that commits late can add a row with a lower value than rows that are already visible. END is
 therefore the maximum that was visible `settle_ms` ago. All lower values have been committed since, unless a
 transaction took longer than that. On PostgreSQL the source also waits for such transactions; on MySQL their rows
-are never read. Updates and deletes are not detected, unless the column increases with every change.
+are never read. An update is copied only if it increases the column. Deletes are only reported; see `missed_deletes.py`.
 
 Several rows may have the same value, and more may be added with it later. The position therefore also holds a
 digest of each copied row whose value equals `after`; see `seen_rows.py`. Only the database compares values,
@@ -29,6 +29,7 @@ from streamlog import pitfalls
 from streamlog.config.durations import Duration, in_unit_of
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
+from streamlog.connectors.databases.missed_deletes import MissedDeletes
 from streamlog.connectors.databases.mysql import zone_name
 from streamlog.connectors.databases.seen_rows import SeenRows
 from streamlog.connectors.databases.source_dialects import correct_types, source_dialect
@@ -79,6 +80,7 @@ def query(
     key: str | Sequence[str] | None = None,
     settle_ms: Duration = SETTLE_MS,
     exclude: str | Iterable[str] | None = None,
+    append: bool = False,
 ) -> QuerySource:
     """Create a source that polls for new rows and emits them as JSON objects.
 
@@ -92,6 +94,8 @@ def query(
         settle_ms: The longest time that a transaction writing these rows may take, in milliseconds. On
             PostgreSQL, the source waits for longer ones too.
         exclude: The column, or list of columns, to leave out.
+        append: Whether the topic is meant to keep the rows that are deleted from the database. Otherwise the
+            source warns of them.
 
     Raises:
         ConfigError: `url` is invalid, `select` is empty, or a required package is not installed.
@@ -107,6 +111,7 @@ def query(
         [key] if key and isinstance(key, str) else list(key or ()),
         in_unit_of("settle_ms", settle_ms),
         excluded=ExcludedColumns(exclude),
+        append=append,
     )
 
 
@@ -118,6 +123,7 @@ def polled_table(
     key: str | list[str] | None = None,
     settle_ms: Duration = SETTLE_MS,
     exclude: str | Iterable[str] | None = None,
+    append: bool = False,
 ) -> QuerySource:
     """Create the source for an endpoint with the option `poll`. The key defaults to the table's primary key."""
     if table == "*" or isinstance(table, list):
@@ -131,6 +137,7 @@ def polled_table(
         in_unit_of("settle_ms", settle_ms),
         stores_column=True,
         excluded=ExcludedColumns(exclude),
+        append=append,
     )
 
 
@@ -148,9 +155,10 @@ class QuerySource(Source):
         settle_ms: int,
         stores_column: bool = False,
         excluded: ExcludedColumns = NO_COLUMNS,
+        append: bool = False,
     ) -> None:
         """Create the source. A `key` of None selects the primary key, and an empty one selects `column`."""
-        self._excluded = excluded
+        self._excluded, self._append = excluded, append
         self._stored = {"column": column.lower()} if stores_column else {}
         """Extra fields of the position. Commands that poll different columns have the same connector name."""
         self._database = database
@@ -167,11 +175,15 @@ class QuerySource(Source):
             if earlier != self._column.lower():
                 how = f"by polling {earlier!r}" if earlier else "without polling"
                 raise ConnectorError(f"the topic was filled {how}; to poll {self._column!r}, use a new topic")
-        pause = ThreadedRuntime().waiter()
+        runtime = ThreadedRuntime()
+        pause = runtime.waiter()
         try:
             reader = _Reader(
                 self._database, self._select, self._column, self._key, position or {}, self._excluded
             )
+            deletes = None
+            if self.destination is not None and not self._append:
+                deletes = MissedDeletes(self.destination, reader.count_rows, runtime.clock.monotonic_ms)
             while True:
                 reader.follow_time_zone()
                 end = reader.end()
@@ -201,6 +213,8 @@ class QuerySource(Source):
                     if self.destination is not None and not self.destination.is_transformed:
                         reader.check_default_key(records)
                     yield records, reader.position() | self._stored
+                if deletes is not None:
+                    deletes.after_poll(is_idle)
                 if is_idle:
                     yield [], reader.position() | self._stored
         finally:
@@ -383,8 +397,11 @@ class _Reader:
         is_table = self.description is not None and self.description.kind is not None
         if not self._has_default_key or self._key != [self._name] or is_table:
             return
-        may_change = not self._is_unique and (self._primary_key or self._types.get(self._name) in DATES)
-        if may_change or len(self._seen) > 1 or len({record.key for record in records}) < len(records):
+        if (
+            self._may_key_change()
+            or len(self._seen) > 1
+            or len({record.key for record in records}) < len(records)
+        ):
             message = (
                 f"the key defaults to {self._name!r}, so rows with equal values replace each other in a database or "
                 "search sink, and an updated row appears twice"
@@ -397,6 +414,22 @@ class _Reader:
                 count=0,
                 remedy=remedy if self._primary_key else None,
             )
+
+    def _may_key_change(self) -> bool:
+        """Return whether the key is the polled column, and an update probably increases it."""
+        may_change = not self._is_unique and (self._primary_key or self._types.get(self._name) in DATES)
+        return self._key == [self._name] and bool(may_change)
+
+    def count_rows(self) -> int | None:
+        """Return the number of rows that may have been copied, or None if the user wants a key for each version."""
+        if self._after is None or (self._may_key_change() and not self._has_default_key):
+            return None
+        # A row past the position may be an updated one, unless the column is its key.
+        is_copied = self._column.is_not(None)
+        if self._key == [self._name]:
+            is_copied = self._column <= self._database.literal(self._after)
+        with self._database.transaction() as connection:
+            return int(connection.scalar(self._query(sa.func.count(), is_copied)))
 
     def open_writers(self) -> list[int | None]:
         """Return the process IDs of the transactions that may still add rows up to the last `end`."""

@@ -124,7 +124,7 @@ class TableSource(Source):
         self._topic = ""
         self._excluded = excluded
         # This also configures the connections.
-        self._by_id = QuerySource(database, names[0], ID, [ID], SETTLE_MS, excluded=excluded)
+        self._by_id = QuerySource(database, names[0], ID, [ID], SETTLE_MS, excluded=excluded, append=True)
 
     def attach(self, destination: Destination) -> None:
         super().attach(destination)

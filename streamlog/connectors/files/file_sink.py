@@ -107,9 +107,13 @@ def file(
     earlier = OutputFormat(
         format or ("jsonl" if compression or chosen == "tsv" else chosen), "", escape_formulas, include_keys
     )
-    if name.startswith(S3):
-        return BucketSink(name, named, earlier, may_be_parquet=format is None)
-    return FileSink(local_path(name, "path", PLACES), named, earlier)
+    sink = (
+        BucketSink(name, named, earlier, may_be_parquet=format is None)
+        if name.startswith(S3)
+        else FileSink(local_path(name, "path", PLACES), named, earlier)
+    )
+    sink.has_named_format = format is not None
+    return sink
 
 
 def _warn_of_format(output: str, format: str) -> None:

@@ -141,12 +141,16 @@ class Destination:
             describe(self.cluster, topic, _OTHER_RECORDS)
         self._described[topic_id] = rows
 
+    def is_only_source(self) -> bool:
+        """Return whether the topic's records are the unchanged rows of this source, as far as that is described."""
+        descriptions = descriptions_of(self.cluster, self.topic)
+        return not self.is_transformed and sum(bool(one.source) for one in descriptions) == 1
+
     def written_columns(self) -> set[str]:
         """Return the fields of the topic's newest row, or none if they may not be the columns of the source."""
-        if self.is_transformed or self._holds_declared_rows(self.topic):
+        if not self.is_only_source() or self._holds_declared_rows(self.topic):
             return set()
-        is_only_source = sum(bool(one.source) for one in descriptions_of(self.cluster, self.topic)) == 1
-        if is_only_source and (record := newest_record(self.cluster, self.topic)) is not None:
+        if (record := newest_record(self.cluster, self.topic)) is not None:
             with suppress(msgspec.DecodeError, UnicodeError):
                 return set(msgspec.json.decode(record.value, type=dict[str, msgspec.Raw]))
         return set()

@@ -38,10 +38,14 @@ class Sink:
     """Whether the sink keeps one row or document per key, although the user has not asked for that."""
     only_appends = False
     """Whether the target keeps every version of a row."""
+    reports_recreated_topics = False
+    """Whether to warn of a recreated topic, although the target has no positions that would reveal it."""
     omits_keys = False
     """Whether the target has only the values of records by default."""
     include_keys: bool | None = None
     """Whether the user has asked such a sink for keys, or None if there was no choice."""
+    has_named_format = False
+    """Whether the user has given the format of such a sink, which otherwise follows the name of its target."""
     records_max = 2_000
     """The maximum number of records per poll."""
     first_records_max: int | None = None

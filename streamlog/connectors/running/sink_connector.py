@@ -89,7 +89,7 @@ class SinkConnector(Connector):
         self._sql: SqlExport | None = None
         self._appended_rows: list[AppendedRows] = []
         self._written_keys: WrittenKeys | None = None
-        self._recreated = RecreatedTopics(self, self._sink)
+        self._recreated = RecreatedTopics(self, self._sink, self._has_started)
         self._written_ms: int | None = None
         """The time of the latest write."""
         self._cancellation = Cancellation()
@@ -179,6 +179,7 @@ class SinkConnector(Connector):
                 self._history.check(self.topics)
                 stack.callback(self._history.save)
                 self._records.check_start(self._group().offsets().__contains__)
+                self._recreated.check_ids(self.topics, has_written=False)
                 self._conversion.start(self.topics)
             letters = None
             if self._options.errors_deadletterqueue_topic_name is not None:
@@ -393,6 +394,7 @@ class SinkConnector(Connector):
     def _on_written(self, made: list[Record], originals: list[Record]) -> None:
         """Check whether the target still equals the topics."""
         self._written_ms = self._runtime.clock.monotonic_ms()
+        self._recreated.check_ids((record.topic for record in originals), has_written=True)
         self._replaced_rows.on_written(made)
         for table in self._appended_rows:
             table.on_written(originals)

@@ -67,11 +67,11 @@ class WrittenKeys:
                 pitfalls.warn("export-omits-key", subject, message, count=0, remedy=remedy)
 
     def _needs_keys(self, topic: str, description: Description) -> bool:
-        """Return False for events of a declared class, whose JSON Lines are complete objects of that class."""
+        """Return False if the user has asked for JSON Lines of events, which are complete objects of their class."""
         if not description.key or description.key_columns:
             return False
         has_class = description.is_declared and description.value and description.value.shape.fields
-        if not has_class or description.kind == TABLE:
+        if not has_class or description.kind == TABLE or not self._sink.has_named_format:
             return True
         return any(topic in writer.tables for writer in components(self._cluster).values())
 

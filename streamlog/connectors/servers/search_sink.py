@@ -140,6 +140,7 @@ def search(
     timestamp: bool = True,
     compression: bool = False,
     headers: Mapping[str, str] | None = None,
+    append: bool = False,
     ssl_ca_location: str | None = None,
     ssl_certificate_location: str | None = None,
     ssl_key_location: str | None = None,
@@ -158,6 +159,8 @@ def search(
         timestamp: Whether to add the record's timestamp to documents that have no `@timestamp`.
         compression: Whether to compress requests with gzip, which helps with distant servers.
         headers: Extra request headers, such as `{"Authorization": "ApiKey ..."}`.
+        append: Whether the index is meant to keep the records of a topic that was deleted and created again.
+            Otherwise the sink warns of them.
         ssl_ca_location: The file with the CA certificates that verify the server.
         ssl_certificate_location: The client certificate file.
         ssl_key_location: The client's private key file.
@@ -179,7 +182,7 @@ def search(
         ssl_certificate_location=ssl_certificate_location,
         ssl_key_location=ssl_key_location,
     )
-    return SearchSink(client, "" if index == TOPIC_INDEX else index, key_ignore, timestamp)
+    return SearchSink(client, "" if index == TOPIC_INDEX else index, key_ignore, timestamp, append)
 
 
 class SearchSink(HttpSink):
@@ -188,8 +191,11 @@ class SearchSink(HttpSink):
     records_max = 5_000
     reads = "json"
 
-    def __init__(self, client: HttpClient, index: str, key_ignore: bool | None, timestamp: bool) -> None:
+    def __init__(
+        self, client: HttpClient, index: str, key_ignore: bool | None, timestamp: bool, append: bool
+    ) -> None:
         self._client = client
+        self.reports_recreated_topics = not append
         self._index = index
         self._key_ignore = key_ignore
         self.stores_keys_as_text = not key_ignore

@@ -47,6 +47,7 @@ def webhook(
     method: str = "POST",
     headers: Mapping[str, str] | None = None,
     compression: bool = False,
+    append: bool = False,
     ssl_ca_location: str | None = None,
     ssl_certificate_location: str | None = None,
     ssl_key_location: str | None = None,
@@ -62,6 +63,8 @@ def webhook(
         headers: Extra request headers, such as `{"Authorization": "Bearer ..."}`. Their values never appear
             in logs or errors.
         compression: Whether to compress requests with gzip.
+        append: Whether the receiver is meant to keep the records of a topic that was deleted and created again.
+            Otherwise the sink warns of them.
         ssl_ca_location: The file with the CA certificates that verify the server.
         ssl_certificate_location: The client certificate file.
         ssl_key_location: The client's private key file.
@@ -90,13 +93,14 @@ def webhook(
         ssl_certificate_location=ssl_certificate_location,
         ssl_key_location=ssl_key_location,
     )
-    return WebhookSink(client, method, batch, format == "json")
+    return WebhookSink(client, method, batch, format == "json", append)
 
 
 class WebhookSink(HttpSink):
     """A sink that sends records in HTTP requests."""
 
-    def __init__(self, client: HttpClient, method: str, batch: int, is_json: bool) -> None:
+    def __init__(self, client: HttpClient, method: str, batch: int, is_json: bool, append: bool) -> None:
+        self.reports_recreated_topics = not append
         self.records_max = batch
         self._client = client
         self._method = method

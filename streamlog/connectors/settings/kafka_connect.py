@@ -134,8 +134,10 @@ def _database(name: str, config: Config) -> str:
 
 def _rows_source(name: str, config: Config) -> list[Step]:
     url, prefix = _database(name, config), config.get("topic.prefix", "")
+    options = {"append": True}  # the incrementing mode asks for new rows only
     if config.get("query"):
-        return [Step(name, url, TOPIC + _required(name, config, "topic.prefix"), {"select": config["query"]})]
+        topic = TOPIC + _required(name, config, "topic.prefix")
+        return [Step(name, url, topic, {**options, "select": config["query"]})]
     tables = _split(_required(name, config, "table.whitelist", "table.include.list", "query"))
     schema = config.get("schema.pattern", "")
     return [
@@ -143,7 +145,10 @@ def _rows_source(name: str, config: Config) -> list[Step]:
             name if len(tables) == 1 else f"{name}-{table}",
             url,
             TOPIC + prefix + table,
-            {"select": f"{schema}.{table}" if schema.isidentifier() and "." not in table else table},
+            {
+                **options,
+                "select": f"{schema}.{table}" if schema.isidentifier() and "." not in table else table,
+            },
         )
         for table in tables
     ]

@@ -14,7 +14,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "sink-topic-recreated",
         "A topic was deleted and created again, and a sink's target still has rows from the deleted one.",
-        "For an exact copy, drop the table or delete the output, and run the sink again.",
+        "For an exact copy, drop the table or delete the output, and run the sink again. A search or webhook sink "
+        "also needs `streamlog connect reset`, or `--append` if the server should keep the old records.",
     ),
     Pitfall(
         "sink-has-binary-keys",

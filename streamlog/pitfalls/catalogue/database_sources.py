@@ -37,9 +37,10 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "import-misses-changes",
-        "Without `--table`, a table with an `id` column is polled, which misses updates and deletes.",
+        "Polling misses deletes, and polling by ID misses updates too. Without `--table`, a table with an `id` column "
+        "is polled.",
         "To copy all changes, import it into a new topic with `--table NAME` (`table` in a configuration file). "
-        "If new rows are enough, add `--poll id`.",
+        "If new rows are enough, use `--poll id --append`.",
     ),
     Pitfall(
         "import-starts-over",

@@ -93,8 +93,18 @@ def test_each_table_gets_a_connector() -> None:
     }
     options = {"errors_tolerance": "none", "column": "number"}
     assert steps_of("shop", config) == [
-        Step("shop-orders", "sqlite:///shop.db", "topic:shop-orders", {**options, "select": "orders"}),
-        Step("shop-users", "sqlite:///shop.db", "topic:shop-users", {**options, "select": "users"}),
+        Step(
+            "shop-orders",
+            "sqlite:///shop.db",
+            "topic:shop-orders",
+            {**options, "append": True, "select": "orders"},
+        ),
+        Step(
+            "shop-users",
+            "sqlite:///shop.db",
+            "topic:shop-users",
+            {**options, "append": True, "select": "users"},
+        ),
     ]
     [step] = steps_of("shop", {**config, "query": "SELECT 1"})
     assert step.target == "topic:shop-" and step.options["select"] == "SELECT 1"
