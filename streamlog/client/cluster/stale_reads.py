@@ -54,7 +54,7 @@ def check_pending_outputs(
         outputs = worker.pending_outputs(backend_of(cluster), topic, None)
     else:
         rows = worker.pending_rows(backend_of(cluster), topic, spelling)
-        outputs = [rows[key] for key in keys if key in rows]
+        outputs = [rows[key] for key in keys if key is not None and key in rows]
     times_ms = (output.timestamp if isinstance(output, Record) else NO_TIMESTAMP for output in outputs)
     if any(time_ms == NO_TIMESTAMP or time_ms >= since_ms for time_ms in times_ms):
         message = (
