@@ -17,8 +17,10 @@ import pyarrow.parquet
 import pytest
 
 from streamlog import Streams, col, connectors, pitfalls, sum_
+from streamlog.connectors.databases import missed_deletes
 from streamlog.connectors.databases.query_source import polled_table
 from streamlog.connectors.files import file_source
+from tests import waiting
 from tests.connectors.http_server import serving
 from tests.laws.cells import cells
 from tests.promises.archives import execute
@@ -193,6 +195,18 @@ def test_polling_reports_a_deleted_row_while_the_topic_has_it(cluster, warned, p
         with cluster.producer() as producer:
             producer.send("first", None, key=deleted.key, partition=deleted.partition)
     pipeline.run()
+
+
+def test_polling_that_keeps_running_reports_a_later_delete(cluster, warned, monkeypatch):
+    monkeypatch.setattr(missed_deletes, "INTERVAL_MS", 0)
+    save(FIRST_ROWS)
+    topic = cluster.create_topic("first", retention_ms=-1)
+    with connectors.Worker(cluster) as worker:
+        worker.source("in", connectors.query(URL, "t", settle_ms=0), to="first")
+        waiting.until(lambda: len(list(topic.read())) == 2)
+        execute("source.db", "DELETE FROM t WHERE id = 1")
+        waiting.until(lambda: "import-misses-changes" in named(warned))
+    warned.take()  # the logger may get the message after `named` has counted it
 
 
 def test_time_that_is_named_as_the_key_keeps_each_version_without_a_warning(cluster):

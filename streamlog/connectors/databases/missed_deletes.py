@@ -11,7 +11,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.errors import AuthorizationError
+from streamlog.connectors.running.connector import IS_STOPPING
+from streamlog.errors import StreamlogError
 from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ INTERVAL_MS: Final = 60_000
 _NAME: Final = "import-misses-changes"
 _REMEDY: Final = (
     "To copy deletes, import the table or a view into a new topic with --table NAME (connectors.tables). If the "
-    "topic should keep deleted rows, add --append (append=True)"
+    "topic should keep deleted rows, or has other writers, add --append (append=True)"
 )
 
 
@@ -48,7 +49,9 @@ class MissedDeletes:
         destination = self._destination
         keys = _count_keys(destination.cluster, destination.topic) if destination.is_only_source() else 0
         if keys and (rows := self._count_rows()) is not None and keys > rows:
-            message = f"it keeps {plural(keys - rows, 'row')} that the source no longer has, as polling misses deletes"
+            message = (
+                f"it keeps {plural(keys - rows, 'row')} that the source lacks, and polling misses deletes"
+            )
             pitfalls.warn(_NAME, f"topic {destination.topic!r}", message, count=0, remedy=_REMEDY)
             self._has_warned = True
         self._due_ms = self._now_ms() + INTERVAL_MS
@@ -67,10 +70,12 @@ def _count_keys(cluster: Cluster, topic: str) -> int:
                 return 0
             consumer.assign(partitions)
             while not consumer.at_end:
+                if IS_STOPPING.get()():
+                    return 0
                 for part in consumer.poll_columns(fields=("key", "has_value")):
                     for key, value in zip(part.keys or (), part.values or (), strict=True):
                         (hashes.discard if value is None else hashes.add)(hash(key))
-    except AuthorizationError:  # a source needs only the right to write
+    except StreamlogError:  # a source needs only the right to write, and the check must not stop it
         return 0
     hashes.discard(hash(None))
     return len(hashes)
