@@ -13,7 +13,7 @@
 | `spellings` | a key in another version of its schema, and numbers that are equal but spelled differently |
 | `identity` | the equality of values within an aggregate's state |
 | `accepted_types`, `class_types` | the data that a class can read |
-| `fitting`, `scalar_fitting` | converting a row for a declared topic without its class |
+| `fitting`, `scalar_fitting`, `exact_fits` | converting a row for a declared topic without its class |
 | `written_shapes`, `pydantic_serializers` | the data that a class really writes |
 | `class_changes` | the changes to a class that affect old records |
 | `defaults` | the defaults that a description stores |

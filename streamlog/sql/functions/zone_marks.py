@@ -16,13 +16,16 @@ from contextvars import ContextVar
 from datetime import datetime, time, timezone
 from typing import Final
 
+import msgspec
+
 from streamlog._native import speedups
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.values.times import in_utc
+from streamlog.values.times import EPOCH, in_utc
 
 CLOCK_TYPES: Final = ("TIME", "TIMESTAMP")
 """The SQL types whose values can be marked."""
 is_marking: Final = ContextVar("streamlog.sql.marks_zones", default=False)
+_NAIVE_EPOCH: Final = EPOCH.replace(tzinfo=None)
 _has_folds = getattr(speedups, "has_folds", None)
 
 
@@ -57,25 +60,39 @@ def _is_marked(value: SqlValue) -> bool:
 
 def with_zones(column: Column) -> Column:
     """Make the marked times of a column aware."""
-    return _replaced(column, lambda marked: marked.replace(tzinfo=timezone.utc, fold=0))
+    if not has_marks(column):
+        return column
+    if _are_all_marked(column):
+        return [value and EPOCH + (value - _NAIVE_EPOCH) for value in column]  # much faster than `replace`
+    return [_replaced(value, lambda marked: marked.replace(tzinfo=timezone.utc, fold=0)) for value in column]
 
 
 def without_marks(column: Column) -> Column:
     """Make the marked times of a column ordinary naive times."""
-    return _replaced(column, lambda marked: marked.replace(fold=0))
+    if not has_marks(column):
+        return column
+    return [_replaced(value, lambda marked: marked.replace(fold=0)) for value in column]
 
 
 def with_offsets(column: Column) -> Column:
     """Convert the marked times of a column to strings that sort by time. With Z, 10:00:00 would follow 10:00:00.5."""
-    return _replaced(column, lambda marked: f"{marked.isoformat()}+00:00")
+    if not has_marks(column):
+        return column
+    if _are_all_marked(column):
+        return [text and f"{text}+00:00" for text in msgspec.to_builtins(column)]
+    return [_replaced(value, lambda marked: f"{marked.isoformat()}+00:00") for value in column]
 
 
-def _replaced(column: Column, convert: Callable[[datetime | time], SqlValue]) -> Column:
-    def replace(value: SqlValue) -> SqlValue:
-        if isinstance(value, (datetime, time)):
-            return convert(value) if value.fold and value.tzinfo is None else value
-        if isinstance(value, dict):
-            return {name: replace(item) for name, item in value.items()}
-        return list(map(replace, value)) if isinstance(value, (list, tuple)) else value
+def _are_all_marked(column: Column) -> bool:
+    """Return whether a column has only marked timestamps and NULLs."""
+    return all(
+        type(value) is datetime and value.fold and not value.tzinfo for value in column if value is not None
+    )
 
-    return list(map(replace, column)) if has_marks(column) else column
+
+def _replaced(value: SqlValue, convert: Callable[[datetime | time], SqlValue]) -> SqlValue:
+    if isinstance(value, (datetime, time)):
+        return convert(value) if value.fold and value.tzinfo is None else value
+    if isinstance(value, dict):
+        return {name: _replaced(item, convert) for name, item in value.items()}
+    return [_replaced(item, convert) for item in value] if isinstance(value, (list, tuple)) else value

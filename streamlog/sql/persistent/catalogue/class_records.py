@@ -14,7 +14,8 @@ from streamlog.errors import SerializationError
 from streamlog.sql.formats.column_decoders import INVALID, json_or_string, json_value, plain
 from streamlog.sql.functions.types import BIGINT, DOUBLE, SqlType, cast
 from streamlog.values.described_values import BINARY_FORMATS, readable
-from streamlog.values.descriptions import TEXT
+from streamlog.values.descriptions import TEXT, Description
+from streamlog.values.exact_fits import key_test, value_test
 from streamlog.values.fitting import Fitted, RowFitter
 from streamlog.values.keys import text_of
 from streamlog.values.shapes import Misfit
@@ -54,6 +55,16 @@ class ClassRecords:
             for name, type in self._types.items()
             if type == DOUBLE and "double" in self._values.kinds_at([name])
         ]
+        newest = self.declarations[-1] if self.declarations else Description()
+        self._key_test, self._value_test = key_test(newest.key), value_test(newest.value)
+
+    def keys_fit(self, keys: list[bytes | None]) -> bool:
+        """Return True only if `key` would accept all these keys as they are."""
+        return self._key_test is not None and self._key_test([key for key in keys if key is not None])
+
+    def values_fit(self, values: list[bytes | None]) -> bool:
+        """Return True only if `value` would accept all these values as they are."""
+        return self._value_test is not None and self._value_test([one for one in values if one is not None])
 
     def key(self, key: bytes) -> bytes:
         """Return a key as the topic's format spells it. Raises `SerializationError`."""

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from datetime import datetime
 from itertools import cycle
 from typing import Final
 
 import msgspec
 
-from streamlog.sql.formats.column_decoders import from_json
+from streamlog.sql.formats.column_decoders import from_json, parsed_strings
 from streamlog.sql.functions.aggregates import SqlAggregate
 from streamlog.sql.functions.types import SqlType, cast, text_of, widened
 from streamlog.sql.functions.zone_marks import (
@@ -24,6 +25,7 @@ from streamlog.sql.functions.zone_marks import (
     without_zone,
 )
 from streamlog.sql.typedefs import Column, SqlValue
+from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.expressions import Selector
 from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.steps.aggregates import Aggregate
@@ -53,14 +55,14 @@ def read_back(column: Column, type: SqlType) -> Column:
     if not type.contains(*STORED_AS_STRINGS):
         return column
     with marking_zones():
-        return from_json(column, widened(type))
+        return parsed_strings(column, type) or from_json(column, widened(type))
 
 
 def restored(column: Column, type: SqlType) -> Column:
     """Convert stored values like `read_back`, but keep the scale of decimals, and the values of other types."""
     if not type.contains(*STORED_AS_STRINGS):
         return column
-    if type.name == "TIMESTAMP":
+    if type.name == "TIMESTAMP" and datetime in types_in(column):
         with marking_zones():
             column = list(map(without_zone, column))
     pairs = zip(column, read_back(column, widened(type, None)), strict=True)

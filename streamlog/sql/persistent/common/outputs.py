@@ -145,8 +145,12 @@ def _as_declared(results: AnyStream, records: ClassRecords) -> AnyStream:
 
     def operate(task: Task, rows: RowBatch) -> RowBatch:
         rows = task.origin.attributed(rows) if has_table else rows
-        (values,), rows = converted(task, records.value, rows.shown, rows, node)
-        (keys, values), rows = converted(task, records.key, rows.keys, rows, node, values)
+        values = rows.shown
+        if not records.values_fit(values):
+            (values,), rows = converted(task, records.value, values, rows, node)
+        keys = rows.keys
+        if not records.keys_fit(keys):
+            (keys, values), rows = converted(task, records.key, keys, rows, node, values)
         return rows.with_keys(keys).with_values(values)
 
     node = Node(
