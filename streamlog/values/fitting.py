@@ -71,6 +71,17 @@ class _Column(NamedTuple):
         return f"a column of type {type_name(TypeShape(self.kind))}"
 
 
+class _Columns(dict[str, Any]):
+    """The placeholders for the fields of a nested record."""
+
+
+def _placeholder(shape: TypeShape) -> Any:
+    """Return the placeholder for a column, or one for each field of a record."""
+    if shape.kind == "record" and shape.fields:
+        return _Columns({field.name: _placeholder(field.shape) for field in shape.fields})
+    return _Column(shape.kind)
+
+
 class _Cells(dict[str, Any]):
     """A row of a CSV file. Unlike a null within a cell's JSON, an empty cell leaves a field its default."""
 
@@ -112,9 +123,13 @@ class RowFitter:
         except (ValueError, OverflowError) as error:
             raise Misfit(f"{self._subject}: {row!r:.60}: {error}") from None
 
-    def check_columns(self, kinds: Mapping[str, str]) -> None:
-        """Raise `Misfit` if no row with these columns can fit. `kinds` has the kind of each column's shape."""
-        self._best({name: _Column(kind) for name, kind in kinds.items()})
+    def check_columns(self, shapes: Mapping[str, TypeShape]) -> None:
+        """Raise `Misfit` if no row with these columns can fit."""
+        self._best({name: _placeholder(shape) for name, shape in shapes.items()})
+
+    def check_column(self, shape: TypeShape) -> None:
+        """Raise `Misfit` if no value of a column can fit as the entire key or value."""
+        self._best(_placeholder(shape))
 
     def kinds_at(self, path: Iterable[str]) -> set[str]:
         """Return the kinds that the classes write at a path of field names, even if its column is untyped."""
@@ -170,7 +185,7 @@ class _Declaration:
         if type(value) is _PLAIN.get(accepted.kind) and not accepted.limits:
             return value
         given = value
-        if type(value) not in _JSON_CLASSES and type(value) not in (_Column, _Cells):
+        if type(value) not in _JSON_CLASSES and type(value) not in (_Column, _Columns, _Cells):
             value = list(value) if isinstance(value, tuple) else msgspec.to_builtins(value)
         if accepted.written and self._has_own_format(value, accepted):
             return given
@@ -186,7 +201,7 @@ class _Declaration:
         if (
             accepted.has_validator
             and not self._has_cells
-            and type(value) not in (dict, list, Decimal)
+            and type(value) not in (dict, _Columns, list, Decimal)
             and fitted != value
         ):
             # A validator may give "12" another meaning than 12.
@@ -364,10 +379,11 @@ class _Declaration:
                 wanted = field.name if field.name in field.read_names else field.read_names[0]
                 row = {wanted if other == name else other: item for other, item in row.items()}
         if record.forbids_extra:
+            may_be_union = bool(self._encoding.tag) or type(given) is _Columns
             for name in sorted(row.keys() - {name for field in record.fields for name in field.read_names}):
                 # The columns of a union's other classes are null, and a computed field can be computed again.
                 extra = row.pop(name)
-                may_be_null = extra is None or (type(extra) is _Column and self._encoding.tag)
+                may_be_null = extra is None or (type(extra) in (_Column, _Columns) and may_be_union)
                 if not may_be_null and name not in record.computed:
                     raise Misfit(f"the class forbids extra fields, got {extra!r:.60}", name)
         if self._is_key and not doubts:  # the class writes all of its fields, and no others

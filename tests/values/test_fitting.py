@@ -13,8 +13,10 @@ import pytest
 from streamlog import serde
 from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.values.descriptions import Encoding
+from streamlog.values.exact_fits import key_test, value_test
 from streamlog.values.fitting import RowFitter
-from streamlog.values.shapes import Misfit, to_json
+from streamlog.values.numbers import DECODER
+from streamlog.values.shapes import Misfit, TypeShape, to_json
 
 pydantic = pytest.importorskip("pydantic")
 
@@ -82,6 +84,28 @@ def test_a_fitted_row_is_readable_and_a_rejected_one_is_not(kind, is_sql):
             if not doubt and is_accepted != is_readable(codec, data):
                 wrong.append((annotation, value, is_accepted))
     assert not wrong, str(wrong)
+
+
+@pytest.mark.parametrize("kind", [dataclass_of, model_of, strict_model_of, lambda of: dataclass_of(of, None)])
+def test_value_that_passes_the_quick_test_needs_no_fitting(kind):
+    passed = 0
+    for annotation in [*TYPES, dict[str, Decimal], *(PYDANTIC_TYPES if kind is model_of else ())]:
+        codec = serde.json(kind(annotation))
+        fitter, test = fitter_of(codec, is_sql=True), value_test(encoding_of(codec))
+        for row in [{}, *({name: value} for name in "xX" for value in VALUES)] if test else ():
+            if test([data := to_json(row)]):
+                passed += 1
+                assert fitter.fit(DECODER.decode(data)) == (data, None), (annotation, row)
+    assert passed > len(TYPES)
+
+
+@pytest.mark.parametrize(
+    ("key", "passed"), [(int, [b"7"]), (UUID, [str(UUID(int=10)).encode()]), (Level, []), (Color, [])]
+)
+def test_quick_test_of_keys_passes_only_their_exact_spelling(key, passed):
+    test, uuid = key_test(encoding_of(declared_serde(key, "key"))), str(UUID(int=10)).encode()
+    keys = [b"7", b"07", b"-0", b"7\n", b"7.0", b"\xff", uuid, uuid.upper(), b'"%b"' % uuid]
+    assert [one for one in keys if test and test([one])] == passed
 
 
 def is_readable(codec, data):
@@ -185,7 +209,7 @@ def test_key_has_the_bytes_of_its_class():
 def test_columns_that_can_never_fit():
     fitter = fitter_of(dataclass_of(int))
     for kind in "double", "string", "any":
-        fitter.check_columns({"X": kind, "other": "array"})
+        fitter.check_columns({"X": TypeShape(kind), "other": TypeShape("array")})
     for columns in {"x": "date"}, {"y": "long"}:
         with pytest.raises(Misfit, match="'x'"):
-            fitter.check_columns(columns)
+            fitter.check_columns({name: TypeShape(one) for name, one in columns.items()})

@@ -22,7 +22,7 @@ from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, spelled
 from streamlog.values.descriptions import TABLE, TEXT, Description, merged
 from streamlog.values.fitting import RowFitter
-from streamlog.values.shapes import Misfit
+from streamlog.values.shapes import Misfit, TypeShape
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -41,6 +41,11 @@ class DeclaredTarget:
         self._is_scalar = self._is_raw or self.value.shape.kind not in ("record", "map", "any")
         self._fields = ["value"] if self._is_scalar else [field.name for field in description.columns]
         self._key_name = "rowkey" if spelled("key", self._fields) else "key"
+
+    @property
+    def needs_key_columns(self) -> bool:
+        """Whether a query's key must be key columns, because it is converted or the value cannot repeat it."""
+        return self.key.format in FITTED_FORMATS or (self._is_scalar and self.value.format != "bytes")
 
     def _error(self, message: str) -> SqlError:
         return error_at(self._text, self._node.at, self._node.width, message)
@@ -102,19 +107,30 @@ class DeclaredTarget:
             raise self._error(
                 f"{subject} a registered schema; add its format, as in WITH (value_format='AVRO')"
             )
+        self._check_key(known)
         if self.value.format not in FITTED_FORMATS:
             return
         if known.value_format in SCHEMA_TYPES or (known.value_format == "DELIMITED" and not self._is_scalar):
             raise self._error(f"{subject} values as {self.value}, not value_format={known.value_format!r}")
         if known.value_format == "JSON" and known.is_wrapped:
             try:
-                self._fitter.check_columns(
-                    {name: shape_of_type(types[name]).kind for name in known.value_names}
-                )
+                self._fitter.check_columns({name: shape_of_type(types[name]) for name in known.value_names})
             except Misfit as error:
                 raise self._error(
                     f"{error}. Select each field under its name, with AS and CAST where needed"
                 ) from None
+
+    def _check_key(self, known: Declaration) -> None:
+        """Raise SqlError if the keys are integers or UUIDs, and the text of the key columns never is."""
+        shapes = [shape_of_type(type) for _, type in known.keys.columns]
+        if not shapes or self.key.format != "text" or self.key.shape.kind not in ("long", "uuid"):
+            return
+        shape = shapes[0] if len(shapes) == 1 else TypeShape("array")
+        try:
+            if shape.kind != "bytes":  # They are written as they are.
+                RowFitter(self.topic, [self.key], is_key=True, is_sql=True).check_column(shape)
+        except Misfit as error:
+            raise self._error(f"{error}. The query's key is {', '.join(known.keys.names)}") from None
 
     # -- INSERT without CREATE ---------------------------------------------------------------------------
 

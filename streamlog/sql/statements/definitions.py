@@ -21,7 +21,6 @@ from streamlog.sql.functions.types import DIGITS_MAX, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of
-from streamlog.sql.persistent.catalogue.class_records import FITTED_FORMATS
 from streamlog.sql.persistent.catalogue.declaration_checks import check_options, event_time_error
 from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
@@ -353,7 +352,7 @@ def _declare_keys(
     if "null_keys" in options:
         message = "null_keys is not supported in a nested query or with semantics='standard'; use WHERE"
         raise error_at(text, made.at, made.width, message)
-    has_format = "key_format" in options or (target is not None and target.key.format in FITTED_FORMATS)
+    has_format = "key_format" in options or (target is not None and target.needs_key_columns)
     keys, in_value = persistent.key_layout(made.kind == "TABLE", is_strict or has_format)
     if in_value is not None:
         options["key"] = in_value
