@@ -64,6 +64,7 @@ FIELDS = ORDERED | {
     "long_decimal": Samples(Decimal, list(map(Decimal, ["-1E-12", "1E+3", "12345678901234567890.12345"]))),
     "str_like_others": Samples(str, ["null", "2026-01-01T12:00:00+02:00", "[1]"]),
     "naive_or_aware": Samples(datetime, [NAIVE[0], *AWARE[:2]]),
+    "aware_time": Samples(time, [time(9, tzinfo=EAST), time(8, tzinfo=UTC), time(23, 0, 0, 5, UTC)]),
     "duration": Samples(timedelta, [timedelta(minutes=minutes) for minutes in (5, 45, 3000)]),
     "plain_enum": Samples(Size, list(Size)),
     "literal": Samples(Literal["1", "b", "c"], ["1", "b", "c"]),

@@ -4,6 +4,7 @@ A copy reads back equal. Apart from SQL's documented rules, a query gives Python
 the number of partitions.
 """
 
+from datetime import datetime
 from decimal import Decimal
 from typing import get_args
 
@@ -103,6 +104,7 @@ def can_carry(route, field="", kind="", **_):
         ("csv", "int_or_str"),
         ("parquet", "int_or_str"),
         ("parquet", "naive_or_aware"),
+        ("parquet", "aware_time"),
     }
 
 
@@ -241,6 +243,33 @@ def test_query_writes_a_field_that_is_also_its_key(scene, statement, key):
     scene.declare_target(result, key.type, table=statement.startswith("TABLE"))
     scene.run_sql(f"CREATE {statement}")
     assert pairs_of(scene.target.read()) == [(value, result(n, value)) for n, value in enumerate(key.values)]
+
+
+@cells(
+    middle={
+        "group": "TABLE middle {} AS SELECT detail AS at, MAX(n) AS n FROM items GROUP BY detail",
+        "groups": "TABLE middle {} AS SELECT detail AS at, n, COUNT(*) AS a FROM items GROUP BY detail, n",
+        "distinct": "TABLE middle {} AS SELECT DISTINCT detail AS at, n FROM items",
+        "partition": "STREAM middle {} AS SELECT detail AS at, n FROM items PARTITION BY detail",
+        "join": "STREAM middle {} AS SELECT i.detail AS at, j.n "
+        "FROM items i JOIN items j WITHIN 1 HOUR ON i.detail = j.detail",
+    },
+    stored={"key": None, "key_in_value": "option", "json_class": serde.json, "msgpack_class": serde.msgpack},
+    field=only(FIELDS, "aware", "naive"),
+)
+def test_time_from_an_earlier_key_keeps_its_zone_or_warns(scene, warned, middle, stored, field):
+    result = dataclass_of(n=int, detail=datetime)
+    scene.fill(dataclass(field.type), field.values)
+    scene.declare_target(result, table=True)
+    if callable(stored):
+        scene.cluster.declare_topic("middle", value=stored(dataclass_of(n=int, at=datetime)))
+    scene.run_sql(
+        "CREATE " + middle.format("WITH (key_in_value=true)" if stored == "option" else ""),
+        "CREATE TABLE copies AS SELECT n, MAX(at) AS detail FROM middle GROUP BY n",
+    )
+    expected = field.values if stored else list(map(in_sql, field.values))
+    assert [item.detail for _, item in in_order(scene.target.items())] == expected
+    assert ("[query-drops-zones]" in "".join(warned.take())) == (expected != field.values)
 
 
 # -- Queries -----------------------------------------------------------------------------------------------

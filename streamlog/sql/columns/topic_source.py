@@ -53,6 +53,7 @@ from streamlog.sql.formats.sample_warnings import SampleWarnings
 from streamlog.sql.formats.value_formats import JsonValues, LineValues, ValueDecoder
 from streamlog.sql.functions.identity import written_out
 from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlType
+from streamlog.sql.functions.zone_marks import is_marking
 from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import Block, Column, RowStruct
 from streamlog.streams.rows.arguments import described
@@ -110,6 +111,8 @@ class TopicLayout(msgspec.Struct):
     """The header name and type of each header column. A name of None selects all headers."""
     name: str = ""
     """The name of the declared stream or table."""
+    key_times: ValueDecoder | None = None
+    """The decoder of the times in the key that the values repeat. Only those copies have a zone."""
 
 
 class TopicSource:
@@ -627,6 +630,8 @@ class TopicSource:
         in_keys = [name for name in names if name not in block and name in self._in_keys]
         if in_keys and layout.keys is not None:
             block |= layout.keys.read(part.keys or (), in_keys, report)
+            if layout.key_times is not None and is_marking.get():
+                block |= _with_marks(block, layout.key_times, part)
         for name in names:
             if name in block:
                 continue
@@ -726,3 +731,13 @@ class TopicSource:
             self._report(with_origins(part, batch), what, indexes, given)
 
         return self._decode(part, names, report)
+
+
+def _with_marks(block: Block, key_times: ValueDecoder, part: Columns) -> Block:
+    """Replace the times of key columns with their copies in the values. A tombstone has none."""
+    names = [name for name in key_times.columns if name in block]
+    columns = key_times.read(part, names, ignore_losses) if names else []
+    return {
+        name: [found if found == key else key for key, found in zip(block[name], copies, strict=True)]
+        for name, copies in zip(names, columns, strict=True)
+    }

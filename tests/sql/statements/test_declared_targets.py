@@ -107,6 +107,26 @@ def test_keys_and_counts_have_the_declared_formats(cluster, key, by, first, valu
     assert list(map(tuple, cluster.sql("SELECT n, total FROM t"))) == [(1, 1)]
 
 
+def test_nested_query_keeps_its_key_out_of_a_single_value(cluster):
+    statement = "CREATE TABLE t AS SELECT shop, COUNT(*) AS n FROM (SELECT * FROM sales) GROUP BY shop"
+    assert run(cluster, statement, value=int, table=True) == {"x": 3}
+
+
+@pytest.mark.parametrize(
+    ("place", "by", "message"),
+    [
+        ("STRUCT(n := n)", "n", "field 'place': it has no column 'shop'"),
+        ("STRUCT(shop := shop, n := at)", "n", "field 'place.n': expected integer"),
+        ("STRUCT(shop := shop, n := n)", "at", "key: expected integer, got a column of type timestamp"),
+        ("STRUCT(shop := shop, n := n)", "shop, n", "The query's key is shop, n"),
+    ],
+)
+def test_nested_field_or_key_that_never_fits_is_rejected(cluster, place, by, message):
+    statement = f"CREATE TABLE t AS SELECT {by}, LATEST_BY_OFFSET({place}) AS place FROM sales GROUP BY {by}"
+    with pytest.raises(SqlError, match=message):
+        run(cluster, statement, int, value=make_dataclass("Row", [("place", Place)]), table=True)
+
+
 def test_insert_from_a_table_deletes_rows(cluster):
     source = cluster.declare_topic("s", key=str, value=Place, table=True)
     source.write(Place("x", 1), "a")
@@ -223,3 +243,16 @@ def test_key_that_loses_its_zone_is_reported(cluster, key, by, expected):
     statement = f"CREATE TABLE t AS SELECT {by} AS time, COUNT(*) AS n FROM sales GROUP BY {by}"
     assert run(cluster, statement, key, value=int, table=True) == {expected: 3}
     assert ("query-drops-zones" in str(pitfalls.take())) == (key is datetime)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "INSERT INTO t SELECT at AS key, note FROM sales WHERE n = 1",
+        "CREATE TABLE t AS SELECT time, note FROM (SELECT at AS time, note, "
+        "ROW_NUMBER() OVER (PARTITION BY at ORDER BY n) AS place FROM sales) WHERE place = 1",
+    ],
+)
+def test_selected_key_that_loses_its_zone_is_reported(cluster, statement):
+    assert run(cluster, statement, datetime, value=Note) == {datetime(2026, 1, 1, 10): Note("hi")}
+    assert "query-drops-zones" in str(pitfalls.take())

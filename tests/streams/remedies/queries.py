@@ -230,6 +230,23 @@ def query_of_an_earlier_release_writes_a_class(shop):
     assert [record.value for record in newest.read()] == [sent]
 
 
+@follows("To keep the zones, DROP that result", "[query-drops-zones]")
+def time_is_only_in_an_earlier_key(shop):
+    visit = make_dataclass("Visit", [("page", str), ("at", datetime)])
+    sent = visit("/", datetime(2026, 1, 1, tzinfo=timezone.utc))
+    script = """
+        CREATE STREAM by_time {} AS SELECT page, at FROM visits PARTITION BY at;
+        CREATE STREAM copies AS SELECT page, at FROM by_time; SELECT * FROM copies
+    """
+    shop.cluster.declare_topic("visits", value=visit).write(sent)
+    shop.cluster.declare_topic("copies", value=visit)
+    shop.sql(script.format(""))
+    shop.sql("DROP STREAM copies DELETE TOPIC; DROP STREAM by_time DELETE TOPIC")
+    copies = shop.cluster.declare_topic("copies", value=visit)
+    shop.sql(script.format("WITH (key_in_value=true)"))
+    assert [record.value for record in copies.read()] == [sent]
+
+
 @follows("[query-resumes-group]", expires=True)
 def group_exists(shop):
     shop.run(lambda app, sales: sales.to("other"), name="totals")

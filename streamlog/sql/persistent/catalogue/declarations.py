@@ -29,6 +29,7 @@ from streamlog.sql.formats.value_formats import (
     ValueDecoder,
 )
 from streamlog.sql.functions.types import SqlType, type_of
+from streamlog.sql.functions.zone_marks import CLOCK_TYPES
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.class_records import TargetClass
 from streamlog.sql.persistent.catalogue.described import BinaryValues
@@ -194,14 +195,27 @@ class Declaration(msgspec.Struct, frozen=True):
                 version=self.versions.get("value"),
             )
         values.is_result = self.is_result
-        if self.value_format == "JSON" and self.target_class and self.target_class.format in BINARY_FORMATS:
-            values = BinaryValues(values, Encoding(self.target_class.format))
         windows = (
             [] if self.keys.window_ms is None else [name for name in WINDOW_COLUMNS if name not in self.order]
         )
+        times = {name: type for name, type in self.keys.columns if type.name in CLOCK_TYPES}
+        repeated = {name: times[name] for name in self.value_names if name in times}
+        has_copies = repeated and self.value_format == "JSON" and self.is_wrapped
         return TopicLayout(
-            values, self.keys, self.kind == "TABLE", [*self.order, *windows], self.headers, self.name
+            self._in_class_format(values),
+            self.keys,
+            self.kind == "TABLE",
+            [*self.order, *windows],
+            self.headers,
+            self.name,
+            self._in_class_format(JsonValues(repeated, is_declared=True)) if has_copies else None,
         )
+
+    def _in_class_format(self, values: ValueDecoder) -> ValueDecoder:
+        """Extend a decoder of JSON to the binary format of the topic's class, if it has one."""
+        if self.value_format == "JSON" and self.target_class and self.target_class.format in BINARY_FORMATS:
+            return BinaryValues(values, Encoding(self.target_class.format))
+        return values
 
     def encoder(self, keeps_zones: bool = False) -> Encode:
         """Return a function that serializes the columns in `value_names` to record values."""
