@@ -368,6 +368,23 @@ def test_imported_rows_are_read_whichever_came_first(cluster, kind, is_declared_
     assert tuple(cluster.sql("SELECT id, code FROM items")[0]) == (1, "007")
 
 
+@cells(key={"int": 7, "uuid": UUID(int=7), "date": date(2026, 1, 5)})
+def test_keys_of_an_imported_table_are_read_as_declared(cluster, warned, key):
+    with closing(sqlite3.connect("shop.db")) as database, database:
+        database.execute(
+            f"CREATE TABLE items (id {'INTEGER' if key == 7 else 'TEXT'} PRIMARY KEY, x INTEGER)"
+        )
+        database.execute("INSERT INTO items VALUES (?, 1)", [str(key)])
+    cluster.create_topic("items", partitions=2, cleanup_policy="compact")
+    with connectors.Worker(cluster) as worker:
+        worker.source("rows", connectors.tables("sqlite:///shop.db", "items"), to="items")
+        worker.run(stop_at_end=True)
+    topic = declare(cluster, A, key=type(key), table=True)
+    assert "[declared-keys-differ]" in warned.take()[0]  # a write would use other bytes for the same key
+    assert [record.key for record in topic.read()] == [key]
+    assert topic.to_arrow()["key"].to_pylist() == [str(key) if isinstance(key, UUID) else key]
+
+
 def test_dead_letters_are_not_checked(cluster, warned):
     items = declare(cluster, A)
     items.write(A(0), key="k")

@@ -31,7 +31,11 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.client.cluster.arrow_csv import CsvColumns
-from streamlog.client.cluster.arrow_declared import DeclaredColumn, with_converted_imports
+from streamlog.client.cluster.arrow_declared import (
+    DeclaredColumn,
+    with_converted_imports,
+    with_converted_keys,
+)
 from streamlog.client.cluster.arrow_shapes import applied
 from streamlog.client.cluster.descriptions import description_of, descriptions_of
 from streamlog.client.cluster.latest import LatestRecords, at_offsets
@@ -39,6 +43,7 @@ from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.cluster.staleness import check_topics, reject_recreated_topics, topic_ids
 from streamlog.client.declared_formats import encoding_of
 from streamlog.client.handles import Formats, UnlessDeclared
+from streamlog.client.serde import Serde, TypedSerde
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
 from streamlog.errors.schemas import is_fault_of_record
@@ -102,6 +107,7 @@ class TopicView:
         self._value, self._key = value, key
         self._declared: dict[str, DeclaredColumn] = {}
         self._imported: ImportedRows | None = None
+        self._text_keys: Serde[Any] | None = None
         if cluster is not None and formats is not None:
             self._declare(formats, description_of(cluster, name) or Description())
             if (column := self._declared.get("value")) and column.is_typed:
@@ -141,6 +147,8 @@ class TopicView:
                 self._declared[side] = DeclaredColumn(
                     self._arrow, merged if merged and merged.format == own.format else own
                 )
+                if side == "key" and own.format == "text" and isinstance(formats.key, TypedSerde):
+                    self._text_keys = formats.key
             elif own.format != "schema":
                 chosen[side] = "bytes"
             elif side == "key":
@@ -204,6 +212,8 @@ class TopicView:
             for part in self._read(consumer):
                 if self._imported is not None:
                     part = with_converted_imports(part, self._imported)
+                if self._text_keys is not None:
+                    part = with_converted_keys(part, self._text_keys)
                 yield part if newest is None else _only(part, newest)
 
     def _read(self, consumer: Consumer) -> Iterator[Columns]:

@@ -14,6 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from streamlog.client.cluster.arrow_shapes import applied, with_json_text
+from streamlog.client.serde import Serde
 from streamlog.columns import Columns
 from streamlog.files.arrow_columns import parsed_array, timestamp_array
 from streamlog.files.arrow_types import DECIMAL128_DIGITS, shape_type
@@ -127,6 +128,19 @@ def with_converted_imports(part: Columns, imported: ImportedRows) -> Columns:
         for data, headers in zip(part.values, part.headers, strict=True)
     ]
     return replace(part, values=values)
+
+
+def with_converted_keys(part: Columns, codec: Serde[Any]) -> Columns:
+    """Give the keys of a table that was imported before the declaration, such as `{"id":7}`, their declared form."""
+    if max(filter(None, part.keys or ()), default=b"") < b"{":
+        return part
+
+    def converted(key: bytes | None) -> bytes | None:
+        with suppress(ValueError):  # `DeclaredColumn` reports a key that cannot be read
+            return codec.serialize(codec.deserialize(key)) if key and key.startswith(b"{") else key
+        return key
+
+    return replace(part, keys=list(map(converted, part.keys or ())))
 
 
 def _fitted(shape: TypeShape, values: list[Any]) -> TypeShape:
