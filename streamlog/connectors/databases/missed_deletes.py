@@ -60,7 +60,7 @@ class MissedDeletes:
 def _count_keys(cluster: Cluster, topic: str) -> int:
     """Return the number of keys whose latest record has a value, or 0 if the topic cannot be checked."""
     partitions = [partition.topic_partition for partition in cluster.topic(topic)]
-    hashes: set[int] = set()
+    keys: set[bytes | None] = set()
     try:
         with cluster.consumer(
             isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True
@@ -74,8 +74,7 @@ def _count_keys(cluster: Cluster, topic: str) -> int:
                     return 0
                 for part in consumer.poll_columns(fields=("key", "has_value")):
                     for key, value in zip(part.keys or (), part.values or (), strict=True):
-                        (hashes.discard if value is None else hashes.add)(hash(key))
+                        (keys.discard if value is None else keys.add)(key)
     except StreamlogError:  # a source needs only the right to write, and the check must not stop it
         return 0
-    hashes.discard(hash(None))
-    return len(hashes)
+    return len(keys) - (None in keys)
