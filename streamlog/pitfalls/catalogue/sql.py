@@ -56,7 +56,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "query-drops-zones",
-        "A query writes aware times to a declared topic as naive UTC: in or from keys, or because an earlier release created it.",
+        "A query writes aware times to a declared topic as naive UTC: in or from keys, "
+        "or if an earlier release created it.",
         "DROP the result with DELETE TOPIC, declare the topic, and create the query again.",
     ),
     Pitfall(
