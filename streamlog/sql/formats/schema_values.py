@@ -27,10 +27,7 @@ from streamlog.sql.formats.value_formats import ValueDecoder
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import EPOCH
 from streamlog.sql.functions.types import ANY, SqlType, loses_values
-from streamlog.sql.functions.zone_marks import (
-    is_marking,
-    without_zone,
-)
+from streamlog.sql.functions.zone_marks import is_marking, without_zone
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.values import shapes, times
 from streamlog.values.shapes import TypeShape

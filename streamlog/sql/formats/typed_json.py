@@ -15,9 +15,7 @@ import msgspec
 from streamlog._native import speedups
 from streamlog.sql.formats.column_decoders import can_be_field
 from streamlog.sql.functions.types import SqlType
-from streamlog.sql.functions.zone_marks import (
-    is_marking,
-)
+from streamlog.sql.functions.zone_marks import is_marking
 from streamlog.sql.typedefs import Column
 from streamlog.values.numbers import EXACT
 

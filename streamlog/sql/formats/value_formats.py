@@ -32,9 +32,7 @@ from streamlog.sql.formats.typed_json import typed_columns
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import BIGINT, NESTED, STRING, TIMESTAMP, UNKNOWN, SqlType
-from streamlog.sql.functions.zone_marks import (
-    without_zone,
-)
+from streamlog.sql.functions.zone_marks import without_zone
 from streamlog.sql.typedefs import Column
 
 if TYPE_CHECKING:

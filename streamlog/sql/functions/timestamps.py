@@ -18,9 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.errors.wording import closest
-from streamlog.sql.functions.zone_marks import (
-    is_marking,
-)
+from streamlog.sql.functions.zone_marks import is_marking
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.times import timestamp_of, without_date_zone
 

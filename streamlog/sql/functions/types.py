@@ -25,10 +25,7 @@ from msgspec.structs import replace
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.functions.timestamps import EPOCH, Months, to_date, to_timestamp
-from streamlog.sql.functions.zone_marks import (
-    is_marking,
-    without_zone,
-)
+from streamlog.sql.functions.zone_marks import is_marking, without_zone
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.inference import KINDS, MIXED
 from streamlog.values.numbers import EXACT, PRECISION_MAX, digits_of, is_altered, paired_scalars

@@ -24,10 +24,7 @@ import msgspec
 from streamlog.sql.formats.column_decoders import can_be_field
 from streamlog.sql.functions.timestamps import EPOCH, to_ms
 from streamlog.sql.functions.types import ANY, TEMPORAL, SqlType, text_of
-from streamlog.sql.functions.zone_marks import (
-    CLOCK_TYPES,
-    with_zones,
-)
+from streamlog.sql.functions.zone_marks import CLOCK_TYPES, with_zones
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.formats import json_column

@@ -18,12 +18,7 @@ import msgspec
 from streamlog.sql.formats.column_decoders import from_json, parsed_strings
 from streamlog.sql.functions.aggregates import SqlAggregate
 from streamlog.sql.functions.types import SqlType, cast, text_of, widened
-from streamlog.sql.functions.zone_marks import (
-    CLOCK_TYPES,
-    marking_zones,
-    with_offsets,
-    without_zone,
-)
+from streamlog.sql.functions.zone_marks import CLOCK_TYPES, marking_zones, with_offsets, without_zone
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.expressions import Selector

@@ -20,10 +20,7 @@ from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
 from streamlog.sql.functions.identity import storable
 from streamlog.sql.functions.table_accumulators import exact_total
 from streamlog.sql.functions.types import ANY, DECIMAL, SqlType, text_of, widened
-from streamlog.sql.functions.zone_marks import (
-    CLOCK_TYPES,
-    with_offsets,
-)
+from streamlog.sql.functions.zone_marks import CLOCK_TYPES, with_offsets
 from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.persistent.catalogue.keys import NULL_KEY, KeyLayout
 from streamlog.sql.persistent.common.exact_aggregates import TypedAggregate, needs_values, read_back, restored

@@ -24,9 +24,7 @@ from streamlog.sql.formats import object_keys
 from streamlog.sql.formats.column_decoders import can_be_field, plain
 from streamlog.sql.formats.event_time import EventTime
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
-from streamlog.sql.functions.zone_marks import (
-    marking_zones,
-)
+from streamlog.sql.functions.zone_marks import marking_zones
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.keys import KeyLayout, stored
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES

@@ -27,10 +27,7 @@ from streamlog.sql.columns.scope import Scope, ScopeColumn
 from streamlog.sql.formats.column_decoders import can_be_field, conformed, identifying
 from streamlog.sql.functions.identity import storable, unified
 from streamlog.sql.functions.types import TEMPORAL, UNKNOWN, SqlType, widened
-from streamlog.sql.functions.zone_marks import (
-    CLOCK_TYPES,
-    with_offsets,
-)
+from streamlog.sql.functions.zone_marks import CLOCK_TYPES, with_offsets
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.semantics import Semantics, note_outdated

@@ -18,10 +18,7 @@ from streamlog.client.serde import Serde
 from streamlog.sql import syntax
 from streamlog.sql.formats.event_time import milliseconds
 from streamlog.sql.functions.types import ANY, NESTED
-from streamlog.sql.functions.zone_marks import (
-    has_marks,
-    with_zones,
-)
+from streamlog.sql.functions.zone_marks import has_marks, with_zones
 from streamlog.sql.persistent.catalogue.keys import NULL_KEY
 from streamlog.sql.persistent.common.flows import GRACE_MS, ExpiryTime, RowFlow, StepContext
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
