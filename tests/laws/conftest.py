@@ -7,6 +7,7 @@ import logging
 import pytest
 
 from tests.backend_kinds import cluster_of_kind
+from tests.extras import HAS_ARROW
 from tests.laws.scenes import Scene
 
 
@@ -32,6 +33,11 @@ def warned():
     logger.addHandler(handler)
     yield handler
     logger.removeHandler(handler)
+
+
+def pytest_runtest_setup(item):
+    if "parquet" in item.name and not HAS_ARROW:
+        pytest.skip("Parquet needs pyarrow")
 
 
 @pytest.hookimpl(wrapper=True)

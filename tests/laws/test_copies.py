@@ -13,7 +13,6 @@ import shutil
 from dataclasses import make_dataclass
 from pathlib import Path
 
-import pyarrow.parquet
 import pytest
 
 from streamlog import Streams, col, connectors, pitfalls, sum_
@@ -22,8 +21,12 @@ from streamlog.connectors.databases.query_source import polled_table
 from streamlog.connectors.files import file_source
 from tests import waiting
 from tests.connectors.http_server import serving
+from tests.extras import HAS_ARROW
 from tests.laws.cells import cells
 from tests.promises.archives import execute
+
+if HAS_ARROW:
+    import pyarrow.parquet
 
 URL, SELECT = "sqlite:///source.db", "SELECT id, n, at FROM t"
 COLUMNS = ("id", "n", "at")
@@ -66,7 +69,8 @@ def save(rows):
     objects = [dict(zip(COLUMNS, row, strict=True)) for row in rows]
     Path("in.csv").write_text("".join(",".join(map(str, row)) + "\n" for row in [COLUMNS, *rows]))
     Path("in.json").write_text(json.dumps(objects))
-    pyarrow.parquet.write_table(pyarrow.Table.from_pylist(objects), "in.parquet")
+    if HAS_ARROW:
+        pyarrow.parquet.write_table(pyarrow.Table.from_pylist(objects), "in.parquet")
     column_type = "TEXT" if isinstance(rows[0][1], str) else "INTEGER"
     execute("source.db", "DROP TABLE IF EXISTS t")
     execute("source.db", f"CREATE TABLE t (id INTEGER PRIMARY KEY, n {column_type}, at TIMESTAMP)")

@@ -24,6 +24,7 @@ from streamlog.client.cluster import declaration_checks
 from streamlog.client.cluster.flow_registry import latest_values, write_values
 from streamlog.client.cluster.log_follower import LogFollower
 from streamlog.errors import DeserializationError, TopicAlreadyExistsError
+from tests.extras import HAS_ARROW
 from tests.laws import stored_classes
 from tests.laws.cells import cells
 
@@ -227,7 +228,8 @@ def test_stable_factory_is_a_default_for_every_reader(cluster, kind, default, hi
     topic = declare(cluster, kind({"x": int}, y=default[:2]))
     assert msgspec.to_builtins(values(topic)[0].y) == default[2]
     assert cluster.sql("SELECT y FROM items")[0].y == default[2]
-    assert topic.to_arrow().column("y")[0].as_py() == default[2]
+    if HAS_ARROW:
+        assert topic.to_arrow().column("y")[0].as_py() == default[2]
     [(cell,)] = exported(cluster, topic, "DISTINCT y")
     assert cell in (default[2], msgspec.json.encode(default[2]).decode())
 
@@ -364,7 +366,8 @@ def test_imported_rows_are_read_whichever_came_first(cluster, kind, is_declared_
         worker.run(stop_at_end=True)
     topic = declare(cluster, cls, key=int)
     assert values(topic) == [cls(id=1, code="007", day=date(2026, 1, 5))]
-    assert topic.to_arrow().select(["id", "code"]).to_pylist() == [{"id": 1, "code": "007"}]
+    if HAS_ARROW:
+        assert topic.to_arrow().select(["id", "code"]).to_pylist() == [{"id": 1, "code": "007"}]
     assert tuple(cluster.sql("SELECT id, code FROM items")[0]) == (1, "007")
 
 
@@ -382,7 +385,8 @@ def test_keys_of_an_imported_table_are_read_as_declared(cluster, warned, key):
     topic = declare(cluster, A, key=type(key), table=True)
     assert "[declared-keys-differ]" in warned.take()[0]  # a write would use other bytes for the same key
     assert [record.key for record in topic.read()] == [key]
-    assert topic.to_arrow()["key"].to_pylist() == [str(key) if isinstance(key, UUID) else key]
+    if HAS_ARROW:
+        assert topic.to_arrow()["key"].to_pylist() == [str(key) if isinstance(key, UUID) else key]
 
 
 def test_dead_letters_are_not_checked(cluster, warned):
@@ -435,7 +439,8 @@ def test_readers_without_the_class_get_what_it_writes(cluster, field):
     cls = model({"x": annotation})
     topic = declare(cluster, cls)
     topic.write(cls(x=value))
-    assert topic.to_arrow().column("x").to_pylist() == [cell]
+    if HAS_ARROW:
+        assert topic.to_arrow().column("x").to_pylist() == [cell]
     assert cluster.sql("SELECT x FROM items")[0].x == (NOON.replace(tzinfo=None) if cell is NOON else cell)
     [(stored,)] = exported(cluster, topic, "x")
     assert "12:00" in stored if cell is NOON else stored == cell

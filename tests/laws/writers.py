@@ -11,7 +11,6 @@ from contextlib import closing
 from pathlib import Path
 
 import msgspec
-import pytest
 
 from streamlog import Record, Streams, connectors
 from tests.laws.samples import PARTITIONS
@@ -252,7 +251,9 @@ def import_csv(scene, pairs, **policy):
 
 
 def import_parquet(scene, pairs, **policy):
-    pyarrow, parquet = map(pytest.importorskip, ["pyarrow", "pyarrow.parquet"])
+    import pyarrow
+    from pyarrow import parquet
+
     rows = [dict(zip(row, cells_of(row), strict=True)) for row in rows_of(pairs)]
     parquet.write_table(pyarrow.Table.from_pylist(rows), "rows.parquet")
     scene.run_source(connectors.files("rows.parquet"), **connector_policy(**policy))

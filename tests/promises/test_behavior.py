@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.extras import HAS_ARROW
 from tests.promises.archives import extract
 from tests.promises.behavior.corrections import CORRECTIONS, NEW_WARNINGS, Correction
 from tests.promises.behavior.observations import Observations, observe
@@ -53,9 +54,8 @@ def expected(release: str) -> Observations:
 
 
 def as_lines(results: Observations, prefix: str) -> list[str]:
-    return [
-        f"{name}: {line}" for name in sorted(results) if name.startswith(prefix) for line in results[name]
-    ]
+    names = [name for name in sorted(results) if HAS_ARROW or not re.search("Arrow|Parquet", name)]
+    return [f"{name}: {line}" for name in names if name.startswith(prefix) for line in results[name]]
 
 
 @pytest.mark.parametrize("directory", ROUNDS)

@@ -9,6 +9,7 @@ from uuid import UUID
 
 import streamlog.aio
 from streamlog import Cluster, Reject, Streams, serde
+from tests.extras import HAS_ARROW
 from tests.promises.behavior import shop
 from tests.promises.behavior.observations import Results, outcome, stored
 from tests.promises.behavior.shop import Deposit, Note, Status, Withdrawal, declare
@@ -34,9 +35,10 @@ def formats(cluster: Cluster, round_number: int) -> Results:
         yield f"{name} bytes", stored(cluster, topic.name)
         yield f"{name} read", list(topic.read())
         yield f"{name} in SQL", list(cluster.sql(f"SELECT * FROM {topic.name}"))
-        table = topic.to_arrow()
-        yield f"{name} Arrow types", {column.name: str(column.type) for column in table.schema}
-        yield f"{name} in Arrow", table.drop_columns("timestamp").to_pylist()
+        if HAS_ARROW:
+            table = topic.to_arrow()
+            yield f"{name} Arrow types", {column.name: str(column.type) for column in table.schema}
+            yield f"{name} in Arrow", table.drop_columns("timestamp").to_pylist()
 
 
 def readers(cluster: Cluster, round_number: int) -> Results:

@@ -6,13 +6,15 @@ from datetime import date
 from decimal import Decimal
 from pathlib import Path
 
-import pyarrow.parquet
-
 from streamlog import Cluster, Record, connectors
+from tests.extras import HAS_ARROW
 from tests.promises.archives import START_MS, execute
 from tests.promises.behavior import shop
 from tests.promises.behavior.observations import Results, stored
 from tests.promises.behavior.shop import Deposit, Withdrawal, declare
+
+if HAS_ARROW:
+    import pyarrow.parquet
 
 
 @dataclass
@@ -39,7 +41,8 @@ def sinks(cluster: Cluster, round_number: int) -> Results:
         worker.sink("function", lambda records: received.extend(records), payments)
         for topic in topics:
             worker.sink(f"{topic.name}-sql", connectors.sql(f"sqlite:///{topic.name}.db"), topic)
-            worker.sink(f"{topic.name}-parquet", connectors.parquet(f"{topic.name}/"), topic)
+            if HAS_ARROW:
+                worker.sink(f"{topic.name}-parquet", connectors.parquet(f"{topic.name}/"), topic)
             for suffix in ("csv", "jsonl"):
                 worker.sink(
                     f"{topic.name}-{suffix}", connectors.file(f"{topic.name}.{suffix}", format=suffix), topic
@@ -51,9 +54,10 @@ def sinks(cluster: Cluster, round_number: int) -> Results:
         yield f"{name} SQLite rows", execute(f"{name}.db", f"SELECT * FROM {name}")
         for suffix in ("csv", "jsonl"):
             yield f"{name} {suffix}", Path(f"{name}.{suffix}").read_text(encoding="utf-8").splitlines()
-        table = pyarrow.parquet.read_table(name)
-        yield f"{name} Parquet types", {column.name: str(column.type) for column in table.schema}
-        yield f"{name} Parquet rows", table.to_pylist()
+        if HAS_ARROW:
+            table = pyarrow.parquet.read_table(name)
+            yield f"{name} Parquet types", {column.name: str(column.type) for column in table.schema}
+            yield f"{name} Parquet rows", table.to_pylist()
 
 
 def sources(cluster: Cluster, round_number: int) -> Results:

@@ -1,6 +1,7 @@
 """Programs that query declared topics with SQL."""
 
 from streamlog import Cluster, Reject
+from tests.extras import HAS_ARROW
 from tests.promises.behavior import shop
 from tests.promises.behavior.observations import Results, outcome, stored, stored_latest
 from tests.promises.behavior.shop import Note, declare
@@ -24,8 +25,9 @@ def pull_queries(cluster: Cluster, round_number: int) -> Results:
     _, payments, _ = shop.fill(cluster, round_number)
     for name, query in PULL_QUERIES.items():
         yield name, list(cluster.sql(query))
-    table = cluster.sql("SELECT * FROM orders").arrow()
-    yield "Arrow types", {column.name: str(column.type) for column in table.schema}
+    if HAS_ARROW:
+        table = cluster.sql("SELECT * FROM orders").arrow()
+        yield "Arrow types", {column.name: str(column.type) for column in table.schema}
     yield "column types", tuple(map(str, cluster.sql("SELECT * FROM orders").types))
 
     def reject(job: object) -> None:
