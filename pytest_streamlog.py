@@ -128,7 +128,7 @@ def pytest_configure(config: pytest.Config) -> None:
         )
     _export_addresses(config)  # a conftest.py may have loaded this plugin
     if EXPORTED in config.stash:  # a pytest-xdist worker learns the seed only now
-        from streamlog.client.cluster.internals import runtime_of
+        from streamlog.client.services.internals import runtime_of
         from streamlog.testing.fixtures import seed_of
 
         random: Any = runtime_of(config.stash[EXPORTED].cluster).random

@@ -41,7 +41,6 @@ if _TYPE_CHECKING:
     from streamlog.backends.connecting import connect
     from streamlog.client import serde
     from streamlog.client.cancellation import Cancellation
-    from streamlog.client.cluster.topic import Partition, Topic
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.events.event_store import EventStore, History
     from streamlog.client.groups.consumer_group import ConsumerGroup
@@ -52,6 +51,7 @@ if _TYPE_CHECKING:
     from streamlog.client.queues.share_group import ShareGroup
     from streamlog.client.report import Report
     from streamlog.client.state_store import StateStore
+    from streamlog.client.topics.topic import Partition, Topic
     from streamlog.columns import Columns
     from streamlog.connectors.mirror.mirror_run import mirror
     from streamlog.maintenance.vacuum import vacuum
@@ -79,60 +79,71 @@ if _TYPE_CHECKING:
         tumbling,
     )
 
-__all__ = [
-    "Cancellation",
+__all__ = [  # noqa: RUF022 (grouped by subject)
+    # Clusters
     "Cluster",
+    "connect",
+    "open",
+    # Topics and records
     "Columns",
-    "Consumer",
-    "ConsumerGroup",
-    "EventStore",
-    "History",
-    "Job",
     "OffsetAndMetadata",
     "OffsetAndTimestamp",
     "Partition",
-    "Producer",
-    "QueueStatus",
     "Record",
     "RecordMetadata",
+    "Topic",
+    "TopicPartition",
+    "serde",
+    # Producers, consumers and their groups
+    "Consumer",
+    "ConsumerGroup",
+    "Producer",
     "Reject",
     "Report",
     "Retry",
+    # Job queues
+    "Job",
+    "QueueStatus",
     "ScheduledJob",
     "ShareConsumer",
     "ShareGroup",
+    # Event stores
+    "EventStore",
+    "History",
+    # Streams
     "StateStore",
     "Stream",
-    "StreamlogError",
     "Streams",
     "Table",
-    "Topic",
-    "TopicPartition",
-    "__version__",
+    "col",
+    # Aggregates
     "aggregate_with",
     "average",
-    "col",
     "collect",
-    "connect",
     "count",
     "count_distinct",
-    "errors",
     "first",
-    "hopping",
     "last",
     "max_",
     "max_by",
     "min_",
     "min_by",
-    "mirror",
-    "open",
     "reduce",
-    "serde",
+    "sum_",
+    # Windows
+    "hopping",
     "session",
     "sliding",
-    "sum_",
     "tumbling",
+    # SQL
+    "Cancellation",
+    # Maintenance
+    "mirror",
     "vacuum",
+    # Errors and the version
+    "StreamlogError",
+    "errors",
+    "__version__",
 ]
 
 
@@ -145,7 +156,7 @@ _LAZY_IMPORTS = {
     "EventStore": "streamlog.client.events.event_store",
     "History": "streamlog.client.events.event_store",
     "Job": "streamlog.client.queues.job",
-    "Partition": "streamlog.client.cluster.topic",
+    "Partition": "streamlog.client.topics.topic",
     "Producer": "streamlog.client.producing.producer",
     "QueueStatus": "streamlog.client.queues.job",
     "Reject": "streamlog.client.groups.error_policy",
@@ -155,7 +166,7 @@ _LAZY_IMPORTS = {
     "ShareConsumer": "streamlog.client.queues.share_consumer",
     "ShareGroup": "streamlog.client.queues.share_group",
     "StateStore": "streamlog.client.state_store",
-    "Topic": "streamlog.client.cluster.topic",
+    "Topic": "streamlog.client.topics.topic",
     "connect": "streamlog.backends.connecting",
     "dbapi": "streamlog.dbapi",
     "mirror": "streamlog.connectors.mirror.mirror_run",

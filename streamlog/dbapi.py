@@ -25,9 +25,9 @@ from typing import Any, Final
 
 from streamlog import errors
 from streamlog.backends import connecting
+from streamlog.client.arrow.sql_results import ColumnType
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.rows import Rows
-from streamlog.client.rows_arrow import ColumnType
 from streamlog.sql.functions.timestamps import EPOCH
 from streamlog.sql.functions.types import (
     DIGITS_MAX,

@@ -6,7 +6,7 @@ import os
 from typing import TYPE_CHECKING, Final
 
 from streamlog.aio.cluster import blocking_of
-from streamlog.client.cluster.internals import backend_of, is_remote
+from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.metrics import Metrics, full_name
 from streamlog.runtime.http_server import require
 

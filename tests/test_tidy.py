@@ -71,6 +71,7 @@ OF_PYTHON = frozenset({"_asdict", "_fields", "_make", "_replace", "_is_owned", "
 PRIVATE_STILL_USED: dict[str, tuple[str, ...]] = {
     "client/retrying.py": ("_backend",),  # of the object whose method it wraps
 }
+ACCESSORS = "client/services/internals.py"  # it gives the private names of `Cluster` public ones
 RANDOM_IN = ("runtime/__init__.py",)  # the system runtime seeds the injected generators
 
 Rule = Callable[[str, ast.Module, str], Iterator[str]]
@@ -210,7 +211,7 @@ def folders_of_private_names() -> dict[str, set[str]]:
 
 
 def privacy(path: str, tree: ast.Module, source: str) -> Iterator[str]:
-    here = Path(path).parent.as_posix()
+    here = "client/cluster" if path == ACCESSORS else Path(path).parent.as_posix()
     for line, name in private_names(tree)[1]:
         homes = folders_of_private_names().get(name, {here})
         if (
@@ -366,7 +367,7 @@ GOOD = [
     (banned_calls, "broker/broker.py", "import random\nx = random.Random(7).choice([1])"),
     (banned_calls, "cli/main.py", "print(1)"),
     (sizes, "broker/broker.py", "x = 1\n" * 2000),
-    (privacy, "client/cluster/topic.py", "def f(topic):\n    topic._backend.close()"),
+    (privacy, "client/topics/topic.py", "def f(topic):\n    topic._backend.close()"),
     (privacy, "core/group/group_machine.py", "def f(pair):\n    return pair._asdict()"),
     (mirrored, "broker/__init__.py", DOC),
     (mirrored, "record.py", DOC),

@@ -29,8 +29,8 @@ import streamlog
 from streamlog.backends.local.admin import brokers_of
 from streamlog.backends.local.opening import open_cluster
 from streamlog.backends.local.shared import SharedDirectory
-from streamlog.client.cluster.internals import backend_of
 from streamlog.client.cluster.registry import MEMORY, identity, registry
+from streamlog.client.services.internals import backend_of
 from streamlog.storage.memory_directories import SHARED_MEMORY, _memory_base
 
 OPENERS = (

@@ -37,18 +37,6 @@ from streamlog.backends.remote import KAFKA
 from streamlog.client import signatures
 from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.client.cluster.cluster import Cluster as BlockingCluster
-from streamlog.client.cluster.internals import (
-    AsyncCluster,
-    backend_of,
-    make_producer,
-    process_run,
-    runs_of,
-    runtime_of,
-)
-from streamlog.client.cluster.replicas import ReplicaStatus
-from streamlog.client.cluster.topic import Partition as BlockingPartition
-from streamlog.client.cluster.topic import PartitionInfo, TopicInfo, records_of
-from streamlog.client.cluster.topic import Topic as BlockingTopic
 from streamlog.client.consuming.consumer import Consumer as BlockingConsumer
 from streamlog.client.groups.consumer_group import execute_run
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
@@ -67,8 +55,20 @@ from streamlog.client.producing.awaiting import CallersLoop
 from streamlog.client.producing.failures import attach
 from streamlog.client.queues.share_group import ShareGroup as BlockingShareGroup
 from streamlog.client.report import Report
+from streamlog.client.services.internals import (
+    AsyncCluster,
+    backend_of,
+    make_producer,
+    process_run,
+    runs_of,
+    runtime_of,
+)
 from streamlog.client.signatures import typed_as
 from streamlog.client.suggestions import SuggestsNames
+from streamlog.client.topics.replicas import ReplicaStatus
+from streamlog.client.topics.topic import Partition as BlockingPartition
+from streamlog.client.topics.topic import PartitionInfo, TopicInfo, records_of
+from streamlog.client.topics.topic import Topic as BlockingTopic
 from streamlog.client.transactions.queue import warn_if_in_transaction
 from streamlog.metrics import Metrics
 from streamlog.record import HeadersLike, Record, RecordMetadata

@@ -8,9 +8,9 @@ from contextlib import nullcontext
 from math import ceil
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.cluster.record_sizes import any_size, explaining_sizes
 from streamlog.client.producing.partitioner import Crc32Partitioner
+from streamlog.client.services.internals import runtime_of
+from streamlog.client.services.record_sizes import any_size, explaining_sizes
 from streamlog.runtime.clock import monotonic_seconds
 
 if TYPE_CHECKING:

@@ -16,11 +16,11 @@ from msgspec.structs import replace
 from streamlog.backends.local.opening import open_cluster
 from streamlog.benchmarking.settings import BYTES_MAX, RECORDS_MAX, RECORDS_MIN
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX
-from streamlog.client.cluster.topic import Topic, committed_reader
 from streamlog.client.events.event_store import EventStore
 from streamlog.client.handles import Handle
 from streamlog.client.serde import resolve_serializer
+from streamlog.client.services.record_sizes import RECORD_BYTES_MAX
+from streamlog.client.topics.topic import Topic, committed_reader
 from streamlog.connectors import files
 from streamlog.connectors.files.file_source import FileSource
 from streamlog.connectors.worker import Worker

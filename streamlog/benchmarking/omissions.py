@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from streamlog.client.cluster.topic import committed_reader
+from streamlog.client.topics.topic import committed_reader
 
 if TYPE_CHECKING:
     from streamlog.client.report import Report

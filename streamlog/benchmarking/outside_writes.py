@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
 from streamlog.backends.local import opening_hooks
-from streamlog.client.cluster.internals import backend_of
 from streamlog.client.cluster.registry import registry
+from streamlog.client.services.internals import backend_of
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.runtime import Service, ThreadedRuntime
 from streamlog.runtime.activity import PROCESS

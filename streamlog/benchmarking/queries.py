@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.benchmarking.omissions import SetupCounts
 from streamlog.benchmarking.pipelines import Pipeline, holding_notes, stages_of
-from streamlog.client.cluster.internals import stop_queries
+from streamlog.client.services.internals import stop_queries
 from streamlog.errors import BenchmarkError, ConfigError, SqlError
 from streamlog.sql import syntax
 from streamlog.sql.parsing.parser import parse_parts

@@ -19,8 +19,8 @@ from streamlog.benchmarking.outside_writes import TRIAL_PREFIX
 from streamlog.benchmarking.pipelines import Command, Pipeline
 from streamlog.benchmarking.registries import InputSchemas
 from streamlog.benchmarking.threads import Background
-from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX
+from streamlog.client.services.internals import runtime_of
+from streamlog.client.services.record_sizes import RECORD_BYTES_MAX
 from streamlog.errors import BenchmarkError
 from streamlog.errors.redacting import describe_error
 from streamlog.errors.wording import plural

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster.staleness import CheckSchedule, check_directory, check_topics, topic_ids
+from streamlog.client.services.staleness import CheckSchedule, check_directory, check_topics, topic_ids
 from streamlog.errors import StaleDirectoryError, StreamlogError
 from streamlog.runtime import Service, ThreadedRuntime
 

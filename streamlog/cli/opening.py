@@ -18,8 +18,8 @@ from streamlog.backends.remote import KAFKA
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.cluster.internals import backend_of
-from streamlog.client.cluster.topic import Topic
+from streamlog.client.services.internals import backend_of
+from streamlog.client.topics.topic import Topic
 from streamlog.config import TopicConfig
 from streamlog.core.cluster.cluster_image import INTERNAL_TOPICS
 from streamlog.errors import (

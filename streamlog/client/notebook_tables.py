@@ -14,8 +14,8 @@ from streamlog.errors import StreamlogError, UnsupportedOperationError
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.cluster.topic import Topic
     from streamlog.client.groups.consumer_group import ConsumerGroup
+    from streamlog.client.topics.topic import Topic
 
 T = TypeVar("T")
 

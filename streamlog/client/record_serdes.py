@@ -21,7 +21,7 @@ from streamlog.errors import ConfigError
 from streamlog.errors.schemas import SchemaRegistryUnavailableError, is_fault_of_record
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.schemas import HasSchemas
+    from streamlog.client.cluster.schemas import SchemasMixin
     from streamlog.client.producing.outgoing import Outgoing
     from streamlog.record import Record
 
@@ -86,7 +86,9 @@ def _is_registry_failure(error: BaseException) -> bool:
 class _Side:
     """The serde for keys or for values, which is bound to each topic on first use."""
 
-    def __init__(self, spec: Any, option: str, cluster: HasSchemas, check: WriteCheck | None = None) -> None:
+    def __init__(
+        self, spec: Any, option: str, cluster: SchemasMixin, check: WriteCheck | None = None
+    ) -> None:
         from inspect import iscoroutinefunction
 
         of_registry = _of_registry(spec)
@@ -133,7 +135,7 @@ class RecordSerializer:
         self,
         key: object,
         value: object,
-        cluster: HasSchemas,
+        cluster: SchemasMixin,
         options: tuple[str, str] = ("key_serializer", "value_serializer"),
         *,
         declared: tuple[str, Formats] | None = None,
@@ -259,7 +261,7 @@ class RecordSerializer:
 class RecordDeserializer:
     """A consumer's key or value deserializer that needs the topic and headers."""
 
-    def __init__(self, spec: object, option: str, cluster: HasSchemas) -> None:
+    def __init__(self, spec: object, option: str, cluster: SchemasMixin) -> None:
         self._side, self._is_key = _Side(spec, option, cluster), option.startswith("key")
         self._header = _SCHEMA_HEADERS[not self._is_key]
         self._seen: set[bytes | None] = set()
@@ -290,7 +292,7 @@ class RecordDeserializer:
 class ByTopic:
     """The deserializer option of a consumer whose topics have different formats. Other topics stay bytes."""
 
-    def __init__(self, serdes: Mapping[str, object], option: str, cluster: HasSchemas) -> None:
+    def __init__(self, serdes: Mapping[str, object], option: str, cluster: SchemasMixin) -> None:
         self.serdes, self._is_key = serdes, option.startswith("key")
         self._functions = {
             topic: record_deserializer(bound_deserializer(spec, option, cluster), option)
@@ -308,7 +310,7 @@ class ByTopic:
         return isinstance(function, RecordDeserializer) and function.may_block(record)
 
 
-def declared_deserializers(topics: Iterable[Any], cluster: HasSchemas) -> dict[str, object]:
+def declared_deserializers(topics: Iterable[Any], cluster: SchemasMixin) -> dict[str, object]:
     """Return the deserializer options that the handles among some topics bring."""
     topics = list(topics)
     declared = {topic.name: formats for topic in topics if (formats := formats_of(topic))}
@@ -320,7 +322,7 @@ def declared_deserializers(topics: Iterable[Any], cluster: HasSchemas) -> dict[s
     return options
 
 
-def bound_deserializer(spec: object, option: str, cluster: HasSchemas) -> object:
+def bound_deserializer(spec: object, option: str, cluster: SchemasMixin) -> object:
     """Return the value of a deserializer option, bound to the cluster if it needs whole records."""
     return (
         RecordDeserializer(spec, option, cluster)

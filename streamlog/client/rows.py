@@ -15,7 +15,7 @@ from streamlog.client.rows_warnings import ResultWarnings
 from streamlog.errors import UnsupportedOperationError
 
 if TYPE_CHECKING:
-    from streamlog.client.rows_arrow import ColumnType
+    from streamlog.client.arrow.sql_results import ColumnType
 
 _EXAMPLES: Final = {
     "BOOLEAN": False, "INTEGER": 0, "BIGINT": 0, "DOUBLE": 0.0, "STRING": "", "TIMESTAMP": datetime(1970, 1, 1),
@@ -205,7 +205,7 @@ class Rows(Sequence[Row]):
         return self._table(is_strict=False)
 
     def _table(self, is_strict: bool) -> Any:
-        from streamlog.client.rows_arrow import array_of
+        from streamlog.client.arrow.sql_results import array_of
 
         arrow = _imported("pyarrow", "conversion to Arrow" if is_strict else "arrow()")
         arrays = [

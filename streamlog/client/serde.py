@@ -61,7 +61,7 @@ from streamlog.values.pydantic_models import decode_hook, is_complete, is_table_
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
-    from streamlog.client.cluster.schemas import HasSchemas
+    from streamlog.client.cluster.schemas import SchemasMixin
     from streamlog.client.schema_registry import References
 
 T = TypeVar("T", default=Any)
@@ -177,7 +177,7 @@ class SchemaSerde(Serde[T], frozen=True, kw_only=True):
     model: Any = None
     """The schema and the conversion of values, or None to use the registered schemas as they are."""
 
-    def bind(self, cluster: HasSchemas, topic: str, *, key: bool = False) -> BoundSerde[T]:
+    def bind(self, cluster: SchemasMixin, topic: str, *, key: bool = False) -> BoundSerde[T]:
         """Return a serde for one topic, to convert values without a producer or consumer.
 
         Args:

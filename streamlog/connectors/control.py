@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from streamlog.backends.remote import KAFKA
 from streamlog.client.cluster.connectors import ConnectorInfo
-from streamlog.client.cluster.flow_registry import Component, write_values
-from streamlog.client.cluster.internals import backend_of, is_shared
+from streamlog.client.services.flow_registry import Component, write_values
+from streamlog.client.services.internals import backend_of, is_shared
 from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
 from streamlog.connectors.files.earlier_reads import ORIGIN_FIELD

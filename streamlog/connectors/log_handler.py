@@ -28,9 +28,9 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.internals import before_closing, is_remote, is_shared, runtime_of
 from streamlog.client.cluster.worker_exit import worker_exit
 from streamlog.client.handles import Handle, name_of
+from streamlog.client.services.internals import before_closing, is_remote, is_shared, runtime_of
 from streamlog.connectors.running.connector import TOPICS_READ
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Service

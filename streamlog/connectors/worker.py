@@ -23,11 +23,11 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.cluster.flow_registry import publish
-from streamlog.client.cluster.internals import is_shared, runtime_of
-from streamlog.client.cluster.letters import make_topic
 from streamlog.client.groups.consumer_group import check_letters_unread
 from streamlog.client.handles import Handle, TopicList, listed, name_of
+from streamlog.client.services.flow_registry import publish
+from streamlog.client.services.internals import is_shared, runtime_of
+from streamlog.client.services.letters import make_topic
 from streamlog.config.durations import Seconds, duration_ms
 from streamlog.connectors.files.earlier_reads import EarlierReads
 from streamlog.connectors.files.file_source import FileSource

@@ -19,7 +19,7 @@ from urllib.parse import unquote
 import msgspec
 
 from streamlog.backends.local.opening import open_for_vacuum
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.client.state_store import BLOCK_ENTRIES, StateStore
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.purging import purge

@@ -21,11 +21,11 @@ from streamlog.aio.cluster import Topic as AsyncTopic
 from streamlog.aio.deferred import DeferredSend, SendingMany
 from streamlog.aio.producer import Producer as AsyncProducer
 from streamlog.aio.share_group import ShareGroup as AsyncShareGroup
-from streamlog.client.cluster.topic import Topic
 from streamlog.client.producing.checks import check_headers, split_items
 from streamlog.client.producing.producer import Producer
 from streamlog.client.producing.producer_batch import SendFuture, SentMany
 from streamlog.client.queues.share_group import ShareGroup
+from streamlog.client.topics.topic import Topic
 from streamlog.otel.spans import (
     BATCH_COUNT,
     OFFSET,

@@ -1,4 +1,4 @@
-"""Convert registered keys and values to Arrow arrays. `client.cluster.arrow` imports this module by name.
+"""Convert registered keys and values to Arrow arrays. `client.arrow.export` imports this module by name.
 
 A value that has no single Arrow type, such as a union of a number and a string, becomes its JSON text.
 """
@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from streamlog.client.cluster.arrow_shapes import applied, with_json_text
+from streamlog.client.arrow.shapes import applied, with_json_text
 from streamlog.files.arrow_types import shape_type
 from streamlog.schemas import frames
 from streamlog.schemas.decoding import Group, Writer, may_be_registered

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from streamlog import pitfalls
-from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.schema_registry import Compatibility, References, RegisteredSchema
+from streamlog.client.services.schema_presence import may_have_schemas
 from streamlog.errors import AuthorizationError
 from streamlog.schemas import rules
 from streamlog.schemas.arguments import (

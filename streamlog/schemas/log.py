@@ -16,9 +16,9 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from streamlog import errors
-from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
-from streamlog.client.cluster.internals import backend_of
-from streamlog.client.cluster.schemas import TOPIC
+from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
+from streamlog.client.services.internals import backend_of
+from streamlog.client.services.schema_presence import TOPIC
 from streamlog.errors.schemas import SchemaRegistryError, SchemaRegistryUnavailableError
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger

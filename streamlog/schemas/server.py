@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
 
-from streamlog.client.cluster.internals import admin_of, before_closing, runtime_of
+from streamlog.client.services.internals import admin_of, before_closing, runtime_of
 from streamlog.errors import ListenerError, ReadOnlyError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.schemas import SchemaRegistryError
 from streamlog.runtime import ERROR, Logger

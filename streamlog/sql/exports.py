@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.moving import MIRROR_PREFIX
+from streamlog.client.services.moving import MIRROR_PREFIX
 from streamlog.errors import AuthorizationError, SqlError, StreamlogError
 from streamlog.sql.persistent.catalogue.sink_types import SinkTypes
 from streamlog.sql.persistent.workers.catch_up import FETCH_WAIT_MS

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.moving import StateEntry, StoredState
-from streamlog.client.cluster.sql import CATALOGUE
+from streamlog.client.services.moving import StateEntry, StoredState
+from streamlog.client.services.sql_exports import CATALOGUE
 from streamlog.sql.persistent.workers.chains import INTERLEAVED
 
 if TYPE_CHECKING:

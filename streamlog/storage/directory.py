@@ -7,7 +7,7 @@ The directory's *owner* is the one process that has it open for writing.
       LOCK         locked with flock by the owner; its text identifies the owner (`owner_lock`)
       OWNER        the owner's socket, for guests and relayed requests (cluster/sharing/)
       guests/      one locked file for each process that shares the directory with its owner (guests.py)
-      locks/       named locks (client/cluster/locks.py)
+      locks/       named locks (client/services/locks.py)
       JOURNAL      the latest commits of all brokers (`journal`); format 1 has none
       SYNC_FAILED  exists from a failed sync until the next recovery (`failed_syncs`)
       metadata/    the environment of the metadata log, and UNCLOSED while the stores depend on the journal

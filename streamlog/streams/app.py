@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 
 from streamlog.backends.connecting import connect_or_join, deferred_directory
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.cluster.internals import AsyncCluster, blocking_of
 from streamlog.client.cluster.registry import MEMORY
 from streamlog.client.groups.error_policy import check_on_error
 from streamlog.client.handles import Handle, name_of
+from streamlog.client.services.internals import AsyncCluster, blocking_of
 from streamlog.client.suggestions import unknown_argument
 from streamlog.config.durations import Duration, duration_ms, in_unit_of
 from streamlog.errors import ConfigError, IllegalStateError

@@ -16,10 +16,10 @@ from msgspec import Struct
 
 from streamlog.backends.connecting import connect, connect_or_join
 from streamlog.client import serde
-from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.private import open_private
 from streamlog.client.cluster.registry import MEMORY
 from streamlog.client.handles import Handle, formats_of, name_of
+from streamlog.client.services.internals import runtime_of
 from streamlog.errors import ConfigError
 from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams.grouped import Grouped

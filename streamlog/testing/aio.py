@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from streamlog.aio.cluster import with_blocking
 from streamlog.aio.waiting import Workers
 from streamlog.client.cluster.cluster import Cluster as BlockingCluster
-from streamlog.client.cluster.internals import AsyncCluster, blocking_of
 from streamlog.client.groups.worker import current_worker
 from streamlog.client.handles import Handle
+from streamlog.client.services.internals import AsyncCluster, blocking_of
 from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
 from streamlog.record import Record

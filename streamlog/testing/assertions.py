@@ -12,8 +12,8 @@ from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.handles import Handle, formats_of, name_of
+from streamlog.client.services.schema_presence import may_have_schemas
 from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
 from streamlog.errors import DeserializationError

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, TypeVar
 
-from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.registry import registry
+from streamlog.client.services.internals import runtime_of
 from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
 from streamlog.errors import ConfigError

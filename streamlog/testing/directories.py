@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from streamlog.backends.local import opening_hooks
-from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.services.internals import runtime_of
 from streamlog.runtime import call_all
 from streamlog.testing.moving_clock import MovingClock, MovingRuntime
 

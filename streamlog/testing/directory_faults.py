@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, cast
 
-from streamlog.client.cluster.internals import is_embedded
+from streamlog.client.services.internals import is_embedded
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import IllegalStateError
 from streamlog.testing.request_faults import Fault, Faults

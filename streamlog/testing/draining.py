@@ -9,7 +9,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog import pitfalls
-from streamlog.client.cluster.internals import is_remote, producers_of, runtime_of
 from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.groups.consumer_group import stoppable
 from streamlog.client.groups.error_policy import ErrorPolicy, Reject, Retry, reject_argument
@@ -19,6 +18,7 @@ from streamlog.client.queues.share_consumer import share_engine_of
 from streamlog.client.queues.share_group import ShareGroup, consumer_config_of, prepare_run
 from streamlog.client.queues.worker import LockKeeper, QueueWorker
 from streamlog.client.scheduling.schedule import schedule_of
+from streamlog.client.services.internals import is_remote, producers_of, runtime_of
 from streamlog.core.share.share_events import RETURN
 from streamlog.errors.wording import plural
 from streamlog.testing.observing import check_may_wait, observing

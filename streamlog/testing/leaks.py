@@ -10,8 +10,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from streamlog.backends.local.admin import brokers_of
-from streamlog.client.cluster.internals import backend_of, closed_with, is_remote, stop_queries
 from streamlog.client.cluster.registry import registry
+from streamlog.client.services.internals import backend_of, closed_with, is_remote, stop_queries
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import StreamlogError
 from streamlog.runtime import current_frames

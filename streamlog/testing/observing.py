@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from threading import get_ident
 
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.cluster.internals import AsyncCluster
+from streamlog.client.services.internals import AsyncCluster
 from streamlog.errors import ConfigError, IllegalStateError
 
 _observers: dict[int, int] = {}

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 import pytest
 
 from streamlog.backends.connecting import connect
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.core.cluster.cluster_image import SCHEDULE_PREFIX
 from streamlog.errors import (
     GroupIdNotFoundError,

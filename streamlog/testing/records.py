@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.internals import backend_of
 from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
+from streamlog.client.services.internals import backend_of
 from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
 from streamlog.errors import DeserializationError, UnknownTopicOrPartitionError

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster.internals import backend_of, is_remote, is_shared, runtime_of
+from streamlog.client.services.internals import backend_of, is_remote, is_shared, runtime_of
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.replica_logs import Copying, copies_in_progress
 from streamlog.errors import ClosedError, InvalidRequestError, StreamlogTimeoutError

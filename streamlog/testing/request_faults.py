@@ -32,9 +32,9 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.requests import api
 from streamlog.broker.turns.pending import Pending
-from streamlog.client.cluster.internals import backend_of, is_shared
 from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.handles import Handle, name_of
+from streamlog.client.services.internals import backend_of, is_shared
 from streamlog.config.durations import Duration, in_unit_of
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.core.share.share_events import ShareFetch

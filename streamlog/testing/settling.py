@@ -30,9 +30,9 @@ from streamlog.backends.local.membership import Membership
 from streamlog.broker.coordinators.read_history import Start
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.broker.turns.watching import Watch, Watched, Watcher
-from streamlog.client.cluster.internals import backend_of, consumers_of, producers_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.services.internals import backend_of, consumers_of, producers_of
 from streamlog.client.timeouts import milliseconds
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.remote_clients.access_control import Operation, ResourceType

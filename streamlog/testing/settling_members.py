@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from streamlog.backends.local.admin import brokers_of
 from streamlog.backends.local.membership import Membership
 from streamlog.broker.coordinators.read_history import Start, history_of
-from streamlog.client.cluster.internals import backend_of, consumers_of
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.services.internals import backend_of, consumers_of
 from streamlog.core.cluster.cluster_image import SCHEDULE_PREFIX
 from streamlog.errors import UnsupportedOperationError
 from streamlog.record import TopicPartition

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.backends.local.opening import open_cluster
-from streamlog.client.cluster.internals import use_registry_of
-from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX, any_size
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.record_serdes import RecordSerializer
+from streamlog.client.services.internals import use_registry_of
+from streamlog.client.services.record_sizes import RECORD_BYTES_MAX, any_size
 from streamlog.columns import Columns
 from streamlog.config.durations import Duration, duration_ms
 from streamlog.errors import UnknownTopicOrPartitionError

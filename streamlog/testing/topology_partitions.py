@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from streamlog import pitfalls
 from streamlog.backends.local.opening import open_cluster
-from streamlog.client.cluster.internals import images_of, is_remote
 from streamlog.client.producing.partitioner import Crc32Partitioner
+from streamlog.client.services.internals import images_of, is_remote
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.topology import SourceNode, origins_of, topics_of
 from streamlog.streams.rows.windows import TimeWindows

@@ -18,7 +18,7 @@ from jinja2 import StrictUndefined
 from werkzeug.exceptions import Forbidden, HTTPException, RequestEntityTooLarge
 
 from streamlog import errors
-from streamlog.client.cluster.staleness import check_directory
+from streamlog.client.services.staleness import check_directory
 from streamlog.connectors import without_passwords
 from streamlog.runtime import ERROR, Logger
 from streamlog.runtime.http_server import foreign_request_problem

@@ -12,7 +12,7 @@ from werkzeug.exceptions import Conflict
 import streamlog
 from streamlog import Cluster
 from streamlog.backends.local.opening import discard_if_unused
-from streamlog.client.cluster.staleness import check_directory, topic_ids
+from streamlog.client.services.staleness import check_directory, topic_ids
 from streamlog.errors import StaleDirectoryError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.ui.jobs import Jobs

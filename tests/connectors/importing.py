@@ -1,7 +1,7 @@
 """Run a source to its end."""
 
 from streamlog import connectors
-from streamlog.client.cluster.descriptions import description_of
+from streamlog.client.declarations.descriptions import description_of
 
 VISITS = (
     "CREATE TABLE t (id INT PRIMARY KEY, code VARCHAR(9) UNIQUE, mail VARCHAR(9) UNIQUE, patient INT)",

@@ -4,7 +4,7 @@ import pytest
 
 import streamlog
 from streamlog import connectors, pitfalls
-from streamlog.client.cluster.newest_record import newest_record
+from streamlog.client.reading.newest_record import newest_record
 from streamlog.connectors.settings import endpoints
 from tests.connectors.databases.helpers import run
 

@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 import streamlog
-from streamlog.client.cluster import arrow_declared
-from streamlog.client.cluster.descriptions import description_of
+from streamlog.client.arrow import declared_columns
+from streamlog.client.declarations.descriptions import description_of
 from streamlog.columns import Columns
 from streamlog.connectors.running import described_records
 from streamlog.errors import DeserializationError
@@ -149,7 +149,7 @@ def through_sql(description, batches, rng):
 
 
 def through_arrow(description, batches, rng):
-    column = arrow_declared.DeclaredColumn(pytest.importorskip("pyarrow"), description.value)
+    column = declared_columns.DeclaredColumn(pytest.importorskip("pyarrow"), description.value)
     for values in batches:
         column.observe(values, keeps_arrays=rng.random() < 0.5)
     arrays = [outcome(column.array, values) for values in batches]
@@ -184,7 +184,7 @@ def test_batches_equal_single_records(descriptions, monkeypatch, route, seeds):
     ("route", "module", "parser"),
     [
         (through_sql, column_decoders, "cast"),
-        (through_arrow, arrow_declared.DeclaredColumn, "_converted"),
+        (through_arrow, declared_columns.DeclaredColumn, "_converted"),
         (through_sink, described_records, "timestamp_of"),
     ],
 )

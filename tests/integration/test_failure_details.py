@@ -6,7 +6,7 @@ import pytest
 
 import streamlog
 from streamlog import connectors
-from streamlog.client.cluster.letters import EARLIER, ERROR_HEADER
+from streamlog.client.services.letters import EARLIER, ERROR_HEADER
 from streamlog.errors import ConnectorError, StreamProcessingError
 from streamlog.errors.tracebacks import TRACEBACK_BYTES_MAX
 from streamlog.runtime.limited_log import MESSAGES_MAX

@@ -20,9 +20,9 @@ import pytest
 import sqlmodel
 
 from streamlog import connectors, serde
-from streamlog.client.cluster import declaration_checks
-from streamlog.client.cluster.flow_registry import latest_values, write_values
-from streamlog.client.cluster.log_follower import LogFollower
+from streamlog.client.declarations import declaration_checks
+from streamlog.client.reading.log_follower import LogFollower
+from streamlog.client.services.flow_registry import latest_values, write_values
 from streamlog.errors import DeserializationError, TopicAlreadyExistsError
 from tests.extras import HAS_ARROW
 from tests.laws import stored_classes

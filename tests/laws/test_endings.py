@@ -18,7 +18,7 @@ import pytest
 import streamlog
 import streamlog.aio
 from streamlog.client import active_runs
-from streamlog.client.cluster.internals import runs_of
+from streamlog.client.services.internals import runs_of
 from streamlog.connectors import Worker, sql
 from streamlog.errors import ClosedError
 from streamlog.streams import Streams

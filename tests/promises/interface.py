@@ -69,7 +69,7 @@ def interface() -> dict[str, Facts]:
     names, classes = names_and_classes()
     return {
         "names": names,
-        "classes": classes,
+        "classes": {name: members(kind) for name, kind in classes.items()},
         "errors": errors(),
         **{f"{role} options": options(role) for role in ROLES},
         "listener options": listener_options(),
@@ -85,8 +85,13 @@ def interface() -> dict[str, Facts]:
 # -- names, arguments, attributes --------------------------------------------------------------------------
 
 
-def names_and_classes() -> tuple[Facts, Facts]:
-    """Describe the public names, the public classes, and the classes that their members return."""
+def class_paths() -> list[str]:
+    """Return the module and name of each public class, by which a pickle refers to it."""
+    return sorted(f"{kind.__module__}:{kind.__qualname__}" for kind in names_and_classes()[1].values())
+
+
+def names_and_classes() -> tuple[Facts, dict[str, type]]:
+    """Describe the public names, and find the public classes and those that their members return."""
     names: Facts = {}
     public: dict[type, str] = {}
     for module_name in MODULES:
@@ -112,7 +117,7 @@ def names_and_classes() -> tuple[Facts, Facts]:
     }
     found = {**given, **public}
     assert len(set(found.values())) == len(found), "two classes are called alike"
-    return names, {name: members(kind) for kind, name in sorted(found.items(), key=lambda item: item[1])}
+    return names, {name: kind for kind, name in sorted(found.items(), key=lambda item: item[1])}
 
 
 def exported(module: Any) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import json
+import pickle
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -142,6 +143,15 @@ def broken(release: Path) -> set[str]:
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.parent.name)
 def test_interface_of_each_release_is_still_supported(release: Path) -> None:
     assert sorted(broken(release) - CHANGED_ON_PURPOSE.keys()) == []
+
+
+@pytest.mark.parametrize(
+    "release", sorted(Path(__file__).parent.glob("*/class-paths.json")), ids=lambda path: path.parent.name
+)
+def test_pickles_of_each_release_find_their_classes(release: Path) -> None:
+    for path in json.loads(release.read_text(encoding="utf-8")):
+        module, name = path.split(":")
+        assert pickle.loads(f"c{module}\n{name}\n.".encode()).__name__ == name
 
 
 def test_every_listed_intentional_change_exists() -> None:

@@ -24,7 +24,7 @@ from tests.promises.directories import write_directories
 from tests.promises.events import start_events
 from tests.promises.files import start_files
 from tests.promises.imports import start_imports
-from tests.promises.interface import interface
+from tests.promises.interface import class_paths, interface
 from tests.promises.jobs import start_jobs, start_periodic_jobs
 from tests.promises.queries import start_queries
 from tests.promises.uuid_keys import start_uuid_keys
@@ -80,6 +80,7 @@ def main(release: str, only: str | None = None) -> None:
         return
     contents = {
         "interface": interface(),
+        "class-paths": class_paths(),
         "applications": write_applications(folder),
         **dict(write_directories(folder)),
     }

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from streamlog.client.cluster.letters import DeadLetters
 from streamlog.client.scheduling import mover, transfer
+from streamlog.client.services.letters import DeadLetters
 from streamlog.core.share.share_draft import ShareDraft
 
 Patch = tuple[Any, str, Any]

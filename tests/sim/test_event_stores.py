@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from streamlog.broker.partitions import event_stores
 from streamlog.broker.partitions.event_stores import EventStores
 from streamlog.broker.requests.conditional_batches import conditions_of
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.cluster.sharing.memory import memory_transport
 from streamlog.errors import StreamlogError, VersionConflictError
 from streamlog.testing import Simulation

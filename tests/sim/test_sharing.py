@@ -12,7 +12,7 @@ from collections import Counter, defaultdict
 
 import pytest
 
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.cluster.sharing.memory import memory_transport
 from streamlog.errors import StreamlogError
 from streamlog.testing import Simulation

@@ -179,7 +179,7 @@ from typing_extensions import TypeForm, TypeVar, Unpack
 
 from streamlog import aio
 from streamlog.aio.consumer_calls import Handler
-from streamlog.client.cluster.topic import Topic, TopicInfo
+from streamlog.client.topics.topic import Topic, TopicInfo
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.events.event_store import EventStore
 from streamlog.client.groups.consumer_group import ConsumerGroup

@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 
 import streamlog
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 
 VALUES = [b"value-%03d-" % number * (400 if number % 10 == 5 else 8) for number in range(60)]
 

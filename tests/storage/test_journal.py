@@ -16,7 +16,7 @@ import pytest
 
 import streamlog
 from streamlog._native import speedups
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import (
     CorruptStoreError,
     DiskFullError,
@@ -517,7 +517,7 @@ def test_pin_is_not_reported_as_a_reader(path):
 
 FORKING = """
 import os, sys, streamlog
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 with streamlog.open(sys.argv[1], shared=True) as cluster, cluster.producer() as producer:
     producer.send("t", b"a").result()
     if os.fork() == 0:

@@ -13,7 +13,7 @@ import pytest
 
 import streamlog
 from streamlog._native import speedups
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import StreamlogError
 from streamlog.storage import filesystem, journal, journal_format, partial_sync
 from streamlog.storage.changed_pages import changed_pages

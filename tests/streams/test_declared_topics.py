@@ -9,7 +9,7 @@ import pytest
 
 import streamlog
 from streamlog import Streams, col, pitfalls, session, tumbling
-from streamlog.client.cluster.descriptions import description_of
+from streamlog.client.declarations.descriptions import description_of
 from streamlog.values.described_values import split_window
 from tests.backend_kinds import committed
 

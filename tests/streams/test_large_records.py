@@ -6,7 +6,7 @@ import pytest
 
 import streamlog
 from streamlog import Streams
-from streamlog.client.cluster import record_sizes
+from streamlog.client.services import record_sizes
 from streamlog.errors import RecordTooLargeError
 from streamlog.streams.running.main_loop import opened, step
 from streamlog.testing import TopologyDriver, benchmark_pipeline, read_records

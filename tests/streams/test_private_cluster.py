@@ -9,7 +9,7 @@ import pytest
 
 from streamlog import Streams, serde
 from streamlog.client.cluster import private
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import ClosedError
 from tests.waiting import until
 

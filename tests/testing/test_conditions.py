@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import streamlog.aio
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.testing import aio, assert_records, records, wait_until
 from tests.testing.orders import abandon_record, send

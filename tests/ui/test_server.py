@@ -13,7 +13,7 @@ import pytest
 
 import streamlog
 from streamlog import connectors, errors
-from streamlog.client.cluster import staleness
+from streamlog.client.services import staleness
 from tests.ui.consoles import Client, client_of
 
 UI = Path(streamlog.__file__).parent / "ui"
@@ -190,13 +190,13 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.files.column_types"] = ["types_of"]  # likewise
     public["streamlog.values.branches"] = ["TAG", "without_tags"]  # likewise
     public["streamlog.client.recording"] = ["total_of"]  # likewise
-    public["streamlog.client.cluster.letters"] = ["ERROR_HEADER"]  # likewise
+    public["streamlog.client.services.letters"] = ["ERROR_HEADER"]  # likewise
     public["streamlog.values.descriptions"] = ["Description", "type_name"]  # likewise
     public["streamlog.values.described_values"] = ["BINARY_FORMATS", "from_text", "readable"]  # likewise
-    public["streamlog.client.cluster.descriptions"] = ["description_of"]
-    public["streamlog.client.cluster.internals"] = ["component_of", "runtime_of"]  # to cache descriptions
+    public["streamlog.client.declarations.descriptions"] = ["description_of"]
+    public["streamlog.client.services.internals"] = ["component_of", "runtime_of"]  # to cache descriptions
     public["streamlog.client.events.reading"] = ["has_key_index", "records_between"]
-    public["streamlog.client.cluster.staleness"] = staleness.__all__  # these accept every kind of cluster
+    public["streamlog.client.services.staleness"] = staleness.__all__  # these accept every kind of cluster
     public["streamlog.client.cluster.queue_reports"] = ["QueueReport", "queue_names", "queue_reports"]
     public["streamlog.client.queues"] = ["operations"]  # shared with the queues command
     public["streamlog.backends.local.opening"] = ["discard_if_unused"]

@@ -23,9 +23,9 @@ from streamlog.backends.kafka.share_copies import retries_of
 from streamlog.backends.kafka.share_membership import KafkaShareMembership
 from streamlog.backends.kafka.share_pool import SharePool
 from streamlog.backends.kafka.share_progress import ShareProgress
-from streamlog.client.cluster.derived_topics import missing_brokers
 from streamlog.client.queues.job import Job, QueueStatus
 from streamlog.client.scheduling.index import find_topic
+from streamlog.client.services.derived_topics import missing_brokers
 from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
 from streamlog.core.group.group_events import DeleteGroup
 from streamlog.core.share.share_events import ACCEPT

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.backends.local.kinds import is_broker_cluster
 from streamlog.client.cluster.brokers import BrokerHandle, Brokers
-from streamlog.client.cluster.internals import backend_of, is_shared
-from streamlog.client.cluster.options import checked_assignment, different_options
+from streamlog.client.services.internals import backend_of, is_shared
+from streamlog.client.services.topic_options import checked_assignment, different_options
 from streamlog.cluster.dynamic_config import alter_config
 from streamlog.errors import UnsupportedOperationError
 

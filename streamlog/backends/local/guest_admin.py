@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from streamlog.backends.local.admin import election_partitions
 from streamlog.backends.local.reader_admin import StoredAdmin
 from streamlog.client.cluster.brokers import BrokerHandle, Brokers
-from streamlog.client.cluster.options import checked_assignment
+from streamlog.client.services.topic_options import checked_assignment
 from streamlog.cluster.dynamic_config import checked_changes, effective
 from streamlog.errors import UnsupportedOperationError
 from streamlog.storage.cleaner_report import CleanerReport

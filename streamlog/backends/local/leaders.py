@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from streamlog.client.cluster.staleness import stale_topic_error
 from streamlog.client.retrying import TRANSIENT_ERRORS, UNAVAILABLE_ERRORS
+from streamlog.client.services.staleness import stale_topic_error
 from streamlog.cluster.remote_clients.replica_selection import nearest_replica
 from streamlog.errors import NotLeaderOrFollowerError, StreamlogError, UnknownTopicOrPartitionError
 from streamlog.runtime import WARNING, Logger

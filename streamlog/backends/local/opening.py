@@ -16,9 +16,9 @@ from streamlog.backends.local.clients import LocalClients
 from streamlog.backends.local.kinds import is_broker_cluster
 from streamlog.backends.local.opening_hooks import announced, runtime_for
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.cluster.internals import backend_of, is_shared, stop_queries
 from streamlog.client.cluster.registry import MEMORY, OpenCluster, identity, registry
 from streamlog.client.cluster.worker_exit import worker_exit
+from streamlog.client.services.internals import backend_of, is_shared, stop_queries
 from streamlog.cluster.dynamic_config import check_second_opening
 from streamlog.config import ClusterConfig
 from streamlog.config.cluster_config import REMEMBERED_OPTIONS

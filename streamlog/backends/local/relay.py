@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.backends.local.kinds import is_broker_cluster
-from streamlog.client.cluster.internals import backend_of, is_shared
+from streamlog.client.services.internals import backend_of, is_shared
 from streamlog.errors import StorageError, StreamlogTimeoutError
 from streamlog.runtime import WARNING, Logger, ThreadedRuntime, forks, new_process_lock
 from streamlog.storage.ownership import live_owner, read_owner

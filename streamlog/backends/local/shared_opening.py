@@ -12,8 +12,8 @@ from streamlog.backends.local.roles import Role
 from streamlog.backends.local.shared import SharedDirectory
 from streamlog.backends.local.shared_clients import SharedAdmin, SharedClients
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.cluster.internals import backend_of
 from streamlog.client.cluster.registry import OpenCluster, identity, registry
+from streamlog.client.services.internals import backend_of
 from streamlog.cluster.dynamic_config import check_second_opening
 from streamlog.cluster.sharing.terms import check_brokers, check_terms, remembered_of
 from streamlog.errors import ConfigError, InvalidRequestError

@@ -34,11 +34,11 @@ from streamlog.cli.records.offsets import END_HELP, HELP, Start, note_local_time
 from streamlog.cli.records.outputs import Output, OutputDirectory, StdoutOutput
 from streamlog.cli.records.templates import EXAMPLE, from_kcat
 from streamlog.cli.terminal import Terminal
-from streamlog.client.cluster.internals import backend_of
-from streamlog.client.cluster.schemas import may_have_schemas
-from streamlog.client.cluster.sql import sql_export
-from streamlog.client.cluster.staleness import AddedPartitions
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.services.internals import backend_of
+from streamlog.client.services.schema_presence import may_have_schemas
+from streamlog.client.services.sql_exports import sql_export
+from streamlog.client.services.staleness import AddedPartitions
 from streamlog.errors import CommitFailedError, UnknownTopicOrPartitionError, UnsupportedOperationError
 from streamlog.errors.wording import plural
 from streamlog.files.json_records import DecodedRecord
@@ -189,7 +189,9 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 def _decoder(cluster: Any, topics: list[str]) -> Callable[[list[Record]], list[Record]]:
     """Return the function that converts registered data, and the binary formats of declared topics, to JSON."""
-    from streamlog.client.cluster.descriptions import declaration_of  # too slow to import for every command
+    from streamlog.client.declarations.descriptions import (
+        declaration_of,  # too slow to import for every command
+    )
     from streamlog.values.described_values import readable
 
     declared = {topic: holds for topic in topics if (holds := declaration_of(cluster, topic))}

@@ -18,7 +18,7 @@ from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.opening import reading, topic_of, writing
 from streamlog.cli.records.offsets import Start, note_local_times, parse_start
 from streamlog.cli.terminal import Terminal, show
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.core.group.lag import partition_lag
 from streamlog.errors.wording import closest, plural
 from streamlog.record import TopicPartition

@@ -18,7 +18,7 @@ from streamlog.cli.following import FollowedTopics
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
 from streamlog.cli.opening import connection_options, made, require_directory
 from streamlog.cli.terminal import Terminal
-from streamlog.client.cluster.staleness import check_directory
+from streamlog.client.services.staleness import check_directory
 from streamlog.errors import ProducerFencedError
 from streamlog.errors.wording import plural
 

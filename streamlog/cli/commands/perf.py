@@ -35,7 +35,7 @@ from streamlog.cli.opening import (
     writing,
 )
 from streamlog.cli.terminal import Terminal
-from streamlog.client.cluster.topic import Topic
+from streamlog.client.topics.topic import Topic
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.runtime import ThreadedRuntime

@@ -32,8 +32,8 @@ from streamlog.cli.records.input_lines import STDIN, LineSource, expand_patterns
 from streamlog.cli.records.record_maker import RecordMaker
 from streamlog.cli.records.schema_input import add_schema_arguments, encoder
 from streamlog.cli.terminal import Terminal
-from streamlog.client.cluster.schemas import may_have_schemas
-from streamlog.client.cluster.topic import Topic
+from streamlog.client.services.schema_presence import may_have_schemas
+from streamlog.client.topics.topic import Topic
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import plural
 from streamlog.files.binary_files import implied_format

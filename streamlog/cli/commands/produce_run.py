@@ -23,10 +23,10 @@ from streamlog.cli.opening import RECORD_BYTES_MAX, config_of, is_url
 from streamlog.cli.records.input_lines import LineSource, LineTooLong, split_lines
 from streamlog.cli.records.record_maker import RecordMaker
 from streamlog.cli.terminal import Terminal, duration, size
-from streamlog.client.cluster.topic import Topic
 from streamlog.client.producing.expiry import FOREVER_MS, WARNING_NAME, describe_expired, retention_ms_of
 from streamlog.client.producing.outgoing import headers_bytes
 from streamlog.client.producing.producer import backend_of
+from streamlog.client.topics.topic import Topic
 from streamlog.errors import RecordTooLargeError, StorageError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.wording import plural
 from streamlog.files import line_ending_warning

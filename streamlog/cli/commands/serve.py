@@ -13,7 +13,7 @@ from streamlog.cli.failures import Terminated, UsageError
 from streamlog.cli.interrupts import wait_for_signal
 from streamlog.cli.opening import writing
 from streamlog.cli.terminal import Terminal
-from streamlog.client.cluster.internals import backend_of, is_shared
+from streamlog.client.services.internals import backend_of, is_shared
 from streamlog.config.cluster_config import ClusterConfig
 from streamlog.errors.wording import plural
 from streamlog.runtime import ThreadWaiter

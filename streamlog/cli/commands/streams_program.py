@@ -12,7 +12,7 @@ from typing import Any
 from streamlog.backends.local.opening import share_by_default
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.opening import is_url
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.streams import Streams
 
 

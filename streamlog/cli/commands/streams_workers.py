@@ -18,7 +18,7 @@ import streamlog
 from streamlog.cli.failures import CommandError, Terminated
 from streamlog.cli.interrupts import WAIT_MS_MAX
 from streamlog.cli.terminal import Terminal
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.runtime import Runtime, Task, ThreadedRuntime, platform
 from streamlog.streams import Streams
 

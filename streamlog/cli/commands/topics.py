@@ -23,10 +23,10 @@ from streamlog.cli.opening import is_url, partitions_of, reading, reject_interna
 from streamlog.cli.records.offsets import END_HELP, Start, note_local_times, parse_end
 from streamlog.cli.terminal import Terminal, print_error, show, size
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.cluster.internals import admin_of, backend_of
-from streamlog.client.cluster.options import inherited_retention
-from streamlog.client.cluster.topic import Partition, Topic, record_counts
 from streamlog.client.listings import describe_listed
+from streamlog.client.services.internals import admin_of, backend_of
+from streamlog.client.services.topic_options import inherited_retention
+from streamlog.client.topics.topic import Partition, Topic, record_counts
 from streamlog.errors import TopicAuthorizationError
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
@@ -202,7 +202,9 @@ def _summary(cluster: Any, topic: Topic, arguments: argparse.Namespace) -> dict[
 
 
 def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.cluster.descriptions import description_of  # too slow to import for every command
+    from streamlog.client.declarations.descriptions import (
+        description_of,  # too slow to import for every command
+    )
 
     with reading(arguments) as cluster:
 

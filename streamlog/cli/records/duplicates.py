@@ -7,8 +7,8 @@ from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from streamlog import pitfalls
-from streamlog.client.cluster.duplicates import duplicates_among
 from streamlog.client.groups.resent_copies import TOPIC
+from streamlog.client.reading.duplicates import duplicates_among
 from streamlog.errors.wording import plural
 from streamlog.record import Headers, Record, TopicPartition
 

@@ -91,7 +91,7 @@ def _declared_encoder(
     cluster: Any, arguments: argparse.Namespace, encoding: Encoding, is_key: bool
 ) -> Encode | None:
     """Return the conversion to a declaration. Unlike a source, the command writes rows that do not fit."""
-    from streamlog.client.cluster.descriptions import declarations_of
+    from streamlog.client.declarations.descriptions import declarations_of
     from streamlog.files.declared_input import DeclaredInput
     from streamlog.values.described_values import BINARY_FORMATS
 
@@ -123,7 +123,7 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
     given = arguments.key_schema if is_key else arguments.schema
     if given is None:
         # This is too slow to import for every command.
-        from streamlog.client.cluster.descriptions import declaration_of
+        from streamlog.client.declarations.descriptions import declaration_of
 
         holds = None if arguments.raw else declaration_of(cluster, arguments.topic)
         encoding = None if holds is None else holds.key if is_key else holds.value

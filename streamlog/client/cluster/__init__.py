@@ -1,13 +1,10 @@
-"""The `Cluster` class and the objects that users reach through it.
+"""The `Cluster` class, which works on any `client.backend.Backend`.
 
-registry                         the clusters that are open in this process
-cluster, topic, brokers          the public classes, which work on any `client.backend.Backend`
+cluster, brokers                 the public classes
+connectors, event_stores, inspecting, listening, monitoring, queues, schemas, sql
+                                 its mixins, one for each subject
+flow, partition_states, queue_reports, owner_view
+                                 the results of its methods for monitoring
+registry, private, inherited     the clusters that are open in this process, also after a fork
 clients, deferred_commits        tracking of open producers and consumers
-options                          validation of topic options
-derived_topics                   creation of topics for streams, SQL and connectors
-arrow                            export of a topic to an Arrow table
-listening, sql                   the methods of `Cluster` for the Kafka listener and for SQL
-connectors                       the interface of `cluster.connectors`
-locks                            named locks in the directory, for jobs that one process runs
-internals                        access to a cluster's private state for the rest of the package
 """

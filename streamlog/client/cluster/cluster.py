@@ -15,17 +15,15 @@ from streamlog.broker.partitions.min_isr import check_min_isr
 from streamlog.client import signatures
 from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
-from streamlog.client.cluster.connectors import HasConnectors
-from streamlog.client.cluster.event_stores import HasEventStores
-from streamlog.client.cluster.inspecting import InspectingMixin
-from streamlog.client.cluster.internals import processing_producer, without_handle
+from streamlog.client.cluster.connectors import ConnectorsMixin
+from streamlog.client.cluster.event_stores import EventStoresMixin
+from streamlog.client.cluster.inspecting import InspectionMixin
 from streamlog.client.cluster.listening import ListenerMixin
 from streamlog.client.cluster.monitoring import MonitoringMixin
-from streamlog.client.cluster.options import topic_overrides
-from streamlog.client.cluster.queues import HasShareGroups
+from streamlog.client.cluster.queues import ShareGroupsMixin
 from streamlog.client.cluster.registry import closes_in_thread, registry
-from streamlog.client.cluster.schemas import HasSchemas
-from streamlog.client.cluster.sql import HasSql
+from streamlog.client.cluster.schemas import SchemasMixin
+from streamlog.client.cluster.sql import SqlMixin
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.handles import (
     Formats,
@@ -38,6 +36,8 @@ from streamlog.client.handles import (
 )
 from streamlog.client.lifeline import Lifeline
 from streamlog.client.retrying import retried
+from streamlog.client.services.internals import processing_producer, without_handle
+from streamlog.client.services.topic_options import topic_overrides
 from streamlog.client.signatures import typed_as
 from streamlog.client.suggestions import SuggestsNames, check_topic_options
 from streamlog.config import ConsumerConfig, ProducerConfig
@@ -54,7 +54,6 @@ if TYPE_CHECKING:
 
     from streamlog.broker.replication.network import Network
     from streamlog.client.cluster.registry import OpenCluster
-    from streamlog.client.cluster.topic import Topic
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.groups.processing import ProcessRun
@@ -62,6 +61,7 @@ if TYPE_CHECKING:
     from streamlog.client.producing.producer import Producer
     from streamlog.client.report import Report
     from streamlog.client.state_store import StateStore
+    from streamlog.client.topics.topic import Topic
     from streamlog.config.keywords import TopicOptions
     from streamlog.record import Record
     from streamlog.storage.cleaner_report import CleanerReport
@@ -71,12 +71,12 @@ class Cluster(
     SuggestsNames,
     ListenerMixin,
     MonitoringMixin,
-    InspectingMixin,
-    HasSchemas,
-    HasSql,
-    HasConnectors,
-    HasShareGroups,
-    HasEventStores,
+    InspectionMixin,
+    SchemasMixin,
+    SqlMixin,
+    ConnectorsMixin,
+    ShareGroupsMixin,
+    EventStoresMixin,
 ):
     """An open cluster, which manages topics and creates producers and consumers.
 
@@ -279,7 +279,7 @@ class Cluster(
         return self._topic(name_of(name), formats_of(name))
 
     def _topic(self, name: str, formats: Formats | None = None) -> Topic:
-        from streamlog.client.cluster.topic import Topic
+        from streamlog.client.topics.topic import Topic
 
         return Topic(self._backend, name, self.consumer, self, formats)
 
@@ -329,7 +329,7 @@ class Cluster(
             orders.write(Order(1, Decimal("9.50")), key="alice")
             ```
         """
-        from streamlog.client.cluster.declaring import declare_topic
+        from streamlog.client.declarations.declaring import declare_topic
 
         check_topic_options(self.declare_topic, options)
         self._check_open()
@@ -379,7 +379,7 @@ class Cluster(
             ConfigError: An option is unknown or has an invalid value.
             TopicAlreadyExistsError: The topic exists, and `exist_ok` is false or the topic does not match.
         """
-        from streamlog.client.cluster.options import checked_factor, not_default
+        from streamlog.client.services.topic_options import checked_factor, not_default
 
         check_topic_options(self.create_topic, options)
         self._check_open()
@@ -408,7 +408,7 @@ class Cluster(
     def _existing(
         self, name: str, partitions: int | None, replication_factor: int | None, overrides: dict[str, str]
     ) -> Topic:
-        from streamlog.client.cluster.declarations import check_declaration
+        from streamlog.client.declarations.existing_topics import check_declaration
 
         check_declaration(self, name, partitions, replication_factor, overrides)
         if "min.insync.replicas" in overrides:
@@ -534,10 +534,10 @@ class Cluster(
             InvalidGroupIdError: `group_id` is empty or is not a string.
             ConfigError: An option is unknown or has an invalid value.
         """
-        from streamlog.client.cluster.letters import open_outputs
-        from streamlog.client.cluster.offset_history import OffsetHistory
         from streamlog.client.cluster.queue_reports import warn_of_queue_reset
         from streamlog.client.groups.consumer_group import ConsumerGroup
+        from streamlog.client.services.letters import open_outputs
+        from streamlog.client.services.offset_history import OffsetHistory
 
         self._check_open()
         if not isinstance(group_id, str) or not group_id:
@@ -648,9 +648,9 @@ class Cluster(
         producer: Mapping[str, Any] | None,
         options: Mapping[str, Any],
     ) -> ProcessRun:
-        from streamlog.client.cluster.offset_history import OffsetHistory
-        from streamlog.client.cluster.record_sizes import OutputSizes
         from streamlog.client.groups.processing import ProcessRun, check_process
+        from streamlog.client.services.offset_history import OffsetHistory
+        from streamlog.client.services.record_sizes import OutputSizes
 
         self._check_open()
         check_process(group, to, exactly_once)

@@ -131,7 +131,7 @@ class Connectors(Protocol):
         """
 
 
-class HasConnectors:
+class ConnectorsMixin:
     """The `connectors` property of `Cluster`."""
 
     @property

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 OPENING: Final = "streamlog.client.events.opening"
 
 
-class HasEventStores:
+class EventStoresMixin:
     """The `event_store` method of `Cluster`."""
 
     _check_open: Callable[[], None]

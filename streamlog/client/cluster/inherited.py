@@ -5,9 +5,9 @@ from __future__ import annotations
 import weakref
 from typing import TYPE_CHECKING, Any, cast
 
-from streamlog.client.cluster.internals import renew_after_fork
 from streamlog.client.cluster.registry import OpenCluster, registry
 from streamlog.client.cluster.worker_exit import worker_exit
+from streamlog.client.services.internals import renew_after_fork
 from streamlog.errors import ClosedError
 from streamlog.runtime import new_process_lock
 

@@ -41,7 +41,7 @@ class Console(Protocol):
     def __exit__(self, *_: object) -> None: ...
 
 
-class InspectingMixin:
+class InspectionMixin:
     """The methods of `Cluster` that show its state."""
 
     _backend: Backend

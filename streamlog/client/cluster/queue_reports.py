@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.internals import backend_of, component_of, is_remote, runtime_of
+from streamlog.client.services.internals import backend_of, component_of, is_remote, runtime_of
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import AuthorizationError, StreamlogError, StreamlogTimeoutError
 from streamlog.metrics import Reading, full_name

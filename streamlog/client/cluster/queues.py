@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 SHARE_GROUP: Final = "streamlog.client.queues.share_group"
 
 
-class HasShareGroups:
+class ShareGroupsMixin:
     """The `share_group` method and the `share_groups` property of `Cluster`."""
 
     _admin: Admin

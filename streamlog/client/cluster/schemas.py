@@ -8,19 +8,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster.internals import backend_of, before_closing
+from streamlog.client.services.internals import before_closing
 from streamlog.runtime import new_process_lock
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.schema_registry import SchemaRegistry
 
-TOPIC: Final = "_schemas"
 IMPLEMENTATION: Final = "streamlog.schemas.opening"
 _first_use: Final = new_process_lock()
 
 
-class HasSchemas:
+class SchemasMixin:
     """The `schemas` property of `Cluster`."""
 
     _schemas: SchemaRegistry | None = None
@@ -41,21 +40,6 @@ class HasSchemas:
             with _first_use:  # threads must share one registry, or their changes would fence each other
                 self._schemas = self._schemas or registry
         return self._schemas
-
-
-def has_remote_registry(cluster: Cluster) -> bool:
-    """Return whether the cluster was opened with `schema_registry_url`."""
-    return cluster._has_remote_schemas
-
-
-def may_have_schemas(cluster: Cluster) -> bool:
-    """Return false if no record can have a registered schema. This sends no request and imports nothing."""
-    backend = backend_of(cluster)
-    return (
-        cluster._has_remote_schemas
-        or backend.directory.location.startswith("kafka://")
-        or TOPIC in backend.topics
-    )
 
 
 def remote_registry(options: dict[str, Any]) -> SchemaRegistry | None:

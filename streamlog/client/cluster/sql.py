@@ -5,16 +5,14 @@ The implementation is in a higher layer (`sql`), so it is imported by name on fi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from streamlog.runtime import new_process_lock
 
 if TYPE_CHECKING:
     from streamlog.client.cancellation import Cancellation
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.rows import Rows
-    from streamlog.record import Record
 
 
 class Sql(Protocol):
@@ -77,35 +75,11 @@ class Sql(Protocol):
         """Whether any persistent queries are defined. Their results are updated only while they run."""
 
 
-class SqlExport(Protocol):
-    """The SQL declarations of some topics, and the persistent queries that feed them."""
-
-    def start_queries(self) -> None:
-        """Run the queries in this process whenever no other process does, as a push query would."""
-
-    def catch_up(self) -> None:
-        """Block until the queries have processed their existing input. Warn of those that cannot."""
-
-    def check_queries(self) -> None:
-        """Warn of queries that have unprocessed input and that no process runs. This writes nothing."""
-
-    def tables(self) -> dict[str, str]:
-        """Return the name of each table that a query fills, by topic."""
-
-    def check_key_columns(self) -> None:
-        """Warn of columns of those tables that are only in the record key."""
-
-    def with_types(self, records: list[Record]) -> list[Record]:
-        """Add the declared column types to records, in a header of `files.column_types`."""
-
-
-CATALOGUE: Final = "_sql"
-EXPORTS: Final = "streamlog.sql.exports"
 SESSION: Final = "streamlog.sql.session"
 _first_use: Final = new_process_lock()
 
 
-class HasSql:
+class SqlMixin:
     """The `sql` property of `Cluster`."""
 
     _sql: Sql | None = None
@@ -129,16 +103,6 @@ class HasSql:
         return self._sql
 
 
-def sql_export(cluster: Cluster, topics: Sequence[str]) -> SqlExport | None:
-    """Return the SQL support for reading topics, or None without importing SQL if there is no catalogue."""
-    if CATALOGUE not in cluster.topics:
-        return None
-    from importlib import import_module
-
-    export: SqlExport = import_module(EXPORTS).Export(cluster, topics)
-    return export
-
-
-def discard_session(cluster: HasSql) -> None:
+def discard_session(cluster: SqlMixin) -> None:
     """Make the next use of `sql` start a new session. The current one must have been closed."""
     cluster._sql = None

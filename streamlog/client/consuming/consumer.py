@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
     from streamlog.client.backend import Backend
-    from streamlog.client.cluster.schemas import HasSchemas
+    from streamlog.client.cluster.schemas import SchemasMixin
     from streamlog.client.consuming.assignment import Listener, Topics
     from streamlog.client.consuming.backend import ConsumerBackend
     from streamlog.client.lifeline import Lifeline
@@ -295,7 +295,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
             return
         from streamlog.client.record_serdes import bound_deserializer, declared_deserializers
 
-        cluster: HasSchemas = vars(self)["_cluster_handle"]
+        cluster: SchemasMixin = vars(self)["_cluster_handle"]
         options = declared_deserializers(topics, cluster)
         self._engine.use_formats(*(bound_deserializer(spec, name, cluster) for name, spec in options.items()))
 
@@ -629,7 +629,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
 
 
 def consumer_handle(
-    consumer: Consumer, config: ConsumerConfig, lifeline: Lifeline, cluster: HasSchemas
+    consumer: Consumer, config: ConsumerConfig, lifeline: Lifeline, cluster: SchemasMixin
 ) -> Consumer:
     """Return a handle for the application that shares the consumer's engine.
 

@@ -11,8 +11,6 @@ from typing_extensions import TypeVar
 
 from streamlog.broker.requests.conditional_batches import VERSION_MAX, Condition, conditional, version_after
 from streamlog.client import serde
-from streamlog.client.cluster.appender import Appender
-from streamlog.client.cluster.internals import backend_of, check_open, component_of
 from streamlog.client.events.event_batch import EncodedEvent, EventBatch, too_large_error
 from streamlog.client.events.pending import pending_events, warn_of_pending
 from streamlog.client.events.reading import read_key
@@ -25,6 +23,8 @@ from streamlog.client.record_serdes import (
     record_deserializer,
 )
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS
+from streamlog.client.services.appender import Appender
+from streamlog.client.services.internals import backend_of, check_open, component_of
 from streamlog.client.timeouts import milliseconds
 from streamlog.client.transactions.queue import warn_if_in_transaction
 from streamlog.config.durations import AWARE_DATETIME, timestamp_ms

@@ -7,16 +7,16 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog import pitfalls
-from streamlog.client.cluster.declarations import check_declaration
-from streamlog.client.cluster.declared_reading import bound_formats
-from streamlog.client.cluster.descriptions import describe, description_of
-from streamlog.client.cluster.internals import backend_of, is_remote
-from streamlog.client.cluster.options import topic_overrides
+from streamlog.client.declarations.declared_reading import bound_formats
+from streamlog.client.declarations.descriptions import describe, description_of
+from streamlog.client.declarations.existing_topics import check_declaration
 from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.events.event_store import EventStore, partition_of
 from streamlog.client.events.reading import index_progress
 from streamlog.client.handles import Formats
 from streamlog.client.retrying import TRANSIENT_ERRORS
+from streamlog.client.services.internals import backend_of, is_remote
+from streamlog.client.services.topic_options import topic_overrides
 from streamlog.config import TopicConfig
 from streamlog.core.cluster.topic_changes import EVENT_STORE, is_event_store, validate_topic_name
 from streamlog.errors import ConfigError, StreamlogError, TopicAlreadyExistsError, UnsupportedOperationError

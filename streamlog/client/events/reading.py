@@ -12,8 +12,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from streamlog.broker.partitions.reading import corrupt_at
-from streamlog.client.cluster.internals import backend_of, is_remote
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS, TRANSIENT_ERRORS
+from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.core.replica.leadership import is_readable
 from streamlog.errors import ClosedError, CorruptRecordError, OffsetNotAvailableError
 from streamlog.storage.key_reading import KeyReader

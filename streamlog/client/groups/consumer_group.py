@@ -38,10 +38,10 @@ if TYPE_CHECKING:
 
     from streamlog.client.active_runs import ActiveRuns
     from streamlog.client.backend import Backend
-    from streamlog.client.cluster.letters import DeadLetters
     from streamlog.client.groups.handling import GroupRun
     from streamlog.client.groups.worker import Run
     from streamlog.client.recording import HandlerRecorder
+    from streamlog.client.services.letters import DeadLetters
 
 Position = str | int | Mapping[TopicPartition, int]
 SINK_PREFIX: Final = "connect-"

@@ -17,11 +17,11 @@ from streamlog.runtime.signals import stop_threads_after
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
-    from streamlog.client.cluster.letters import DeadLetters
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.groups.error_policy import ErrorPolicy
     from streamlog.client.report import Report
+    from streamlog.client.services.letters import DeadLetters
     from streamlog.runtime import Task
 
 

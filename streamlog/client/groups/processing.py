@@ -58,13 +58,13 @@ from streamlog.values.foreign_types import is_pydantic
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
-    from streamlog.client.cluster.letters import DeadLetters
-    from streamlog.client.cluster.offset_history import OffsetHistory
-    from streamlog.client.cluster.record_decoder import Spelling
-    from streamlog.client.cluster.record_sizes import OutputSizes
-    from streamlog.client.cluster.schemas import HasSchemas
+    from streamlog.client.cluster.schemas import SchemasMixin
     from streamlog.client.groups.error_policy import ErrorPolicy
     from streamlog.client.producing.producer import Producer
+    from streamlog.client.reading.record_decoder import Spelling
+    from streamlog.client.services.letters import DeadLetters
+    from streamlog.client.services.offset_history import OffsetHistory
+    from streamlog.client.services.record_sizes import OutputSizes
 
 Output = tuple[Any, Any] | Record
 _Indexes = dict[tuple[str, Hashable], tuple[int, dict[bytes, Record]]]
@@ -100,7 +100,7 @@ class ProcessRun(GroupRun):
         make_sizes: Callable[[ProducerConfig, Iterable[str]], OutputSizes],
         producer_options: Mapping[str, Any],
         options: Mapping[str, Any],
-        cluster: HasSchemas,
+        cluster: SchemasMixin,
         history: OffsetHistory,
     ) -> None:
         isolation = {"isolation_level": "read_committed"} if exactly_once else {}

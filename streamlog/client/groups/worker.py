@@ -44,9 +44,9 @@ from streamlog.record import Record, TopicPartition
 from streamlog.runtime.limited_log import LimitedLog
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.letters import DeadLetters
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.groups.error_policy import ErrorPolicy
+    from streamlog.client.services.letters import DeadLetters
 
 POLL_SECONDS: Final = 0.25
 SLICE_MS: Final = 100

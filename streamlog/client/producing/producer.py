@@ -47,12 +47,12 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from streamlog.client.cluster.topic import TopicInfo
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.lifeline import Lifeline
     from streamlog.client.producing.backend import ProducerBackend
     from streamlog.client.producing.tombstones import TombstoneCheck
     from streamlog.client.record_serdes import RecordSerializer
+    from streamlog.client.topics.topic import TopicInfo
     from streamlog.client.transactions.transaction import Transaction
     from streamlog.config.durations import Seconds
 

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.cluster.internals import backend_of, runtime_of
-from streamlog.client.cluster.letters import DeadLetters
 from streamlog.client.groups.resent_copies import record_for
 from streamlog.client.queues.job import ATTEMPTS, with_occurrence
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
+from streamlog.client.services.internals import backend_of, runtime_of
+from streamlog.client.services.letters import DeadLetters
 from streamlog.core.share.share_events import ACCEPT, REJECT, RETURN, Loss, needs_on_error
 from streamlog.errors import (
     ClosedError,

@@ -9,13 +9,13 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster.internals import admin_of, component_of, runtime_of
-from streamlog.client.cluster.letters import PREFIX
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.scheduling.index import find_topic
 from streamlog.client.scheduling.recurrence import microseconds_of
 from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.scheduling.stored import id_of, wall_us
+from streamlog.client.services.internals import admin_of, component_of, runtime_of
+from streamlog.client.services.letters import PREFIX
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.errors import ConfigError
 

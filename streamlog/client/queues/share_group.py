@@ -11,16 +11,6 @@ from typing import TYPE_CHECKING, Any, Final, Generic, cast
 from msgspec.structs import replace
 
 from streamlog.client import signatures
-from streamlog.client.cluster.internals import (
-    admin_of,
-    backend_of,
-    before_closing,
-    check_open,
-    is_remote,
-    runs_of,
-    runtime_of,
-)
-from streamlog.client.cluster.letters import make_topic
 from streamlog.client.consuming.assignment import checked_topics
 from streamlog.client.groups.consumer_group import HandlerGroup, check_letters_unread, stoppable
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy, reject_argument
@@ -40,6 +30,16 @@ from streamlog.client.record_serdes import bound_deserializer, declared_deserial
 from streamlog.client.scheduling.recurrence import Recurrence, datetime_of
 from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.scheduling.stored import id_of
+from streamlog.client.services.internals import (
+    admin_of,
+    backend_of,
+    before_closing,
+    check_open,
+    is_remote,
+    runs_of,
+    runtime_of,
+)
+from streamlog.client.services.letters import make_topic
 from streamlog.client.signatures import typed_as
 from streamlog.client.transactions.queue import warn_if_in_transaction
 from streamlog.config import ProducerConfig

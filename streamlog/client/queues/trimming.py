@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster.internals import admin_of, backend_of, component_of, runtime_of
+from streamlog.client.services.internals import admin_of, backend_of, component_of, runtime_of
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
 from streamlog.runtime import INFO, WARNING, Logger, Service
 

@@ -15,7 +15,7 @@ from contextlib import AbstractContextManager, ExitStack, closing, contextmanage
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from streamlog.client.cluster.declared_reading import other_member
+from streamlog.client.declarations.declared_reading import other_member
 from streamlog.client.groups.error_policy import unless_deliberate
 from streamlog.client.groups.handling import GroupRun
 from streamlog.client.groups.worker import SLICE_MS, Run, check_finished, complete, current_worker

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster.internals import is_remote
-from streamlog.client.cluster.locks import NamedLock, named_lock
 from streamlog.client.consuming.consumer import Consumer, engine_of
+from streamlog.client.services.internals import is_remote
+from streamlog.client.services.locks import NamedLock, named_lock
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

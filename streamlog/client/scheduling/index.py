@@ -23,7 +23,6 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.broker.partitions.reading import settled_view_of
-from streamlog.client.cluster.internals import backend_of, is_remote, runtime_of
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.scheduling.stored import (
     JOB_PREFIX,
@@ -35,6 +34,7 @@ from streamlog.client.scheduling.stored import (
     decoded_job,
     is_job_key,
 )
+from streamlog.client.services.internals import backend_of, is_remote, runtime_of
 from streamlog.client.state_store import StateStore, temporary_store
 from streamlog.errors import (
     CorruptRecordError,

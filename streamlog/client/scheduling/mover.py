@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog import errors
 from streamlog.broker.partitions.reading import settled_view_of
-from streamlog.client.cluster.internals import backend_of
 from streamlog.client.scheduling.election import Election
 from streamlog.client.scheduling.index import CANCELLED, Checkpoint, Index, find_topic
 from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX, wall_us
 from streamlog.client.scheduling.transfer import LOGGER, OvertakenError, Transfer
+from streamlog.client.services.internals import backend_of
 from streamlog.client.transactions.transaction import FATAL
 from streamlog.errors.kept_errors import fresh_copy
 from streamlog.runtime import INFO, WARNING, Logger, Service, forks

@@ -12,7 +12,6 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.broker.partitions.reading import settled_view_of
-from streamlog.client.cluster.internals import backend_of, check_open, component_of, is_remote
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.handles import Handle
 from streamlog.client.retrying import retried
@@ -21,6 +20,7 @@ from streamlog.client.scheduling.mover import POLL_MS, Mover, fencing_producer, 
 from streamlog.client.scheduling.recurrence import recurrence_of
 from streamlog.client.scheduling.stored import Job, Summary, key_of, new_id, wall_us
 from streamlog.client.scheduling.writer import Writer, checked_due_us
+from streamlog.client.services.internals import backend_of, check_open, component_of, is_remote
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.errors import (
     ClusterLockedError,

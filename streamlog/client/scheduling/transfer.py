@@ -20,7 +20,6 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog import errors
-from streamlog.client.cluster.internals import admin_of, backend_of
 from streamlog.client.scheduling.index import find_topic, unreadable
 from streamlog.client.scheduling.recurrence import datetime_of
 from streamlog.client.scheduling.stored import (
@@ -34,6 +33,7 @@ from streamlog.client.scheduling.stored import (
     Summary,
     id_of,
 )
+from streamlog.client.services.internals import admin_of, backend_of
 from streamlog.record import Headers, TopicPartition
 from streamlog.runtime import INFO, WARNING, Logger
 

@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.client.cluster.derived_topics import COMPACTED, MESSAGE_BYTES, DerivedTopics
-from streamlog.client.cluster.internals import backend_of
 from streamlog.client.groups.error_policy import reject_argument, seconds_of
 from streamlog.client.handles import Handle
 from streamlog.client.producing.checks import check_headers, check_size
@@ -20,6 +18,8 @@ from streamlog.client.scheduling.index import find_topic
 from streamlog.client.scheduling.recurrence import Recurrence, microseconds_of
 from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX, Job
 from streamlog.client.serde import to_bytes
+from streamlog.client.services.derived_topics import COMPACTED, MESSAGE_BYTES, DerivedTopics
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import InvalidTopicError
 
 if TYPE_CHECKING:

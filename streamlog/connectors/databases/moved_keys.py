@@ -1,7 +1,7 @@
 """Find the records whose key also appears in another partition, as after `add_partitions` or a new key schema.
 
 Partitions are read in no particular order, so an older record of such a key can arrive after a newer one.
-Timestamps decide between them, as in `client.cluster.latest`.
+Timestamps decide between them, as in `client.reading.latest`.
 """
 
 from __future__ import annotations

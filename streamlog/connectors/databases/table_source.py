@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import description_of
+from streamlog.client.declarations.descriptions import description_of
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.imported_rows import ImportedRows

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.internals import backend_of, is_shared
+from streamlog.client.services.internals import backend_of, is_shared
 from streamlog.connectors.files.file_identity import Log, holds
 from streamlog.connectors.files.file_listing import ListedFile, Listing, joined
 from streamlog.connectors.running.positions import Position, stored_positions

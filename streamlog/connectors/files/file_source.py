@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import declarations_of, descriptions_of
+from streamlog.client.declarations.descriptions import declarations_of, descriptions_of
 from streamlog.connectors.files.csv_records import FINISHED_MS, CsvRecords
 from streamlog.connectors.files.earlier_reads import EarlierReads
 from streamlog.connectors.files.excluded_fields import ExcludedFields

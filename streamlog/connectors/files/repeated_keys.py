@@ -17,7 +17,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import description_of
+from streamlog.client.declarations.descriptions import description_of
 from streamlog.connectors.files.file_reports import warn_of_new_export
 from streamlog.connectors.running.destination import Destination
 from streamlog.connectors.running.row_descriptions import file_of

@@ -20,8 +20,8 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import description_of
-from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.declarations.descriptions import description_of
+from streamlog.client.services.internals import runtime_of
 from streamlog.connectors.files.failed_exports import check_first_rows, check_header, check_items, columns_of
 from streamlog.connectors.files.file_identity import Logs
 from streamlog.connectors.files.file_listing import ListedFile, Listing

@@ -11,8 +11,8 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
-from streamlog.client.cluster.derived_topics import COMPACTED, MESSAGE_BYTES, DerivedTopics
 from streamlog.client.scheduling.index import find_topic
+from streamlog.client.services.derived_topics import COMPACTED, MESSAGE_BYTES, DerivedTopics
 from streamlog.connectors.mirror.mirror_copies import Copies, latest_records
 from streamlog.connectors.mirror.mirror_positions import Place
 from streamlog.record import Record

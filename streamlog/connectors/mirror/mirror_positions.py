@@ -27,9 +27,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
-from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.cluster.moving import MIRROR_PREFIX
+from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
+from streamlog.client.services.internals import runtime_of
+from streamlog.client.services.moving import MIRROR_PREFIX
 from streamlog.connectors.mirror.mirror_marks import Mark
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.record import TopicPartition

@@ -19,10 +19,10 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog import errors, pitfalls
-from streamlog.client.cluster.derived_topics import readable_broker_config
-from streamlog.client.cluster.internals import admin_of, backend_of, is_remote
 from streamlog.client.queues.backend import QueueProgress, Span
 from streamlog.client.scheduling import stored
+from streamlog.client.services.derived_topics import readable_broker_config
+from streamlog.client.services.internals import admin_of, backend_of, is_remote
 from streamlog.connectors.mirror.mirror_entries import Entry, write_entries
 from streamlog.connectors.mirror.mirror_positions import Place
 from streamlog.connectors.mirror.mirror_topics import Wanted, select_names

@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING
 
 from streamlog import pitfalls
-from streamlog.client.cluster.derived_topics import readable_config
-from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.cluster.sql import CATALOGUE
+from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.internals import runtime_of
+from streamlog.client.services.sql_exports import CATALOGUE
 from streamlog.connectors.mirror.mirror_positions import PREFIX, Place
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.positions import TOPIC as POSITIONS

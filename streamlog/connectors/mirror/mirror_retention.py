@@ -10,12 +10,12 @@ from collections.abc import Mapping
 from math import inf
 from typing import TYPE_CHECKING
 
-from streamlog.client.cluster.options import RETENTION_OPTIONS, inherited_retention
+from streamlog.client.services.topic_options import RETENTION_OPTIONS, inherited_retention
 from streamlog.config import TopicConfig
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.cluster.topic import Topic
+    from streamlog.client.topics.topic import Topic
     from streamlog.connectors.mirror.mirror_topics import MirroredTopic
 
 

@@ -26,11 +26,11 @@ import msgspec
 
 from streamlog.backends.connecting import check_location, connect, directory_of
 from streamlog.backends.remote import KAFKA
-from streamlog.client.cluster.descriptions import copy_description, description_keys
-from streamlog.client.cluster.internals import backend_of as cluster_backend_of
-from streamlog.client.cluster.internals import images_of, runtime_of
+from streamlog.client.declarations.descriptions import copy_description, description_keys
 from streamlog.client.producing.expiry import retention_ms_of
 from streamlog.client.producing.producer import backend_of
+from streamlog.client.services.internals import backend_of as cluster_backend_of
+from streamlog.client.services.internals import images_of, runtime_of
 from streamlog.connectors.mirror.mirror_copies import Copies, encode_runs
 from streamlog.connectors.mirror.mirror_groups import GroupOffsets
 from streamlog.connectors.mirror.mirror_keyless import BlockedPartitions, cause_of

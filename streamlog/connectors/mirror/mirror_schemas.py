@@ -12,7 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.cluster.schemas import TOPIC, has_remote_registry
+from streamlog.client.services.schema_presence import TOPIC, has_remote_registry
 from streamlog.connectors.mirror.mirror_entries import Entry, write_entries
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.errors import AuthorizationError, ConfigError, SchemaNotFoundError, SchemaRegistryError

@@ -1,4 +1,4 @@
-"""Write the state that streams, SQL and connectors have translated. See `client.cluster.moving`."""
+"""Write the state that streams, SQL and connectors have translated. See `client.services.moving`."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from streamlog.streams.deployment.moving import StreamsState
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from streamlog.client.cluster.moving import StoredState
     from streamlog.client.producing.producer import Producer
+    from streamlog.client.services.moving import StoredState
     from streamlog.connectors.mirror.mirror_copies import Copies
     from streamlog.connectors.mirror.mirror_positions import Place
 

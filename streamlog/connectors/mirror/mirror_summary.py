@@ -9,10 +9,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
-from streamlog.client.cluster.flow_registry import Component, components
-from streamlog.client.cluster.internals import backend_of, is_remote
-from streamlog.client.cluster.sql import CATALOGUE
 from streamlog.client.scheduling.stored import SCHEDULE_PREFIX
+from streamlog.client.services.flow_registry import Component, components
+from streamlog.client.services.internals import backend_of, is_remote
+from streamlog.client.services.sql_exports import CATALOGUE
 from streamlog.errors import AuthorizationError
 from streamlog.streams.deployment.moving import STORES, applications
 

@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, Final, cast
 from msgspec.structs import replace
 
 from streamlog import errors
-from streamlog.client.cluster.derived_topics import (
+from streamlog.client.services.derived_topics import (
     REPLICAS_WITHOUT_INPUTS,
     missing_brokers,
     readable_broker_config,
 )
-from streamlog.client.cluster.flow_registry import components
-from streamlog.client.cluster.internals import backend_of, images_of, is_remote
-from streamlog.client.cluster.schemas import TOPIC as SCHEMAS
-from streamlog.client.cluster.sql import CATALOGUE
+from streamlog.client.services.flow_registry import components
+from streamlog.client.services.internals import backend_of, images_of, is_remote
+from streamlog.client.services.schema_presence import TOPIC as SCHEMAS
+from streamlog.client.services.sql_exports import CATALOGUE
 from streamlog.connectors.mirror.mirror_topics import (
     MIN_REPLICAS,
     UNKNOWN_REPLICAS,

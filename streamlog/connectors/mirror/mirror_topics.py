@@ -16,17 +16,17 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
-from streamlog.client.cluster.derived_topics import EVENT_TIME, readable_broker_config
-from streamlog.client.cluster.internals import images_of, is_remote, topic_options
-from streamlog.client.cluster.options import RETENTION_OPTIONS
 from streamlog.client.handles import TopicList, listed, name_of
+from streamlog.client.services.derived_topics import EVENT_TIME, readable_broker_config
+from streamlog.client.services.internals import images_of, is_remote, topic_options
+from streamlog.client.services.topic_options import RETENTION_OPTIONS
 from streamlog.connectors.mirror.mirror_positions import Place
 from streamlog.connectors.mirror.mirror_retention import cluster_retention, inherited_changes
 from streamlog.errors import ConfigError, InvalidPartitionsError, UnknownTopicOrPartitionError
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.cluster.topic import Topic
+    from streamlog.client.topics.topic import Topic
 
 Wanted: TypeAlias = TopicList | Pattern[str] | None
 """Names with optional wildcards (`*`, `?`, `[...]`), a compiled regular expression, or `None` for all."""

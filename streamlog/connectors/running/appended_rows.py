@@ -9,7 +9,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import description_of
+from streamlog.client.declarations.descriptions import description_of
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.replaced_rows import RECORDS_MAX, has_row_keys
 from streamlog.record import TopicPartition

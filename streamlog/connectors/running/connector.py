@@ -21,8 +21,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.active_runs import ActiveRun
-from streamlog.client.cluster.internals import backend_of, runs_of, runtime_of
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.services.internals import backend_of, runs_of, runtime_of
 from streamlog.connectors.running.refusals import Refusals
 from streamlog.errors import ConnectorError, IllegalStateError, InvalidProducerEpochError, ProducerFencedError
 from streamlog.errors.redacting import describe_error

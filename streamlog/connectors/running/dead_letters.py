@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from streamlog.client.cluster.letters import DeadLetters, make_topic
 from streamlog.client.handles import Handle, name_of
+from streamlog.client.services.letters import DeadLetters, make_topic
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

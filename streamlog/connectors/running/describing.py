@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from streamlog.client.cluster.flow_registry import Component
+from streamlog.client.services.flow_registry import Component
 from streamlog.connectors.running.connector import Connector
 from streamlog.connectors.running.source_part import PREFIX
 

@@ -17,8 +17,13 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import declaration_of, declarations_of, describe, descriptions_of
-from streamlog.client.cluster.newest_record import newest_record
+from streamlog.client.declarations.descriptions import (
+    declaration_of,
+    declarations_of,
+    describe,
+    descriptions_of,
+)
+from streamlog.client.reading.newest_record import newest_record
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.declared_rows import DeclaredRows
 from streamlog.connectors.running.positions import stored_positions

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from streamlog.client.cluster.moving import StateEntry, StoredState
 from streamlog.client.groups.consumer_group import SINK_PREFIX
+from streamlog.client.services.moving import StateEntry, StoredState
 from streamlog.connectors.running import positions
 from streamlog.connectors.running.resending import ALL_BEFORE, marks_topic
 from streamlog.connectors.running.sink_positions import moved_metadata

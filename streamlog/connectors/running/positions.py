@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
-from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.listings import describe_listed
+from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
+from streamlog.client.services.internals import runtime_of
 from streamlog.connectors.running.connector import IS_STOPPING
 from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.runtime import WARNING, Logger

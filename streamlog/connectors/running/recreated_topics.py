@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.flow_registry import latest_values, write_values
+from streamlog.client.services.flow_registry import latest_values, write_values
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import StreamlogError
 from streamlog.errors.wording import plural

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.cluster.letters import PREFIX, VALUE_LEFT_OUT, LetterTopic, fitted, headers_about
 from streamlog.client.groups.error_policy import ErrorPolicy
+from streamlog.client.services.internals import runtime_of
+from streamlog.client.services.letters import PREFIX, VALUE_LEFT_OUT, LetterTopic, fitted, headers_about
 from streamlog.config.option_rules import INT32_MAX
 from streamlog.errors import (
     CommitFailedError,

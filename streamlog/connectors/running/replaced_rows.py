@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.derived_topics import readable_config
-from streamlog.client.cluster.descriptions import description_of, descriptions_of
-from streamlog.client.cluster.flow_registry import components
+from streamlog.client.declarations.descriptions import description_of, descriptions_of
+from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.flow_registry import components
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.errors import StreamlogError
 from streamlog.record import TopicPartition

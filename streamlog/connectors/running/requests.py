@@ -15,7 +15,7 @@ import msgspec
 
 from streamlog.backends.local.relay import NoListenerError, answering, ask
 from streamlog.backends.remote import KAFKA
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import IllegalStateError
 
 if TYPE_CHECKING:

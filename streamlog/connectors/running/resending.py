@@ -21,16 +21,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics, readable_config
-from streamlog.client.cluster.flow_registry import components
-from streamlog.client.cluster.internals import admin_of, is_remote, runtime_of
-from streamlog.client.cluster.letters import (
-    ERROR_HEADER,
-    ORIGINAL_DELETED,
-    VALUE_LEFT_OUT,
-    expires_by_time,
-    own_headers,
-)
 from streamlog.client.groups.consumer_group import SINK_PREFIX
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.resent_copies import (
@@ -43,6 +33,16 @@ from streamlog.client.groups.resent_copies import (
 )
 from streamlog.client.handles import Handle, name_of
 from streamlog.client.queues.share_group import DEFAULTS as QUEUE_DEFAULTS
+from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics, readable_config
+from streamlog.client.services.flow_registry import components
+from streamlog.client.services.internals import admin_of, is_remote, runtime_of
+from streamlog.client.services.letters import (
+    ERROR_HEADER,
+    ORIGINAL_DELETED,
+    VALUE_LEFT_OUT,
+    expires_by_time,
+    own_headers,
+)
 from streamlog.connectors.running.refusals import ROW_FIELDS
 from streamlog.connectors.running.replaced_rows import row_id
 from streamlog.errors import (

@@ -22,15 +22,15 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cancellation import Cancellation
-from streamlog.client.cluster.offset_history import OffsetHistory
-from streamlog.client.cluster.sql import SqlExport, sql_export
-from streamlog.client.cluster.timelines import Timelines
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed_with_metadata
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
 from streamlog.client.handles import Handle, name_of
+from streamlog.client.services.offset_history import OffsetHistory
+from streamlog.client.services.sql_exports import SqlExport, sql_export
+from streamlog.client.services.timelines import Timelines
 from streamlog.connectors.running.appended_rows import AppendedRows
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
 from streamlog.connectors.running.recreated_topics import IDLE_MS, RecreatedTopics

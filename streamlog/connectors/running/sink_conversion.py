@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.record_serdes import bound_deserializer, declared_deserializers, record_deserializer
+from streamlog.client.services.schema_presence import may_have_schemas
 from streamlog.connectors.running.described_records import DescribedRecords
 from streamlog.connectors.running.key_layouts import KeyLayouts
 from streamlog.connectors.running.sink import CustomSink, Sink
@@ -21,8 +21,8 @@ from streamlog.errors import DeserializationError
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.cluster.sql import SqlExport
     from streamlog.client.handles import Handle
+    from streamlog.client.services.sql_exports import SqlExport
     from streamlog.connectors.running.key_scales import KeyScales
     from streamlog.connectors.running.refusals import Refusal, Refusals
     from streamlog.connectors.running.sink_readings import SinkReadings

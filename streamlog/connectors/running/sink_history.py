@@ -7,8 +7,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.cluster.derived_topics import readable_config
-from streamlog.client.cluster.expired_tombstones import may_have_missed_tombstones
+from streamlog.client.reading.expired_tombstones import may_have_missed_tombstones
+from streamlog.client.services.derived_topics import readable_config
 from streamlog.connectors.running.sink import Sink
 from streamlog.errors import IllegalStateError
 from streamlog.errors.wording import plural

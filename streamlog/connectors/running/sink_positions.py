@@ -29,9 +29,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.flow_registry import latest_values, write_values
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.groups.consumer_group import RESET
+from streamlog.client.services.flow_registry import latest_values, write_values
 from streamlog.errors import (
     AuthorizationError,
     CommitFailedError,
@@ -42,8 +42,8 @@ from streamlog.record import OffsetAndMetadata, TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.cluster.timelines import Timelines
     from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.services.timelines import Timelines
     from streamlog.connectors.running.sink import Sink
 
 MARK: Final = "streamlog.offered="

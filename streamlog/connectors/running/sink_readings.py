@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import TIMEOUT_MS, description_of
-from streamlog.client.cluster.flow_registry import end_offset, latest_values, write_values
+from streamlog.client.declarations.descriptions import TIMEOUT_MS, description_of
+from streamlog.client.services.flow_registry import end_offset, latest_values, write_values
 from streamlog.errors import AuthorizationError
 from streamlog.values.descriptions import Description
 

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.internals import is_remote
-from streamlog.client.cluster.topic_records import TopicRecords
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.producing.failures import rejection_of
+from streamlog.client.services.internals import is_remote
+from streamlog.client.topics.topic_records import TopicRecords
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination, create_topic
 from streamlog.connectors.running.positions import TOPIC, Position, Positions, wait_until_stable
 from streamlog.connectors.running.refusals import PRODUCE, TRANSFORMATION, Refusal, Refusals

@@ -16,8 +16,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster.derived_topics import DerivedTopics
 from streamlog.client.handles import Handle, name_of
+from streamlog.client.services.derived_topics import DerivedTopics
 from streamlog.connectors.running.connector import (
     FAILED,
     PAUSED,

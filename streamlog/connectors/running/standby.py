@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.cluster.locks import NamedLock, named_lock
+from streamlog.client.services.internals import runtime_of
+from streamlog.client.services.locks import NamedLock, named_lock
 from streamlog.connectors.running.requests import ask_workers
 from streamlog.errors import IllegalStateError
 from streamlog.runtime import INFO, WARNING, Logger

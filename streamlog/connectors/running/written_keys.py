@@ -12,8 +12,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import description_of
-from streamlog.client.cluster.flow_registry import components
+from streamlog.client.declarations.descriptions import description_of
+from streamlog.client.services.flow_registry import components
 from streamlog.connectors.running.schema_headers import key_spellings
 from streamlog.files.change_headers import is_change
 from streamlog.values.described_values import UNDECODABLE

@@ -18,9 +18,9 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from streamlog.client.cluster.latest import selected
-from streamlog.client.cluster.stored_rows import Check
+from streamlog.client.reading.latest import selected
 from streamlog.client.rows import ResultWarning
+from streamlog.client.topics.stored_rows import Check
 from streamlog.columns import Columns
 from streamlog.errors import SqlError
 from streamlog.record import TopicPartition

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cancellation import check_cancelled
-from streamlog.client.cluster.latest import selected
+from streamlog.client.reading.latest import selected
 from streamlog.columns import Columns
 from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import TopicPartition

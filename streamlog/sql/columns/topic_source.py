@@ -28,10 +28,10 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.client.cancellation import check_cancelled
-from streamlog.client.cluster.duplicates import without_duplicates
-from streamlog.client.cluster.latest import selected_records
-from streamlog.client.cluster.schemas import may_have_schemas
-from streamlog.client.cluster.staleness import AddedPartitions
+from streamlog.client.reading.duplicates import without_duplicates
+from streamlog.client.reading.latest import selected_records
+from streamlog.client.services.schema_presence import may_have_schemas
+from streamlog.client.services.staleness import AddedPartitions
 from streamlog.columns import Columns
 from streamlog.files.change_headers import is_change
 from streamlog.format.batch_columnar import COPY_HEADERS

@@ -14,7 +14,7 @@ from contextlib import suppress
 from datetime import date, time
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster.flow_registry import latest_values, write_values
+from streamlog.client.services.flow_registry import latest_values, write_values
 from streamlog.errors import StreamlogError
 from streamlog.sql import syntax
 from streamlog.sql.columns.time_strings import is_time_string

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.latest import LatestRecords, missing_keys_warning, selected_records
+from streamlog.client.reading.latest import LatestRecords, missing_keys_warning, selected_records
 from streamlog.columns import Columns
 from streamlog.files.change_headers import warn_of_truncation
 from streamlog.sql.execution import warn_by_name

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from streamlog.client.cluster.descriptions import description_of
-from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.declarations.descriptions import description_of
+from streamlog.client.services.internals import runtime_of
 from streamlog.errors import AuthorizationError, SqlError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import closest
 from streamlog.format.batch_columnar import COPY_PREFIX

@@ -21,12 +21,12 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from streamlog.client.cancellation import check_cancelled
-from streamlog.client.cluster.log_follower import ALL_FIELDS, LogFollower
-from streamlog.client.cluster.record_decoder import AS_STORED, Spelling
-from streamlog.client.cluster.stale_reads import check_pending_outputs
-from streamlog.client.cluster.stored_rows import Check
-from streamlog.client.cluster.table_replica import replica_of
 from streamlog.client.events.reading import has_key_index, records_between
+from streamlog.client.reading.log_follower import ALL_FIELDS, LogFollower
+from streamlog.client.reading.record_decoder import AS_STORED, Spelling
+from streamlog.client.topics.stale_reads import check_pending_outputs
+from streamlog.client.topics.stored_rows import Check
+from streamlog.client.topics.table_replica import replica_of
 from streamlog.columns import Columns, columns_of
 from streamlog.sql import syntax
 from streamlog.sql.columns.coercion import parse_constant

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streamlog import pitfalls
-from streamlog.client.cluster.log_follower import LogFollower
-from streamlog.client.cluster.record_decoder import AS_STORED
-from streamlog.client.cluster.sql import CATALOGUE
-from streamlog.client.cluster.stored_rows import Check
-from streamlog.client.cluster.table_replica import replica_of
+from streamlog.client.reading.log_follower import LogFollower
+from streamlog.client.reading.record_decoder import AS_STORED
+from streamlog.client.services.sql_exports import CATALOGUE
+from streamlog.client.topics.stored_rows import Check
+from streamlog.client.topics.table_replica import replica_of
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import AuthorizationError, UnknownTopicOrPartitionError
 from streamlog.files.column_types import types_of

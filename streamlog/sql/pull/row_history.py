@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from streamlog.client.cluster.derived_topics import readable_config
-from streamlog.client.cluster.descriptions import descriptions_of
-from streamlog.client.cluster.flow_registry import components
+from streamlog.client.declarations.descriptions import descriptions_of
+from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.flow_registry import components
 from streamlog.columns import Columns
 from streamlog.errors import StreamlogError
 from streamlog.files.change_headers import replaces_rows

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.cluster.declaring import has_default_expiry
-from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics, readable_config
-from streamlog.client.cluster.descriptions import describe_output
+from streamlog.client.declarations.declaring import has_default_expiry
+from streamlog.client.declarations.descriptions import describe_output
 from streamlog.client.rows import Rows
+from streamlog.client.services.derived_topics import EVENT_TIME, DerivedTopics, readable_config
 from streamlog.errors import SqlError, TopicAlreadyExistsError, UnknownTopicOrPartitionError
 from streamlog.sql import syntax
 from streamlog.sql.execution import warn_by_name

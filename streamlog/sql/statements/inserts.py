@@ -12,8 +12,8 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.cluster.record_sizes import any_size, check_fits, explaining_sizes
 from streamlog.client.rows import Rows
+from streamlog.client.services.record_sizes import any_size, check_fits, explaining_sizes
 from streamlog.errors import SerializationError
 from streamlog.sql import syntax
 from streamlog.sql.columns.compiler import value_of

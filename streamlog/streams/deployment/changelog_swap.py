@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streamlog.client.cluster.derived_topics import DerivedTopics
-from streamlog.client.cluster.internals import backend_of
-from streamlog.client.cluster.record_sizes import any_size
+from streamlog.client.services.derived_topics import DerivedTopics
+from streamlog.client.services.internals import backend_of
+from streamlog.client.services.record_sizes import any_size
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.lifecycle import commit_offsets
 from streamlog.streams.deployment.manifest import MANIFEST, SWAP, Swap, write_recorded

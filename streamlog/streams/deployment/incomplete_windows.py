@@ -12,8 +12,8 @@ from operator import sub
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from streamlog import pitfalls
-from streamlog.client.cluster.internals import backend_of, runtime_of
-from streamlog.client.cluster.record_sizes import any_size, size_limit
+from streamlog.client.services.internals import backend_of, runtime_of
+from streamlog.client.services.record_sizes import any_size, size_limit
 from streamlog.columns import Columns
 from streamlog.streams.deployment.changes import StoreChange, has_other_windows, tumbling_windows
 from streamlog.streams.deployment.comparison import Facts, known_manifest, rebuild_changes

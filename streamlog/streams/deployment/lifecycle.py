@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.cluster.internals import backend_of, runtime_of
-from streamlog.client.cluster.offset_history import OffsetHistory
+from streamlog.client.services.internals import backend_of, runtime_of
+from streamlog.client.services.offset_history import OffsetHistory
 from streamlog.record import TopicPartition
 from streamlog.streams.deployment.comparison import (
     Facts,

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from streamlog.client.cluster.moving import StateEntry, StoredState, Translation
+from streamlog.client.services.moving import StateEntry, StoredState, Translation
 from streamlog.record import OffsetAndMetadata
 from streamlog.streams.deployment.manifest import (
     GROWN,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any
 
 from streamlog import pitfalls
-from streamlog.client.cluster.record_sizes import any_size
+from streamlog.client.services.record_sizes import any_size
 from streamlog.record import Record
 from streamlog.streams.deployment.changes import has_windows
 from streamlog.streams.deployment.incomplete_windows import Cutoff, window_start

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.client.services.internals import backend_of, runtime_of
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.upgrade import (
     committed_times,

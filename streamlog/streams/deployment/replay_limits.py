@@ -7,8 +7,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from streamlog import pitfalls
-from streamlog.client.cluster.compacted_offsets import is_compacted_after
-from streamlog.client.cluster.derived_topics import readable_config
+from streamlog.client.reading.compacted_offsets import is_compacted_after
+from streamlog.client.services.derived_topics import readable_config
 from streamlog.errors import StreamlogError
 from streamlog.streams.deployment.comparison import Facts, known_manifest
 from streamlog.streams.deployment.survey import count_records

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from streamlog.client.cluster.expired_tombstones import may_have_missed_tombstones
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.reading.expired_tombstones import may_have_missed_tombstones
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import AuthorizationError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.changes import is_same_move

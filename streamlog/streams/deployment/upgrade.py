@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from streamlog.client.cluster.derived_topics import DerivedTopics
-from streamlog.client.cluster.internals import backend_of, runtime_of
-from streamlog.client.cluster.record_sizes import any_size, size_limit
+from streamlog.client.services.derived_topics import DerivedTopics
+from streamlog.client.services.internals import backend_of, runtime_of
+from streamlog.client.services.record_sizes import any_size, size_limit
 from streamlog.errors import ProducerFencedError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.manifest import (

@@ -10,11 +10,11 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.cluster.letters import STREAMS_PREFIX, LetterTopic
 from streamlog.client.groups.error_policy import ErrorPolicy
 from streamlog.client.groups.resent_copies import original_of
 from streamlog.client.groups.worker import describe_record
+from streamlog.client.services.internals import runtime_of
+from streamlog.client.services.letters import STREAMS_PREFIX, LetterTopic
 from streamlog.errors import SerializationError, StreamProcessingError
 from streamlog.errors.redacting import describe_error
 from streamlog.errors.schemas import is_fault_of_record

@@ -6,15 +6,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster.derived_topics import (
+from streamlog.client.declarations.descriptions import descriptions_of
+from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
+from streamlog.client.services.derived_topics import (
     MESSAGE_BYTES,
     TIMESTAMP_LIMITS,
     UNLIMITED_MS,
     readable_config,
 )
-from streamlog.client.cluster.descriptions import descriptions_of
-from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
+from streamlog.client.services.internals import runtime_of
 from streamlog.errors import (
     AuthorizationError,
     ConfigError,

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from streamlog.client.cluster.derived_topics import DerivedTopics
-from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.client.services.derived_topics import DerivedTopics
+from streamlog.client.services.internals import backend_of, runtime_of
 from streamlog.columns import FIELDS
 from streamlog.errors import ProducerFencedError
 from streamlog.record import OffsetAndMetadata, TopicPartition

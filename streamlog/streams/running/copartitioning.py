@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.client.services.internals import backend_of, runtime_of
 from streamlog.record import TopicPartition
 from streamlog.streams.deployment.manifest import GROWN
 from streamlog.streams.rows.topology import Node, RepartitionNode, changelog_topic, repartition_topic

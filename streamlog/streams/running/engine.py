@@ -18,9 +18,9 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog import pitfalls
-from streamlog.client.cluster.internals import backend_of, processing_producer, runtime_of
-from streamlog.client.cluster.record_sizes import any_size, explaining_sizes
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.services.internals import backend_of, processing_producer, runtime_of
+from streamlog.client.services.record_sizes import any_size, explaining_sizes
 from streamlog.errors import (
     InvalidTimestampError,
     RecordTooLargeError,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster.flow_registry import Component, FlowStep, publish
+from streamlog.client.services.flow_registry import Component, FlowStep, publish
 from streamlog.errors.wording import plural
 from streamlog.streams.rows.topology import RepartitionNode, Subtopology, stores_topic
 from streamlog.streams.running.topics import input_topics

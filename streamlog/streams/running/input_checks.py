@@ -6,7 +6,7 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.cluster.latest import warn_of_missing_keys
+from streamlog.client.reading.latest import warn_of_missing_keys
 from streamlog.errors.wording import plural
 from streamlog.files.column_types import DATES, ColumnTypes, types_of
 from streamlog.streams.rows.batch import has_none

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster.internals import backend_of
 from streamlog.client.producing.partitioner import Crc32Partitioner, Murmur2Partitioner
+from streamlog.client.services.internals import backend_of
 from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:

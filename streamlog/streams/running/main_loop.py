@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
 from streamlog.client.active_runs import ActiveRun
-from streamlog.client.cluster.internals import runs_of
 from streamlog.client.producing.failures import rejection_of
+from streamlog.client.services.internals import runs_of
 from streamlog.errors import (
     CommitFailedError,
     IllegalStateError,

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.groups.consumer_group import committed_with_metadata
 from streamlog.client.groups.resent_copies import Failure, columns_for, failures_in
+from streamlog.client.services.internals import runtime_of
 from streamlog.columns import Columns
 from streamlog.format.batch_columnar import HAS_VALUE
 from streamlog.record import TopicPartition

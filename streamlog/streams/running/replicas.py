@@ -16,8 +16,8 @@ from contextlib import closing
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster.internals import backend_of, runtime_of
-from streamlog.client.cluster.log_follower import LogFollower
+from streamlog.client.reading.log_follower import LogFollower
+from streamlog.client.services.internals import backend_of, runtime_of
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.streams.deployment.changes import longest_retention_ms

@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
-from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.client.services.internals import backend_of, runtime_of
 from streamlog.errors import IllegalStateError, StoreForkedError
 from streamlog.streams.running.replicas import Replicas
 

@@ -1,6 +1,6 @@
 """Create and check an application's topics: repartition topics, changelogs, outputs and dead letters.
 
-All of them are replicated like the application's inputs (see `client.cluster.derived_topics`), keep the
+All of them are replicated like the application's inputs (see `client.services.derived_topics`), keep the
 timestamps of their records, and have no retention time. A result has the timestamp of the records that it was
 computed from, so a retention time would delete the results of old records immediately.
 """
@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.cluster.derived_topics import COMPACTED, EVENT_TIME, DerivedTopics
-from streamlog.client.cluster.descriptions import describe_output
+from streamlog.client.declarations.descriptions import describe_output
+from streamlog.client.services.derived_topics import COMPACTED, EVENT_TIME, DerivedTopics
 from streamlog.errors import TopologyChangedError
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition

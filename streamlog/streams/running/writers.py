@@ -11,8 +11,8 @@ from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.cluster.internals import backend_of
 from streamlog.client.groups.consumer_group import committed_with_metadata
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import AuthorizationError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.links import Feed, Links

@@ -22,9 +22,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.client.cluster.derived_topics import readable_config
-from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.cluster.record_sizes import size_limit
+from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.internals import runtime_of
+from streamlog.client.services.record_sizes import size_limit
 from streamlog.errors import (
     ClusterLockedError,
     ConfigError,

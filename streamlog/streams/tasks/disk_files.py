@@ -18,7 +18,7 @@ from weakref import WeakKeyDictionary, ref
 
 import msgspec
 
-from streamlog.client.cluster.internals import admin_of
+from streamlog.client.services.internals import admin_of
 from streamlog.client.state_store import StateStore, delete_store, file_name
 from streamlog.errors import ClusterLockedError, ConfigError, StorageError, UnsupportedOperationError
 from streamlog.runtime import forks

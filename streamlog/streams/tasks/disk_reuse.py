@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.services.internals import runtime_of
 from streamlog.errors import StreamlogError
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.tasks.checkpoint import CheckpointHeader, Checkpoints, LoggedStore, is_long

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.cluster.derived_topics import readable_config
+from streamlog.client.services.derived_topics import readable_config
 from streamlog.config.durations import format_duration
 from streamlog.errors import AuthorizationError, StreamlogError
 from streamlog.record import TopicPartition

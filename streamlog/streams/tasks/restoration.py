@@ -8,9 +8,9 @@ from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.groups.resent_copies import columns_for
+from streamlog.client.services.internals import runtime_of
 from streamlog.columns import FIELDS
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import plural

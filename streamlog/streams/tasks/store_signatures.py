@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
+from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
 from streamlog.errors import ClosedError, TopologyChangedError
 from streamlog.streams.rows.topology import THEN, changelog_topic, stores_topic
 

@@ -18,8 +18,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.backends.local.transaction_manager import hold_offsets
-from streamlog.client.cluster.internals import abandon
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.services.internals import abandon
 from streamlog.errors import (
     CommitFailedError,
     InvalidProducerEpochError,

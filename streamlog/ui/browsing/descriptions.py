@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster.descriptions import description_of
-from streamlog.client.cluster.internals import component_of, runtime_of
+from streamlog.client.declarations.descriptions import description_of
+from streamlog.client.services.internals import component_of, runtime_of
 from streamlog.errors import StreamlogError
 from streamlog.values.descriptions import Description
 

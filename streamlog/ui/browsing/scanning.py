@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog import Cancellation, Columns, Consumer, Record, TopicPartition
-from streamlog.client.cluster.staleness import expect_deleted_records, reject_recreated_topics
 from streamlog.client.events.reading import has_key_index, records_between
+from streamlog.client.services.staleness import expect_deleted_records, reject_recreated_topics
 from streamlog.errors import OffsetOutOfRangeError, QueryCancelledError, SqlError, StreamlogError
 from streamlog.ui.browsing.descriptions import recent_description
 from streamlog.values.described_values import BINARY_FORMATS, readable

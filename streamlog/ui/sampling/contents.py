@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog import Record, connectors
-from streamlog.client.cluster.letters import ERROR_HEADER
+from streamlog.client.services.letters import ERROR_HEADER
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Runtime
 from streamlog.ui.browsing.values import decode, preview

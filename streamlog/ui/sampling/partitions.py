@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from streamlog.client.cluster.staleness import topic_ids
 from streamlog.client.recording import total_of
+from streamlog.client.services.staleness import topic_ids
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Runtime
 from streamlog.ui.sampling.probe import Budget, Probe

@@ -8,7 +8,7 @@ from flask import Blueprint, Response, request
 from werkzeug.exceptions import BadRequest, NotFound
 
 from streamlog import TopicPartition
-from streamlog.client.cluster.staleness import topic_ids
+from streamlog.client.services.staleness import topic_ids
 from streamlog.errors import StreamlogError
 from streamlog.ui.charts import Line, line_chart, sparkline
 from streamlog.ui.formatting import DAY_MS, count_of, duration, instant, parse_time, visible

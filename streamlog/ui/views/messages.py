@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from werkzeug.exceptions import BadRequest, TooManyRequests
 
 from streamlog import Cancellation
-from streamlog.client.cluster.staleness import check_topics
+from streamlog.client.services.staleness import check_topics
 from streamlog.ui import charts
 from streamlog.ui.browsing import export
 from streamlog.ui.browsing.histogram import Bars, Histogram

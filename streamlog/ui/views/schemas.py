@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from flask import Blueprint, Response, request
 
-from streamlog.client.cluster.descriptions import description_of
+from streamlog.client.declarations.descriptions import description_of
 from streamlog.errors import InvalidSchemaError, SchemaNotFoundError
 from streamlog.ui.browsing.values import SCHEMA_FORMATS, highlighted
 from streamlog.ui.formatting import visible

@@ -14,7 +14,7 @@ from flask import Blueprint, Response, request
 from werkzeug.exceptions import BadRequest, Conflict, NotFound
 
 from streamlog import Cluster
-from streamlog.client.cluster.staleness import topic_ids
+from streamlog.client.services.staleness import topic_ids
 from streamlog.errors import ReadOnlyError, SqlError
 from streamlog.ui.browsing import export
 from streamlog.ui.browsing.queries import Query

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 from flask import Blueprint, Response, redirect, request
 from werkzeug.exceptions import Gone, NotFound, ServiceUnavailable
 
-from streamlog.client.cluster.staleness import topic_ids
+from streamlog.client.services.staleness import topic_ids
 from streamlog.connectors import without_passwords
 from streamlog.errors import LeaderNotAvailableError, StreamlogError
 from streamlog.ui.charts import Line, line_chart, sparkline

@@ -17,7 +17,7 @@ from confluent_kafka import TopicCollection
 import streamlog
 from streamlog.backends.kafka.admin import Admin
 from streamlog.backends.kafka.connection import Connection
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import (
     CoordinatorLoadInProgressError,
     TopicAuthorizationError,

@@ -5,7 +5,7 @@ from concurrent.futures import Future
 import pytest
 
 import streamlog
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 
 confluent_kafka = pytest.importorskip("confluent_kafka")
 

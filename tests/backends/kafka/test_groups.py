@@ -13,7 +13,7 @@ pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
 from confluent_kafka import ConsumerGroupState
 
 import streamlog
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import CoordinatorLoadInProgressError, NotCoordinatorError, StreamlogError
 from streamlog.testing import Faults
 

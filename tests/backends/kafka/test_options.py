@@ -24,7 +24,7 @@ from streamlog.backends.kafka.options import (
     is_cooperative,
     producer_options,
 )
-from streamlog.client.cluster.options import topic_overrides
+from streamlog.client.services.topic_options import topic_overrides
 from streamlog.errors import ConfigError, UnsupportedOperationError
 
 NOWHERE = {"bootstrap.servers": "127.0.0.1:1", "log_level": 0}

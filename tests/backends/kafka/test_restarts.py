@@ -19,7 +19,7 @@ from confluent_kafka import libversion
 
 import streamlog
 from streamlog import TopicPartition
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import ClosedError, GroupIdNotFoundError, StreamlogError
 from streamlog.wire.handlers import metadata
 from streamlog.wire.handlers.exchange import Exchange

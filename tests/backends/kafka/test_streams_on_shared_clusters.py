@@ -19,7 +19,7 @@ from confluent_kafka.admin import (
 
 import streamlog
 from streamlog import Streams, col, pitfalls
-from streamlog.client.cluster.internals import producers_of
+from streamlog.client.services.internals import producers_of
 from streamlog.errors import TopicAuthorizationError
 from streamlog.streams.running.copartitioning import Copartitioning
 from streamlog.streams.running.main_loop import opened

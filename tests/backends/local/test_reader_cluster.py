@@ -18,7 +18,7 @@ import streamlog
 from streamlog import TopicPartition
 from streamlog.backends.local.reader_cluster import ReaderCluster
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.cluster.readonly.partitions import POLL_MS_MAX
 from streamlog.cluster.readonly.reader import ClusterReader
 from streamlog.errors import (

@@ -18,7 +18,7 @@ from streamlog.broker.controller.metadata import (
     MetadataLog,
 )
 from streamlog.broker.requests import api
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.cluster.readonly.stores import load_image
 from streamlog.cluster.readonly.verification import verify_directory
 from streamlog.core.cluster.cluster_image import BrokerRegistered, ClusterImage, ControllerElected

@@ -9,7 +9,7 @@ import pytest
 import streamlog
 from streamlog import Cluster
 from streamlog.broker.partitions import counting
-from streamlog.client.cluster.topic import record_counts
+from streamlog.client.topics.topic import record_counts
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ import pytest
 import streamlog
 from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.coordinators.coordinator_shard import CoordinatorShard
-from streamlog.client.cluster.internals import abandon
+from streamlog.client.services.internals import abandon
 from streamlog.errors import DiskFullError, IllegalStateError, StorageError, StreamlogError
 from streamlog.storage.env_transactions import WriteTransaction
 from streamlog.testing import Simulation

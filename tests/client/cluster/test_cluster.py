@@ -14,8 +14,8 @@ import pytest
 
 import streamlog
 from streamlog import Cluster
-from streamlog.client.cluster.internals import before_closing
 from streamlog.client.producing.producer import backend_of
+from streamlog.client.services.internals import before_closing
 from streamlog.errors import (
     ClosedError,
     ConfigError,

@@ -6,7 +6,7 @@ import pytest
 
 from streamlog import Record
 from streamlog.broker.requests.conditional_batches import CONDITIONAL, LISTED
-from streamlog.client.cluster.appender import Appender
+from streamlog.client.services.appender import Appender
 from streamlog.errors import (
     ConfigError,
     InvalidRecordError,

@@ -10,9 +10,9 @@ import pytest
 
 import streamlog
 from streamlog import Record, connectors, serde
-from streamlog.client.cluster import appender
-from streamlog.client.cluster.internals import backend_of
 from streamlog.client.events.event_store import partition_of
+from streamlog.client.services import appender
+from streamlog.client.services.internals import backend_of
 from streamlog.cluster import lifecycle
 from streamlog.errors import (
     ClosedError,

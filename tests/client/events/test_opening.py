@@ -9,9 +9,9 @@ from streamlog import Cancellation
 from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions.event_stores import EventStores
 from streamlog.broker.requests.api import TruncateTail
-from streamlog.client.cluster.internals import backend_of
 from streamlog.client.events.event_store import partition_of
 from streamlog.client.events.reading import index_progress
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import (
     ConfigError,
     CorruptRecordError,

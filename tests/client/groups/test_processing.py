@@ -16,8 +16,8 @@ from streamlog import Record
 from streamlog.backends.local import transaction_manager
 from streamlog.backends.local.transaction_manager import call_transaction
 from streamlog.broker.requests.api import EndTxn
-from streamlog.client.cluster.internals import processing_producer
 from streamlog.client.groups.processing import results_of
+from streamlog.client.services.internals import processing_producer
 from streamlog.errors import (
     ConfigError,
     DeserializationError,

@@ -9,9 +9,9 @@ import pytest
 import streamlog
 import streamlog.aio
 from streamlog import errors
-from streamlog.client.cluster.internals import admin_of
 from streamlog.client.scheduling import schedule, transfer
 from streamlog.client.scheduling.recurrence import Recurrence, microseconds_of
+from streamlog.client.services.internals import admin_of
 from streamlog.connectors import resend
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.testing import MovingClock

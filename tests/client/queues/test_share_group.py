@@ -11,7 +11,7 @@ import pytest
 import streamlog
 from streamlog import errors
 from streamlog.backends.local import share_membership
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.cluster.sharing import link
 from streamlog.connectors import resend
 from streamlog.core.share.schedule_topic import schedule_name

@@ -7,9 +7,9 @@ import pytest
 
 import streamlog
 from streamlog import errors
-from streamlog.client.cluster.internals import admin_of, backend_of
 from streamlog.client.scheduling import index, mover
 from streamlog.client.scheduling.schedule import ScheduleStatus, schedule_of
+from streamlog.client.services.internals import admin_of, backend_of
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.testing import MovingClock, Simulation
 from streamlog.testing.request_faults import Faults

@@ -7,8 +7,8 @@ import sys
 import pytest
 
 import streamlog
-from streamlog.client.cluster.locks import lock_holder
 from streamlog.client.scheduling.schedule import schedule_of
+from streamlog.client.services.locks import lock_holder
 from streamlog.core.share.schedule_topic import schedule_name
 from tests.client.scheduling.jobs import WAIT_MS, numbers
 from tests.waiting import until

@@ -15,7 +15,7 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.controller import metadata
 from streamlog.broker.controller.metadata import IMAGE_KIND, METADATA_LOG_ID
 from streamlog.broker.coordinators import coordinator_shard
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.cluster.readonly import verification
 from streamlog.cluster.readonly.groups import GroupsFold
 from streamlog.cluster.readonly.stores import load_image

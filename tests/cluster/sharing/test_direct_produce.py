@@ -9,7 +9,7 @@ import pytest
 import streamlog
 from streamlog._native import speedups
 from streamlog.backends.local.admin import brokers_of
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.cluster.sharing import direct_produce, frames, host
 from streamlog.cluster.sharing.host_watches import HostWatches
 from tests.client.producing.direct_writes import TOPICS, counted, records, send_all

@@ -8,8 +8,8 @@ import pytest
 
 import streamlog
 from streamlog.backends.local.admin import brokers_of
-from streamlog.client.cluster.internals import backend_of
 from streamlog.client.producing.producer import backend_of as producer_backend
+from streamlog.client.services.internals import backend_of
 from streamlog.cluster.sharing import sockets
 from streamlog.errors import (
     ConfigError,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.cluster.sharing import frames
 from streamlog.cluster.sharing.memory import memory_transport
 from streamlog.errors import UnknownTopicOrPartitionError

@@ -22,7 +22,7 @@ from streamlog.backends.local.opening import (
     share_by_default,
 )
 from streamlog.backends.local.roles import Priority
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.cluster.sharing import frames, guest, sockets
 from streamlog.errors import ClusterLockedError, ConfigError, CorruptStoreError, UnsupportedVersionError
 from streamlog.runtime import ThreadedRuntime

@@ -8,7 +8,7 @@ import signal
 
 import pytest
 
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.cluster.sharing import frames, guest_groups, sockets
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.runtime import ThreadedRuntime

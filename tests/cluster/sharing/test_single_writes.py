@@ -6,8 +6,8 @@ import pytest
 
 from streamlog import errors
 from streamlog.broker.requests.api import Produced
-from streamlog.client.cluster.internals import backend_of
 from streamlog.client.producing.tombstones import TombstoneCheck
+from streamlog.client.services.internals import backend_of
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import pytest
 
 import streamlog
 from streamlog import Record, connectors
-from streamlog.client.cluster.descriptions import describe
+from streamlog.client.declarations.descriptions import describe
 from streamlog.connectors.settings import endpoints
 from streamlog.files.column_types import native_headers
 from streamlog.values.descriptions import TABLE, Description, Encoding

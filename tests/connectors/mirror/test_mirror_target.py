@@ -9,7 +9,7 @@ import pytest
 
 import streamlog
 from streamlog import Streams
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.connectors.mirror import mirror_target
 from streamlog.errors import ConfigError, PolicyViolationError
 from streamlog.wire.handlers.requests import SERVED

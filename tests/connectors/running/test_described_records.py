@@ -9,7 +9,7 @@ from decimal import Decimal
 import pytest
 
 from streamlog import connectors, serde
-from streamlog.client.cluster.descriptions import describe
+from streamlog.client.declarations.descriptions import describe
 from streamlog.values.descriptions import TABLE, Description, Encoding
 from tests.connectors.databases.helpers import dead_letters, send
 from tests.connectors.declared import LONG, NOON, NewOrder, Order, Paid, copy

@@ -8,7 +8,7 @@ import pytest
 
 import streamlog
 from streamlog import Record, connectors
-from streamlog.client.cluster.descriptions import description_of
+from streamlog.client.declarations.descriptions import description_of
 from streamlog.connectors.files import table_files
 from streamlog.connectors.files.earlier_reads import SHARES_FIELD
 from streamlog.connectors.mirror.mirror_run import Mirror

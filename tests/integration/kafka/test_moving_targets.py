@@ -16,7 +16,7 @@ from benchmarks import jars
 from benchmarks.harness import UnavailableError
 from benchmarks.kafka_brokers import ARTIFACT, kafka_brokers, restart_brokers
 from streamlog import Streams
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import StreamlogError
 from tests.integration.moved_shop import predicted_mirror, remaining_jobs, send, values
 

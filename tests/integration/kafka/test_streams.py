@@ -10,7 +10,7 @@ import pytest
 import streamlog
 from benchmarks.kafka_brokers import kafka_brokers
 from streamlog import Cluster, Streams, TopicPartition, col, count, sum_, tumbling
-from streamlog.client.cluster.derived_topics import EVENT_TIME, readable_config
+from streamlog.client.services.derived_topics import EVENT_TIME, readable_config
 from streamlog.errors import TopologyChangedError
 from streamlog.streams import Table
 from tests.integration.kafka.broker import LIGHT, PASSWORDS

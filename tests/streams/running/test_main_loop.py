@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import streamlog
-from streamlog.client.cluster.internals import processing_producer
+from streamlog.client.services.internals import processing_producer
 from streamlog.errors import ProducerFencedError, StreamProcessingError
 from streamlog.streams import Streams
 from tests.waiting import until

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 import streamlog
-from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.services.internals import runtime_of
 from streamlog.errors import StreamlogError
 from streamlog.streams import Streams, col, count_distinct, session, sliding, tumbling
 from streamlog.streams.running.main_loop import opened

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import declarations_of
+from streamlog.client.declarations.descriptions import declarations_of
 from streamlog.errors import SerializationError
 from streamlog.sql.formats.column_decoders import INVALID, json_or_string, json_value, plain
 from streamlog.sql.functions.types import BIGINT, DOUBLE, SqlType, cast

@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
-from streamlog.client.cluster.internals import backend_of, runtime_of
-from streamlog.client.cluster.sql import CATALOGUE
 from streamlog.client.retrying import TRANSIENT_ERRORS
+from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
+from streamlog.client.services.internals import backend_of, runtime_of
+from streamlog.client.services.sql_exports import CATALOGUE
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.runtime import new_lock
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
-from streamlog.client.cluster.record_sizes import any_size
+from streamlog.client.services.record_sizes import any_size
 from streamlog.sql import syntax
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.rows import ResultWarning
+from streamlog.client.services.internals import runtime_of
 from streamlog.errors import AuthorizationError, StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.sql import syntax
 from streamlog.sql.execution import warn

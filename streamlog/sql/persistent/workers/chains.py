@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from streamlog.client.cluster.derived_topics import readable_config
+from streamlog.client.services.derived_topics import readable_config
 from streamlog.errors import AuthorizationError, SqlError, UnknownTopicOrPartitionError
 from streamlog.sql import syntax
 from streamlog.sql.parsing.tree_transforms import parts_of

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import declarations_of
+from streamlog.client.declarations.descriptions import declarations_of
 from streamlog.errors import StreamlogError
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import TopicSource

@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog import pitfalls
 from streamlog.client.cancellation import check_cancelled
-from streamlog.client.cluster.derived_topics import DerivedTopics
-from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX
 from streamlog.client.groups.error_policy import ErrorPolicy
 from streamlog.client.groups.worker import describe_record
+from streamlog.client.services.derived_topics import DerivedTopics
+from streamlog.client.services.internals import runtime_of
+from streamlog.client.services.record_sizes import RECORD_BYTES_MAX
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import InvalidTopicError, SerializationError
 from streamlog.errors.redacting import without_passwords

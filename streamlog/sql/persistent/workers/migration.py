@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from streamlog.client.cluster.record_sizes import any_size
+from streamlog.client.services.record_sizes import any_size
 from streamlog.sql.columns.plan import WINDOW_COLUMNS
 from streamlog.sql.persistent.planner import query_of
 from streamlog.sql.persistent.simple.query import SimpleQuery

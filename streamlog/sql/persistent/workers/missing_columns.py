@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from streamlog import pitfalls
-from streamlog.client.cluster.descriptions import description_of, descriptions_of
-from streamlog.client.cluster.newest_record import newest_record
+from streamlog.client.declarations.descriptions import description_of, descriptions_of
+from streamlog.client.reading.newest_record import newest_record
 from streamlog.files.column_types import types_of
 from streamlog.sql import syntax
 from streamlog.sql.formats.column_decoders import json_values

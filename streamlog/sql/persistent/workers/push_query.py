@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from msgspec.structs import replace
 
 from streamlog.backends.local.opening import open_cluster
-from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX, any_size
-from streamlog.client.cluster.staleness import CHECK_SECONDS, AddedPartitions, reject_recreated_topics
 from streamlog.client.rows import ResultWarning, Row, Rows
+from streamlog.client.services.record_sizes import RECORD_BYTES_MAX, any_size
+from streamlog.client.services.staleness import CHECK_SECONDS, AddedPartitions, reject_recreated_topics
 from streamlog.columns import FIELDS
 from streamlog.errors import ClosedError, SqlError
 from streamlog.record import TopicPartition

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.backends.local.reader_cluster import ReaderCluster
 from streamlog.client.cancellation import check_cancelled
-from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.cluster.log_follower import LogFollower
+from streamlog.client.reading.log_follower import LogFollower
+from streamlog.client.services.internals import runtime_of
 from streamlog.errors import StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.streams.running.run_state import claimant

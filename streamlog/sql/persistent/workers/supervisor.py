@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog.backends.local.reader_cluster import ReaderCluster
-from streamlog.client.cluster.internals import backend_of, is_shared, runtime_of
+from streamlog.client.services.internals import backend_of, is_shared, runtime_of
 from streamlog.errors import ClosedError, SqlError, StreamlogError
 from streamlog.runtime import ERROR, WARNING, Logger, new_lock
 from streamlog.runtime.signals import stopped_by_signals

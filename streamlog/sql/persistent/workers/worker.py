@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog.client.cancellation import Cancellation, Cancelled, check_cancelled
-from streamlog.client.cluster.derived_topics import MESSAGE_BYTES_DEFAULT
-from streamlog.client.cluster.internals import backend_of, runtime_of
-from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX, size_limit
+from streamlog.client.services.derived_topics import MESSAGE_BYTES_DEFAULT
+from streamlog.client.services.internals import backend_of, runtime_of
+from streamlog.client.services.record_sizes import RECORD_BYTES_MAX, size_limit
 from streamlog.errors import AuthorizationError, RecordTooLargeError, StreamlogError
 from streamlog.runtime import ERROR, Logger, new_lock
 from streamlog.sql.conversions import collecting

@@ -10,8 +10,8 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streamlog.client.cluster.latest import LatestRecords, at_offsets, warn_of_missing_keys
 from streamlog.client.groups.resent_copies import columns_for
+from streamlog.client.reading.latest import LatestRecords, at_offsets, warn_of_missing_keys
 from streamlog.columns import FIELDS, Columns
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.arguments import described

@@ -1,0 +1,498 @@
+"""Export a topic to Apache Arrow, which DuckDB, Polars and pandas can read directly.
+
+    poll_columns --block of records--> parse, infer types --unify with earlier blocks--> Table
+                                                          --first pass for the schema--> RecordBatchReader
+
+Invariants:
+ 1. Each record becomes exactly one row. Values are validated individually before they are parsed in bulk, so
+    a malformed value cannot shift the rows after it.
+ 2. Strings remain strings, unless the record was read from CSV and has column types (see `arrow_csv`). By
+    default, Arrow would parse "2024-01-01" as a timestamp.
+ 3. Values that have a registered schema get its types (see `schemas.arrow`), and those of a declared
+    topic's handle get the types of its class (see `arrow_declared`).
+ 4. A field whose values have no common kind (see `values.inference`) becomes text, with a warning. Such fields
+    are searched for only after a conversion has failed.
+ 5. A conversion error reports the offset of the first record that cannot be converted.
+"""
+
+from __future__ import annotations
+
+import warnings
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from datetime import datetime
+from functools import cache
+from importlib import import_module
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from streamlog.client.arrow.csv_columns import CsvColumns
+from streamlog.client.arrow.declared_columns import (
+    DeclaredColumn,
+    with_converted_imports,
+    with_converted_keys,
+)
+from streamlog.client.arrow.shapes import applied
+from streamlog.client.declarations.descriptions import description_of, descriptions_of
+from streamlog.client.declared_formats import encoding_of
+from streamlog.client.handles import Formats, UnlessDeclared
+from streamlog.client.reading.latest import LatestRecords, at_offsets
+from streamlog.client.serde import Serde, TypedSerde
+from streamlog.client.services.schema_presence import may_have_schemas
+from streamlog.client.services.staleness import check_topics, reject_recreated_topics, topic_ids
+from streamlog.columns import FIELDS, Columns
+from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
+from streamlog.errors.schemas import is_fault_of_record
+from streamlog.errors.wording import invalid_argument
+from streamlog.files.arrow_columns import integer_array, validate_json
+from streamlog.files.arrow_types import origin_types
+from streamlog.files.change_headers import is_truncation, warn_of_truncation
+from streamlog.files.imported_rows import ImportedRows
+from streamlog.files.typed_columns import BatchTypes
+from streamlog.record import Headers, TopicPartition
+from streamlog.values.described_values import decoder_of
+from streamlog.values.descriptions import Description
+from streamlog.values.inference import MIXED, Path, common_kind, kinds_of, nested_columns
+from streamlog.values.keys import written_key
+from streamlog.values.numbers import DECODER, ENCODER, paired_scalars
+from streamlog.values.shapes import with_floats
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
+
+RECORD_COLUMNS: Final = ("offset", "partition", "timestamp", "key", "headers")
+_ADVICE: Final = {
+    "json": 'pass value="str" to read values as unparsed text',
+    "str": 'pass value="bytes" to read values as raw bytes',
+    "bytes": 'pass key="bytes" to read keys as raw bytes',
+}
+_decode_verbatim = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
+
+Newest = dict[int, set[int]]
+"""For each partition, the offsets of the records that are the latest for their key and have a value."""
+
+
+class TopicView:
+    """The implementation of `Topic.to_arrow` and `Topic.arrow_batches` for one set of arguments."""
+
+    def __init__(
+        self,
+        name: str,
+        make_consumer: Callable[[], Consumer],
+        count: int,
+        value: str,
+        key: str,
+        start: int | datetime | None,
+        end: int | datetime | None,
+        latest: bool,
+        *,
+        cluster: Cluster | None = None,
+        formats: Formats | None = None,
+    ) -> None:
+        """Validate the arguments and resolve the offset ranges. `count` is the number of partitions."""
+        self._arrow, self._json = _pyarrow()
+        for option, given, allowed in (
+            ("value", value, ("json", "str", "bytes")),
+            ("key", key, ("str", "bytes")),
+        ):
+            if given not in allowed:
+                raise invalid_argument(
+                    option, given, f"one of {', '.join(map(repr, allowed))}", allowed=allowed, brief=True
+                )
+        self._value, self._key = value, key
+        self._declared: dict[str, DeclaredColumn] = {}
+        self._imported: ImportedRows | None = None
+        self._text_keys: Serde[Any] | None = None
+        if cluster is not None and formats is not None:
+            self._declare(formats, description_of(cluster, name) or Description())
+            if (column := self._declared.get("value")) and column.is_typed:
+                has_import = cache(lambda: any(writer.location for writer in descriptions_of(cluster, name)))
+                self._imported = ImportedRows(name, encoding_of(formats.value), column.check, has_import)
+        self._make_consumer = make_consumer
+        self._cluster, self._topic_ids = cluster, topic_ids(cluster, [name]) if cluster is not None else {}
+        self._latest, self._partitions = latest, count
+        self._csv, self._has_rounded = CsvColumns(self._arrow), False
+        self._has_times = False
+        self._repeated: tuple[Headers, Any] | None = None
+        self._mixed: set[Path] = set()
+        self._conversion_errors = (self._arrow.ArrowException, msgspec.MsgspecError, ValueError)
+        self._registered: Any = None
+        if cluster is not None and may_have_schemas(cluster):  # a higher layer, loaded like a plug-in
+            self._registered = import_module("streamlog.schemas.arrow").RegisteredColumns(
+                self._arrow, cluster, name
+            )
+        self._no_records = Columns(name, 0, [], [], [], [], [])
+        self._schema = self._block(self._no_records).schema
+        with make_consumer() as consumer:
+            self._ranges = _ranges(
+                consumer, [TopicPartition(name, number) for number in range(count)], start, end
+            )
+        empty = (
+            self._registered.empty() if self._registered and value == "json" and not self._ranges else None
+        )
+        if empty is not None:
+            self._schema = self._schema.set(len(RECORD_COLUMNS), self._arrow.field("value", empty.type))
+
+    def _declare(self, formats: Formats, stored: Description) -> None:
+        """Use a handle's formats where the caller has given none. Other versions of its class add columns."""
+        chosen = {"key": self._key, "value": self._value}
+        for side in [side for side, given in chosen.items() if isinstance(given, UnlessDeclared)]:
+            own, merged = encoding_of(getattr(formats, side)).as_written(), getattr(stored, side)
+            if decoder_of(own) is not None:
+                self._declared[side] = DeclaredColumn(
+                    self._arrow, merged if merged and merged.format == own.format else own
+                )
+                if side == "key" and own.format == "text" and isinstance(formats.key, TypedSerde):
+                    self._text_keys = formats.key
+            elif own.format != "schema":
+                chosen[side] = "bytes"
+            elif side == "key":
+                chosen[side] = "str"
+        self._key, self._value = chosen.values()
+
+    def table(self) -> Any:
+        """Return all selected records as one table."""
+        parts = list(self._parts())
+        self._find_schemas(parts, keeps_arrays=not self._latest)
+        if self._latest:
+            newest = self._newest(parts)
+            parts = [kept for part in parts if (kept := _only(part, newest))]
+        blocks = list(map(self._promoted, parts, self._observed(lambda: parts, len(parts))))
+        table = self._arrow.concat_tables([self._schema.empty_table(), *blocks])
+        return self._flat(table, list(chain.from_iterable(part.headers or () for part in parts)))
+
+    def batches(self) -> Any:
+        """Return a reader that yields the selected records in blocks.
+
+        The topic is read more than once, because a reader must declare its schema before the first row.
+        """
+        self._find_schemas(self._parts())
+        newest = self._newest(self._parts()) if self._latest else None
+        if self._value == "json":
+            self._observed(lambda: self._parts(newest), 0)
+        schema = self._flat(self._schema.empty_table(), []).schema
+        return self._arrow.RecordBatchReader.from_batches(schema, self._batches(newest))
+
+    def _find_schemas(self, parts: Iterable[Columns], keeps_arrays: bool = False) -> None:
+        """Find all registered schemas and declared types first, because a late record may add or widen columns."""
+        needs_records = any(column.needs_records for column in self._declared.values())
+        for part in parts if self._registered or needs_records else ():
+            if self._registered:
+                self._registered.observe(part)
+            for side, column in self._declared.items():
+                column.observe((part.keys if side == "key" else part.values) or [], keeps_arrays)
+        if needs_records:
+            self._schema = self._block(self._no_records).schema
+
+    def _newest(self, parts: Iterable[Columns]) -> Newest:
+        latest = LatestRecords(self._partitions)
+        for part in parts:
+            if any(map(is_truncation, filter(None, part.headers or ()))):
+                warn_of_truncation(f"topic {part.topic!r}")
+            identities = self._registered.identities(part) if self._registered else None
+            latest.add(part, [value is not None for value in part.values or ()], identities=identities)
+        return {
+            partition: {offset for offset, _, _, has_value in entries if has_value}
+            for partition, entries in latest.by_partition()
+        }
+
+    def _batches(self, newest: Newest | None) -> Iterator[Any]:
+        for part in self._parts(newest):
+            yield from self._flat(self._promoted(part, self._convert(part)), part.headers or ()).to_batches()
+
+    def _parts(self, newest: Newest | None = None) -> Iterator[Columns]:
+        if not self._ranges:
+            return
+        with self._make_consumer() as consumer:
+            for part in self._read(consumer):
+                if self._imported is not None:
+                    part = with_converted_imports(part, self._imported)
+                if self._text_keys is not None:
+                    part = with_converted_keys(part, self._text_keys)
+                yield part if newest is None else _only(part, newest)
+
+    def _read(self, consumer: Consumer) -> Iterator[Columns]:
+        reject_recreated_topics(consumer)
+        consumer.assign(list(self._ranges))
+        if self._cluster is not None:  # the ranges may be those of an earlier topic
+            check_topics(self._cluster, self._topic_ids)
+        for tp, (start, _) in self._ranges.items():
+            consumer.seek(tp, start)
+        while not consumer.at_end:
+            for part in consumer.poll_columns(fields=FIELDS):
+                tp = TopicPartition(part.topic, part.partition)
+                _, end = self._ranges[tp]
+                if part.offsets[-1] + 1 >= end:
+                    consumer.pause(tp)
+                if part.offsets[-1] >= end:
+                    part = part.between(0, bisect_left(part.offsets, end))
+                if part:
+                    yield part
+
+    # -- converting a block of records to a table ------------------------------------------------------------
+
+    def _observed(self, parts: Callable[[], Iterable[Columns]], kept_max: int) -> Iterable[Any]:
+        """Convert all records to find the types of the columns, and return up to `kept_max` blocks."""
+        blocks, empty = deque[Any](maxlen=kept_max), self._schema
+        try:
+            for part in parts():
+                blocks.append(block := self._convert(part))
+                self._csv.observe(block.column("value"), BatchTypes(part.headers or ()))
+        except DeserializationError:
+            if self._mixed or self._value != "json" or not (mixed := _mixed_paths(parts())):
+                raise
+            self._mixed, self._schema, self._csv = mixed, empty, CsvColumns(self._arrow)
+            return self._observed(parts, kept_max)
+        for name in sorted(".".join(filter(None, path)) or "value" for path in self._mixed):
+            message = f"field {name!r} has become text, because no Arrow type holds all its values"
+            warnings.warn(message, stacklevel=5)
+        self._csv.warn_of_conflicts()
+        return blocks
+
+    def _convert(self, part: Columns) -> Any:
+        """Convert records to a table and merge its schema with those of the earlier blocks.
+
+        Raise DeserializationError if a record cannot be converted.
+        """
+        try:
+            block, self._schema = self._unified(part)
+            return block
+        except self._conversion_errors as error:
+            if not is_fault_of_record(error):
+                raise
+            # If a prefix fails, every longer prefix fails too, so bisection finds the first bad record.
+            index = bisect_left(
+                range(len(part) - 1), True, key=lambda last: bool(self._error_up_to(part, last))
+            )
+            cause, offset = self._error_up_to(part, index) or error, part.offsets[index]
+            reason = str(cause).rpartition("Unable to merge: ")[2].partition(" in row ")[0]
+            raise DeserializationError(
+                f"record {offset} of {part.topic}-{part.partition} cannot be converted to Arrow: {reason}; "
+                f"{_ADVICE[self._value]}",
+                topic=part.topic,
+                partition=part.partition,
+                offset=offset,
+                next_offset=offset + 1,
+            ) from cause
+
+    def _error_up_to(self, part: Columns, last: int) -> Exception | None:
+        try:
+            self._unified(part.between(0, last + 1))
+        except self._conversion_errors as error:
+            return error
+        return None
+
+    def _unified(self, part: Columns) -> tuple[Any, Any]:
+        block = self._block(part)
+        return block, self._arrow.unify_schemas([self._schema, block.schema], promote_options="permissive")
+
+    def _promoted(self, part: Columns, block: Any) -> Any:
+        """Give the block of `part` the unified schema, promoting integers to floats where necessary."""
+        try:
+            return self._arrow.concat_tables(
+                [self._schema.empty_table(), block], promote_options="permissive"
+            )
+        except self._arrow.ArrowInvalid:  # only the parser rounds large integers
+            field = self._schema.field("value")
+            values = self._parsed(part.values or [], self._arrow.schema([field]))
+            return block.set_column(len(RECORD_COLUMNS), field, values)
+
+    def _block(self, part: Columns) -> Any:
+        arrow, count = self._arrow, len(part)
+        registered = self._registered
+        keys = registered.keys(part) if registered and self._key == "str" else part.keys
+        if self._value != "json":
+            values = self._string_or_binary(part.values, self._value)
+        elif registered is None or (values := registered.values(part)) is None:
+            values = self._values(part.values or [])
+        partition, offset, timestamp = origin_types(arrow)
+        return arrow.table(
+            {
+                "offset": integer_array(arrow, part.offsets, offset),
+                "partition": arrow.repeat(arrow.scalar(part.partition, partition), count),
+                "timestamp": integer_array(arrow, part.timestamps or (), timestamp),
+                "key": self._keys(keys or []),
+                "headers": self._headers(part.headers or []),
+                "value": values,
+            }
+        )
+
+    def _headers(self, column: Sequence[Headers]) -> Any:
+        arrow = self._arrow
+        kind = arrow.list_(arrow.struct([("key", arrow.string()), ("value", arrow.binary())]))
+        if not column or column.count(column[0]) < len(column):
+            return arrow.array(column, kind)
+        # The records of an import have equal headers, which are half of their size. Their blocks share one array.
+        if self._repeated is None or self._repeated[0] != column[0] or len(self._repeated[1]) < len(column):
+            self._repeated = column[0], arrow.array(column[:1], kind).take(arrow.repeat(0, len(column)))
+        return self._repeated[1].slice(0, len(column))
+
+    def _keys(self, keys: list[bytes | None]) -> Any:
+        declared = self._declared.get("key")
+        if declared is None:
+            return self._string_or_binary(keys, self._key)
+        if declared.is_typed:
+            return declared.array(keys)
+        return self._string_or_binary(applied(written_key, with_floats(declared.decoded(keys))), "str")
+
+    def _values(self, values: list[bytes | None]) -> Any:
+        declared = self._declared.get("value")
+        return declared.array(values) if declared and declared.is_typed else self._parsed(values)
+
+    def _string_or_binary(self, column: list[bytes | None] | None, kind: str) -> Any:
+        array = self._arrow.array(column, self._arrow.binary())
+        return array.cast(self._arrow.string()) if kind == "str" else array
+
+    def _parsed(self, values: list[bytes | None], types: Any = None) -> Any:
+        if not values:
+            return self._arrow.nulls(0)
+        documents = [b"null" if value is None else value for value in values]
+        if declared := self._declared.get("value"):  # it may be MessagePack
+            documents = list(map(ENCODER.encode, declared.decoded(values)))
+        elif types is None:
+            deque(map(validate_json, documents), maxlen=0)
+        if self._mixed:
+            documents = [
+                ENCODER.encode(_with_text(_decode_verbatim(data), self._mixed)) for data in documents
+            ]
+        data = b'{"value":' + b'}\n{"value":'.join(documents) + b"}\n"
+        column = self._read_json(data, types)
+        if not self._has_rounded and any(map(self._has_large_doubles, column.chunks)):
+            self._warn_of_rounding(documents, column.to_pylist())
+        return column
+
+    def _read_json(self, data: bytes, types: Any) -> Any:
+        """Parse documents with the given schema, or else infer one in which times are strings."""
+        if types is None and self._has_times:
+            # The types of the earlier blocks usually save the second attempt.
+            with suppress(self._arrow.ArrowException):
+                return self._read_json(data, self._arrow.schema([self._schema.field("value")]))
+        column = self._json.read_json(
+            self._arrow.BufferReader(data),
+            read_options=self._json.ReadOptions(use_threads=False, block_size=len(data) + 1),
+            parse_options=self._json.ParseOptions(newlines_in_values=True, explicit_schema=types),
+        ).column("value")
+        as_text = self._without_times(column.type)
+        if as_text == column.type:
+            return column
+        self._has_times = True
+        return self._read_json(data, self._arrow.schema([("value", as_text)]))
+
+    def _has_large_doubles(self, array: Any) -> bool:
+        types = self._arrow.types
+        if types.is_struct(array.type):
+            return any(map(self._has_large_doubles, array.flatten()))
+        if types.is_list(array.type):
+            return self._has_large_doubles(array.flatten())
+        if not types.is_floating(array.type):
+            return False
+        limits = import_module("pyarrow.compute").min_max(array).as_py().values()
+        return any(limit is not None and abs(limit) >= 2**53 for limit in limits)
+
+    def _warn_of_rounding(self, documents: list[bytes], parsed: list[Any]) -> None:
+        """Warn if an integer has changed, which happens in a column that also has fractions or exceeds int64."""
+        for given, stored in paired_scalars(list(map(DECODER.decode, documents)), parsed):
+            if type(given) is int and type(stored) is float and given != stored and not self._has_rounded:
+                self._has_rounded = True
+                warnings.warn(
+                    f"Arrow rounds the integer {given} to {stored:.0f}, because its column needs the type double; "
+                    'to keep all digits, use cluster.sql(...).arrow(), or pass value="str"',
+                    stacklevel=2,
+                )
+
+    def _without_times(self, kind: Any) -> Any:
+        arrow = self._arrow
+        if arrow.types.is_timestamp(kind):
+            return arrow.string()
+        if arrow.types.is_struct(kind):
+            return arrow.struct([(field.name, self._without_times(field.type)) for field in kind])
+        if arrow.types.is_list(kind):
+            return arrow.list_(self._without_times(kind.value_type))
+        return kind
+
+    def _flat(self, table: Any, headers: Sequence[Headers]) -> Any:
+        """Turn JSON fields into columns. A name that clashes with RECORD_COLUMNS gets the prefix `value_`."""
+        kind = table.schema.field("value").type
+        if self._value != "json" or not (
+            self._arrow.types.is_struct(kind) or self._arrow.types.is_null(kind)
+        ):
+            return table
+        columns = {name: table.column(name) for name in RECORD_COLUMNS}
+        if self._arrow.types.is_struct(kind):
+            names, types = {field.name for field in kind}, BatchTypes(headers)
+            for field, column in zip(kind, table.column("value").flatten(), strict=True):
+                name = field.name
+                while name in RECORD_COLUMNS or (name != field.name and name in names):
+                    name = f"value_{name}"
+                columns[name] = self._csv.convert(field.name, column, types)
+        return self._arrow.table(columns)
+
+
+def _mixed_paths(parts: Iterable[Columns]) -> set[Path]:
+    """Return the outermost positions at which JSON values have no common kind. Other values are ignored."""
+    kinds: dict[Path, set[str]] = {}
+    for part in parts:
+        values = []
+        for data in filter(None, part.values or ()):
+            with suppress(ValueError, msgspec.DecodeError, RecursionError):
+                values.append(DECODER.decode(data))
+        for path, column in nested_columns(values):
+            kinds.setdefault(path, set()).update(kinds_of(column))
+    mixed = {path for path, seen in kinds.items() if seen and common_kind(seen) == MIXED}
+    return {path for path in mixed if not any(path[:depth] in mixed for depth in range(len(path)))}
+
+
+def _with_text(value: Any, mixed: set[Path], path: Path = ()) -> Any:
+    """Replace the values at the `mixed` positions with their JSON, unless they are strings or null."""
+    if path in mixed:
+        return value if value is None or isinstance(value, str) else ENCODER.encode(value).decode()
+    if isinstance(value, dict):
+        return {name: _with_text(item, mixed, (*path, name)) for name, item in value.items()}
+    return [_with_text(item, mixed, (*path, None)) for item in value] if isinstance(value, list) else value
+
+
+def _pyarrow() -> tuple[Any, Any]:
+    try:
+        return import_module("pyarrow"), import_module("pyarrow.json")
+    except ModuleNotFoundError as error:
+        raise UnsupportedOperationError(
+            "exporting to Arrow requires the 'arrow' extra: pip install 'streamlog-embedded[arrow]'"
+        ) from error
+
+
+def _ranges(
+    consumer: Consumer, partitions: list[TopicPartition], start: object, end: object
+) -> dict[TopicPartition, tuple[int, int]]:
+    """Return the start and end offset of each partition, omitting empty ranges."""
+    first, last = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
+
+    def offsets_for(
+        option: str, given: object, otherwise: dict[TopicPartition, int]
+    ) -> dict[TopicPartition, int]:
+        if given is None:
+            return otherwise
+        if isinstance(given, datetime):
+            found = consumer.offsets_for_times(dict.fromkeys(partitions, int(given.timestamp() * 1000)))
+            return {tp: last[tp] if record is None else record.offset for tp, record in found.items()}
+        if isinstance(given, bool) or not isinstance(given, int) or given < 0:
+            raise ConfigError(
+                f"invalid {option}={given!r:.80}: expected an offset, a datetime, or None for no limit",
+                option=option,
+                value=given,
+                allowed="an int >= 0, a datetime or None",
+            )
+        return dict.fromkeys(partitions, given)
+
+    starts, ends = offsets_for("start", start, first), offsets_for("end", end, last)
+    ranges = {tp: (max(starts[tp], first[tp]), min(ends[tp], last[tp])) for tp in partitions}
+    return {tp: (begin, stop) for tp, (begin, stop) in ranges.items() if begin < stop}
+
+
+def _only(part: Columns, newest: Newest) -> Columns:
+    """Keep only the records that are the latest for their key and are not tombstones."""
+    return at_offsets(part, newest.get(part.partition, set()))

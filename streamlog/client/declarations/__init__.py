@@ -1,0 +1,7 @@
+"""Declared topics: their stored descriptions and the checks of a new declaration.
+
+declaring, existing_topics       `declare_topic`, and `create_topic` for a topic that exists
+descriptions                     the stored descriptions
+declaration_checks               warnings if a class cannot read its topic
+declared_reading                 the records of a topic's other writers
+"""

@@ -1,0 +1,104 @@
+"""The implementation of `Cluster.declare_topic`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from streamlog import pitfalls
+from streamlog.client.declarations.declaration_checks import DeclarationCheck
+from streamlog.client.declarations.declared_reading import bound_formats
+from streamlog.client.declarations.descriptions import declare
+from streamlog.client.declared_formats import declared_serde, encoding_of
+from streamlog.client.handles import Formats
+from streamlog.client.serde import SchemaSerde
+from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.internals import backend_of
+from streamlog.core.cluster.topic_changes import validate_topic_name
+from streamlog.errors import ReadOnlyError, TopicAlreadyExistsError
+from streamlog.errors.wording import invalid_argument
+from streamlog.values.descriptions import EVENTS, TABLE, Description
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+RETENTION: Final = "retention.ms"
+LIMITS: Final = (RETENTION, "retention.bytes")
+POLICY: Final = "cleanup.policy"
+WEEK_MS: Final = "604800000"
+
+
+def declare_topic(
+    cluster: Cluster,
+    name: str,
+    *,
+    key: object,
+    value: object,
+    table: bool,
+    replace: bool,
+    partitions: int | None,
+    replication_factor: int | None,
+    overrides: Mapping[str, str],
+) -> Formats:
+    """Create or check a topic, store its description and return its formats."""
+    for option, flag in (("table", table), ("replace", replace)):
+        if not isinstance(flag, bool):
+            raise invalid_argument(option, flag, "True or False")
+    formats = Formats(declared_serde(key, "key"), declared_serde(value, "value"), table)
+    description = Description(
+        encoding_of(formats.key), encoding_of(formats.value), TABLE if table else EVENTS, True
+    )
+    existed = validate_topic_name(name) in backend_of(cluster).topics
+    if not existed:
+        with suppress(TopicAlreadyExistsError):
+            cluster.create_topic(name, partitions, replication_factor, _with_defaults(overrides, table))
+    # The defaults are not compared, because the program has not asked for them.
+    cluster.create_topic(name, partitions, replication_factor, overrides, exist_ok=True)
+    declared = declare(cluster, name, description, replace=replace)
+    values = declared.merged.value
+    formats = bound_formats(cluster, name, formats, values)
+    for codec, is_key in (formats.key, True), (formats.value, False):
+        if isinstance(codec, SchemaSerde) and codec.model is not None and codec.auto_register:
+            with suppress(ReadOnlyError):  # the schema is the description of such a topic
+                codec.bind(cluster, name, key=is_key).prepare()
+    if existed:
+        DeclarationCheck(cluster, name, formats, description, declared).run()
+    if RETENTION not in overrides and has_default_expiry(cluster, name):
+        message = "it already existed, and deletes its records after the default of seven days"
+        pitfalls.warn("declared-topic-expires", f"topic {name!r}", message, count=0)
+    elif table and existed and declared.is_new and not (declared.earlier or declared.is_upgrade):
+        _warn_of_expiring_rows(cluster, name, overrides)
+    return formats
+
+
+def _warn_of_expiring_rows(cluster: Cluster, topic: str, overrides: Mapping[str, str]) -> None:
+    """Warn if a topic that has become a table has a retention that the declaration does not state."""
+    config = readable_config(cluster, topic)
+    limits = [
+        f"{option}={config[option]}"
+        for option in LIMITS
+        if config.get(option, "-1") != "-1" and option not in overrides
+    ]
+    if limits and "delete" in config.get(POLICY, ""):
+        message = (
+            f"it is declared as a table, but {' and '.join(limits)} deletes the rows that are not updated"
+        )
+        remedy = 'Keep them with `alter_config(cleanup_policy="compact")`, or pass that retention to `declare_topic`'
+        pitfalls.warn("table-topic-expires", f"topic {topic!r}", message, count=0, remedy=remedy)
+
+
+def _with_defaults(overrides: Mapping[str, str], is_table: bool) -> dict[str, str]:
+    """Return the options of a new topic."""
+    defaults = {RETENTION: "-1"}
+    if is_table:  # compaction alone would ignore a retention that the program has given
+        is_limited = any(overrides.get(option, "-1") != "-1" for option in LIMITS)
+        defaults[POLICY] = "compact,delete" if is_limited else "compact"
+    return {**defaults, **overrides}
+
+
+def has_default_expiry(cluster: Cluster, topic: str) -> bool:
+    """Return whether a topic deletes its records after a week only because it was given no retention."""
+    config = readable_config(cluster, topic)
+    expires = config.get(RETENTION) == WEEK_MS and "delete" in config.get(POLICY, "")
+    return expires and RETENTION not in cluster.topic(topic).config_overrides

@@ -1,0 +1,9 @@
+"""The rules that all readers of a whole topic share: tables, SQL, streams stores, sinks and exports.
+
+log_follower                     reading the records that a topic has gained
+record_decoder                   decoding records, and comparing their keys
+latest, newest_record, duplicates
+                                 the latest record of a key or topic, and resent copies
+compacted_offsets, expired_tombstones
+                                 whether compaction has removed records that a reader has not seen
+"""

@@ -1,0 +1,152 @@
+"""Read what a topic has gained since an earlier read, for the replicas of tables and of streams stores."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from streamlog.broker.partitions.reading import aborted_of, corrupt_at
+from streamlog.client.retrying import TRANSIENT_ERRORS, retried
+from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.internals import backend_of, is_remote
+from streamlog.columns import FIELDS, Columns
+from streamlog.errors import CorruptRecordError, StreamlogTimeoutError
+from streamlog.record import TopicPartition
+from streamlog.storage.columns import read_columns
+
+if TYPE_CHECKING:
+    from streamlog.client.backend import LogBackend
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.core.replica.replica import ReplicaState
+
+ASSUMED_TOMBSTONE_RETENTION_MS: Final = 600_000
+"""A cautious value for `delete.retention.ms` if the user may not read the topic's options."""
+EMPTY_POLLS_MAX: Final = 30
+"""A read fails after this many consecutive polls, of one second each, that return no records."""
+ALL_FIELDS: Final = frozenset(FIELDS)
+FETCH_BYTES: Final = 1 << 19
+RECORD_BYTES: Final = 1024
+"""The assumed size of a record, which keeps the fetch of a short range small."""
+FETCH_WAIT_MS: Final = 10
+"""On Kafka, a seek takes effect only after the pending fetch has returned."""
+
+
+class LogFollower:
+    """Reads ranges of a topic's committed records. Only `views` is thread-safe."""
+
+    def __init__(self, cluster: Cluster, topic: str) -> None:
+        self._cluster, self._backend, self._topic = cluster, backend_of(cluster), topic
+        self._consumer: Consumer | None = None
+
+    @property
+    def consumer(self) -> Consumer:
+        """The consumer, which has no assignment between reads."""
+        if self._consumer is None:
+            from streamlog.client.consuming.consumer import engine_of  # not needed to write a table
+
+            self._consumer = self._cluster.consumer(
+                isolation_level="read_committed",
+                auto_offset_reset="earliest",
+                stop_at_end=True,
+                fetch_max_wait_ms=FETCH_WAIT_MS,
+            )
+            engine_of(self._consumer).is_internal = True
+        return self._consumer
+
+    def close(self) -> None:
+        """Close the consumer. A later read creates another."""
+        consumer, self._consumer = self._consumer, None
+        if consumer is not None and not self._cluster.closed:
+            consumer.close()
+
+    def views(self) -> tuple[str, Sequence[ReplicaState]]:
+        """Return the topic's ID and the current offsets of each partition."""
+        try:
+            return self._backend.topic_views(self._topic)
+        except TRANSIENT_ERRORS:  # preparing for retries would add a tenth to each lookup
+            return self._views_after_failover()
+
+    @retried
+    def _views_after_failover(self) -> tuple[str, Sequence[ReplicaState]]:
+        return self._backend.topic_views(self._topic)
+
+    def pause_ms_max(self) -> int:
+        """Return the time between two reads above which compaction may have removed unread tombstones."""
+        config = readable_config(self._cluster, self._topic)
+        return int(config.get("delete.retention.ms", ASSUMED_TOMBSTONE_RETENTION_MS)) // 2
+
+    def read(self, ranges: Mapping[int, range]) -> Generator[Columns, None, None]:
+        """Yield the records in each partition's range of offsets, which must all be stable.
+
+        A caller that stops early must close the generator or this object before it reads again.
+        """
+        unread = {
+            TopicPartition(self._topic, number): offsets for number, offsets in ranges.items() if offsets
+        }
+        if not is_remote(self._cluster):
+            yield from self._read_directly(unread)
+        elif unread:
+            try:
+                yield from self._consume(self.consumer, unread)
+            except BaseException:
+                self.close()  # an interrupted consumer cannot be used again
+                raise
+
+    def _read_directly(self, unread: dict[TopicPartition, range]) -> Iterator[Columns]:
+        """Read a directory's logs. For a few records, assigning a consumer would take longer than this."""
+        for tp, offsets in unread.items():
+            start = offsets.start
+            while start is not None and start < offsets.stop:
+                part, start, _ = self._fetch(tp, start, offsets.stop)
+                if part := part and _before(part, offsets.stop):
+                    yield part
+
+    @retried
+    def _fetch(self, tp: TopicPartition, start: int, end: int) -> Any:
+        backend = cast("LogBackend", self._backend)
+        partition = backend.partition(*tp)
+        view, snapshot = backend.leader_of(partition).reader.open(partition)
+        bytes_max = min(FETCH_BYTES, RECORD_BYTES * (end - start))
+        # Only whole batches are read, and `end` may be inside one.
+        start, end = max(start, view.log_start_offset), max(end, view.last_stable_offset)
+        try:
+            with snapshot:
+                aborted = () if partition.producers is None else aborted_of(partition, snapshot, start, end)
+                return read_columns(
+                    snapshot, partition.log_id, *tp, start, end, bytes_max, True, aborted, ALL_FIELDS
+                )
+        except CorruptRecordError as error:
+            raise corrupt_at(*tp, start, error) from error
+
+    def _consume(self, consumer: Consumer, unread: dict[TopicPartition, range]) -> Iterator[Columns]:
+        consumer.assign(unread)
+        for tp, offsets in unread.items():
+            consumer.seek(tp, offsets.start)
+        empty_polls = 0
+        while unread:
+            parts = consumer.poll_columns(1.0, fields=FIELDS)
+            for part in parts:
+                if part := _before(part, unread[TopicPartition(part.topic, part.partition)].stop):
+                    yield part
+            for tp in [tp for tp, offsets in unread.items() if consumer.position(tp) >= offsets.stop]:
+                del unread[tp]
+                consumer.pause(tp)
+            empty_polls = 0 if parts else empty_polls + 1
+            if unread and empty_polls >= EMPTY_POLLS_MAX:
+                raise StreamlogTimeoutError(
+                    f"{min(unread)} could not be read to its end: no records arrived for {EMPTY_POLLS_MAX} seconds"
+                )
+        consumer.unsubscribe()
+
+
+def stable_ranges(views: Sequence[ReplicaState]) -> dict[int, range]:
+    """Return the offsets of each partition that precede its first open transaction."""
+    return {
+        number: range(view.log_start_offset, view.last_stable_offset) for number, view in enumerate(views)
+    }
+
+
+def _before(part: Columns, offset: int) -> Columns:
+    return part if part.offsets[-1] < offset else part.between(0, bisect_left(part.offsets, offset))

@@ -1,0 +1,146 @@
+"""Decode the stored records of a topic in its declared formats, and compare their keys by value."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Hashable, Sequence
+from datetime import datetime, timezone
+from decimal import Decimal
+from itertools import repeat
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from streamlog.client import serde
+from streamlog.client.batch_decoder import BatchDecoder
+from streamlog.client.reading.latest import selected, selected_records
+from streamlog.client.record_serdes import RecordSerializer, bound_deserializer, record_deserializer
+from streamlog.errors import DeserializationError, SerializationError
+from streamlog.record import Headers, Record
+from streamlog.values.identity import identity
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.handles import Formats
+    from streamlog.columns import Columns
+
+_SEARCHED_KEYS_MAX: Final = 4
+"""The number of keys up to which a search for each is faster than hashing all the keys of a batch."""
+
+
+class Spelling(NamedTuple):
+    """A reader's rule for which stored keys are equal. Rules with equal names must give equal results."""
+
+    name: Hashable
+    canonical_keys: Callable[[Columns], Sequence[bytes | None]]
+    """Returns the same bytes for equal keys, and None for unreadable ones."""
+    identify: Callable[[Record], bytes]
+    """Returns the canonical key of one record, or its stored key if that is unreadable."""
+
+    def select(self, part: Columns, keys: Collection[bytes | None]) -> Columns:
+        """Return the records that have one of some distinct canonical keys."""
+        canonical = self.canonical_keys(part)
+        if len(keys) > _SEARCHED_KEYS_MAX:
+            return selected_records(part, list(map(keys.__contains__, canonical)))
+        return selected(part, sorted(index for key in keys for index in _indexes_of(key, canonical)))
+
+
+AS_STORED: Final = Spelling("bytes", lambda part: part.keys or [], attrgetter("key"))
+"""The rule that keys are equal only if their bytes are."""
+
+
+def records_in(part: Columns) -> list[Record]:
+    """Convert columns with all fields to records."""
+    fields: list[Any] = [part.offsets, part.timestamps, part.keys, part.values, part.headers]
+    return list(map(Record, repeat(part.topic), repeat(part.partition), *fields))
+
+
+class RecordDecoder:
+    """The decoder of one topic. Thread-safe.
+
+    Other writers may spell a key differently, such as a UUID in quotes or JSON with spaces. All spellings of a key
+    have the same canonical key, which is normally the one that `Topic.write` stores.
+    """
+
+    def __init__(self, cluster: Cluster, topic: str, formats: Formats) -> None:
+        self.topic, self.formats = topic, formats
+        codec = formats.key
+        self._has_one_spelling = codec is serde.STR or codec is serde.BYTES or codec is serde.INT64
+        self._serialize = RecordSerializer(formats.key, None, cluster, ("key", "value")).serialize
+        self._batch = BatchDecoder(formats.key, formats.value)
+        self._key_of = record_deserializer(bound_deserializer(formats.key, "key", cluster), "key")
+        self._value_of = record_deserializer(bound_deserializer(formats.value, "value", cluster), "value")
+
+    @property
+    def spelling(self) -> Spelling:
+        """The rule by which the declared type compares stored keys."""
+        if self._has_one_spelling:
+            return AS_STORED
+        codec = self.formats.key
+        name = codec.name, getattr(codec, "of_type", None) or codec.deserialize
+        return Spelling(name, self._canonical_keys, self.identify)
+
+    def decoded(self, record: Record, remedy: str) -> Record:
+        """Decode one record, or raise a DeserializationError that ends with `remedy`, which may contain `{key}`."""
+        try:
+            key = record.key if self._key_of is None else self._key_of(record)
+            value = record.value if self._value_of is None else self._value_of(record)
+        except DeserializationError as error:
+            raise DeserializationError(
+                f"record {record.offset} of {record.topic}-{record.partition} cannot be read: {error}; "
+                + remedy.format(key=record.key),
+                topic=record.topic,
+                partition=record.partition,
+                offset=record.offset,
+                next_offset=record.offset + 1,
+                record=record,
+            ) from error
+        return Record(
+            record.topic, record.partition, record.offset, record.timestamp, key, value, record.headers
+        )
+
+    def decoded_batch(self, part: Columns) -> list[Record] | None:
+        """Decode a column at a time. Return None if each record must be decoded by itself."""
+        return None if (decoded := self._batch.columns(part)) is None else records_in(decoded)
+
+    def canonical_key(self, key: Any) -> bytes:
+        """Return the canonical form of a key. Raise SerializationError unless it has the declared type."""
+        data, _, headers = self._serialize(self.topic, key, None, None)
+        if (canonical := self._canonical(serde.to_bytes(data, "key"), headers or ())) is None:
+            message = f"{key!r:.80} cannot be a key of {self.topic!r}, whose keys are {self.formats.key.name}"
+            raise SerializationError(message, topic=self.topic)
+        return canonical
+
+    def identify(self, record: Record) -> bytes:
+        """Return the canonical key of a stored record, or its key as it is if that cannot be decoded."""
+        return self._canonical(record.key, record.headers) or record.key
+
+    def _canonical_keys(self, part: Columns) -> Sequence[bytes | None]:
+        """Return the canonical form of stored keys, with None for those that cannot be decoded."""
+        keys = part.keys or []
+        distinct = dict(zip(keys, part.headers or repeat(()), strict=False))
+        canonical = {key: self._canonical(key, headers) for key, headers in distinct.items()}
+        return list(map(canonical.__getitem__, keys))
+
+    def _canonical(self, data: bytes | None, headers: Headers) -> bytes | None:
+        if self._has_one_spelling or self._key_of is None:
+            return data
+        try:
+            key = self._key_of(Record(self.topic, key=data, headers=headers))
+            if isinstance(key, (Decimal, tuple)) and isinstance(self.formats.key, serde.TypedSerde):
+                return identity(key)  # 1.5 equals 1.50, although they are serialized differently
+            if isinstance(key, datetime) and key.tzinfo is not None:
+                key = key.astimezone(timezone.utc)
+            return serde.to_bytes(self._serialize(self.topic, key, None, None)[0], "key")
+        except DeserializationError:
+            return None
+        except SerializationError:  # a custom serde need not accept what it returns
+            return data
+
+
+def _indexes_of(key: bytes | None, keys: Sequence[bytes | None]) -> list[int]:
+    """Return the positions of a key. `index` passes over the other keys several times faster than a loop does."""
+    indexes: list[int] = []
+    while True:
+        try:
+            indexes.append(keys.index(key, indexes[-1] + 1 if indexes else 0))
+        except ValueError:
+            return indexes

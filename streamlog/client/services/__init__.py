@@ -1,0 +1,10 @@
+"""The functions of an open cluster that the rest of the package uses, and that are not public.
+
+internals                        access to a cluster's private state
+topic_options, derived_topics    validation of topic options; creation of topics for streams, SQL and connectors
+appender, record_sizes, letters  writing single batches and dead letters, and the limit on their size
+flow_registry, offset_history    the stored facts about components and their committed offsets
+staleness, timelines             whether a directory or topic was replaced or restored
+locks, moving                    named locks; the interface through which a mirror moves state
+schema_presence, sql_exports     checks that avoid loading the schema registry and SQL
+"""

@@ -1,0 +1,126 @@
+"""Send one batch from the caller's thread and wait for it, for event stores and for `Topic.write` in a guest.
+
+    one broker in this process     --> its inbox
+    a guest, without replicas      --> its link --after a retriable error--> the dispatcher
+    replicas                       --> the dispatcher
+
+Where a request can be resent, each call borrows a producer identity that no other call is using. The leader then
+recognizes a resent batch by its sequence number before it compares versions, and a rejected batch leaves no gap
+for another to follow. The identity advances only after a success, so every attempt has the same number.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from streamlog.broker.requests.api import Produce, Produced, Retrying
+from streamlog.broker.requests.producer_identity import ProducerIdentity
+from streamlog.broker.turns.pending import Pending
+from streamlog.client.services.internals import backend_of, is_shared
+from streamlog.client.timeouts import DELIVERY_GRACE_MS
+from streamlog.errors import (
+    ClosedError,
+    ConcurrentTransactionsError,
+    OffsetNotAvailableError,
+    OutOfOrderSequenceError,
+    StreamlogTimeoutError,
+    VersionConflictError,
+)
+from streamlog.errors.kept_errors import indefinite_copy
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.format.batch import Batch
+
+REQUEST_TIMEOUT_MS: Final = 30_000
+BACKOFF_MS: Final = 2
+BACKOFF_MS_MAX: Final = 64
+
+
+class Appender:
+    """The sender of a cluster's single batches. Thread-safe."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._backend: Any = backend_of(cluster)  # a `WritableBackend`, which belongs to a higher layer
+        self._is_shared, self._clock = is_shared(cluster), self._backend.runtime.clock
+        self._idle: list[ProducerIdentity] = []
+
+    def close(self) -> None:
+        """Do nothing, since every append has a caller that waits for it."""
+
+    def append(self, topic: str, number: int, batch: Batch, timeout_ms: int) -> Produced:
+        """Append a batch and return its position, or raise its error."""
+        deadline_ms, left_ms, pause_ms = self._clock.monotonic_ms() + timeout_ms, timeout_ms, BACKOFF_MS
+        while (produced := self._send(topic, number, batch, left_ms)).error is not None:
+            # A dispatcher retries these errors itself, but a single broker has none.
+            if not isinstance(produced.error, (ConcurrentTransactionsError, OffsetNotAvailableError)):
+                raise produced.error
+            self._backend.runtime.waiter().wait(pause_ms)
+            left_ms, pause_ms = deadline_ms - self._clock.monotonic_ms(), min(2 * pause_ms, BACKOFF_MS_MAX)
+            if left_ms <= 0:
+                raise StreamlogTimeoutError(
+                    f"nothing was appended within {timeout_ms} ms: {produced.error}",
+                    topic=topic,
+                    partition=number,
+                    timeout_ms=timeout_ms,
+                    indefinite=False,
+                ) from produced.error
+        appended = self._backend.metrics.produced.appended
+        appended[topic] = appended.get(topic, 0) + batch.record_count
+        return produced
+
+    def _send(self, topic: str, number: int, batch: Batch, timeout_ms: int) -> Produced:
+        backend = self._backend.connect() if self._is_shared else self._backend
+        put = backend.put_produce  # first: if it is a dispatcher's, `is_replicated` is already true
+        identity = retrying = failure = None
+        if backend.is_replicated:
+            identity, key = self._borrow_identity(), (topic, number)
+            if self._is_shared and backend.may_send_alone(key):
+                begun_ms, stamped = self._clock.monotonic_ms(), identity.stamped(key, batch, None)
+                produced: Produced = backend.send_alone(topic, number, stamped, timeout_ms)
+                failure = produced.error
+                if failure is None:
+                    identity.written(key, stamped)
+                if failure is None or not (failure.retriable or isinstance(failure, OutOfOrderSequenceError)):
+                    self._return_identity(identity, produced)
+                    return produced
+                timeout_ms = max(0, timeout_ms - (self._clock.monotonic_ms() - begun_ms))
+            retrying = Retrying(
+                timeout_ms, REQUEST_TIMEOUT_MS, backoff_ms=BACKOFF_MS, backoff_max_ms=BACKOFF_MS_MAX
+            )
+        request = Produce([(topic, number, batch)], -1, REQUEST_TIMEOUT_MS, retrying, None, identity)
+        pending = Pending(request, batch.size_bytes)
+        try:
+            backend.admit_produce()
+        except ClosedError as error:
+            if failure is None:
+                raise
+            raise ClosedError(f"{error}; the records may have been written", indefinite=True) from failure
+        put(pending)
+        backend.advance()
+        if not pending.done:
+            backend.wait(pending, timeout_ms + DELIVERY_GRACE_MS)
+        produced = cast("Produced", pending.result()[0])
+        if identity is not None and (failure is None or produced.error is None):
+            self._return_identity(identity, produced)
+        # The dispatcher does not know of the first attempt. Only a conflict shows that it has written nothing.
+        if (
+            failure
+            and failure.indefinite
+            and produced.error
+            and type(produced.error) is not VersionConflictError
+        ):
+            raise indefinite_copy(produced.error) from failure
+        return produced
+
+    def _borrow_identity(self) -> ProducerIdentity:
+        try:
+            return self._idle.pop()
+        except IndexError:
+            return ProducerIdentity(self._backend.new_producer_id)
+
+    def _return_identity(self, identity: ProducerIdentity, produced: Produced) -> None:
+        """Keep an identity for the next call, unless its batch may still be on the way."""
+        error = produced.error
+        if error is None or (type(error) is VersionConflictError and not error.indefinite):
+            self._idle.append(identity)

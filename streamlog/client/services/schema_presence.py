@@ -1,0 +1,27 @@
+"""Find out whether a cluster has a schema registry, without loading its implementation."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from streamlog.client.services.internals import backend_of
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+TOPIC: Final = "_schemas"
+
+
+def has_remote_registry(cluster: Cluster) -> bool:
+    """Return whether the cluster was opened with `schema_registry_url`."""
+    return cluster._has_remote_schemas
+
+
+def may_have_schemas(cluster: Cluster) -> bool:
+    """Return false if no record can have a registered schema. This sends no request and imports nothing."""
+    backend = backend_of(cluster)
+    return (
+        cluster._has_remote_schemas
+        or backend.directory.location.startswith("kafka://")
+        or TOPIC in backend.topics
+    )

@@ -1,0 +1,28 @@
+"""The offsets at which the partitions of a restored directory branch off from their originals."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streamlog.client.services.internals import backend_of, is_embedded
+from streamlog.storage.timelines import read_timelines
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+
+class Timelines:
+    """The timelines of a cluster; see `storage/timelines.py`. They do not change while a directory is open."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._backend = backend_of(cluster)
+        directory = self._backend.directory
+        is_readable = is_embedded(cluster) and not directory.in_memory
+        self._timelines = read_timelines(directory.location) if is_readable else []
+
+    def starts(self, topic: str, partition: int) -> dict[str, int]:
+        """Return a partition's first offset in each timeline, by timeline ID and oldest first."""
+        if not self._timelines:
+            return {}
+        log_id = self._backend.topic(topic).partitions[partition].log_id
+        return {timeline.id: timeline.starts.get(log_id, 0) for timeline in self._timelines}

@@ -1,0 +1,8 @@
+"""The `Topic` and `Partition` classes.
+
+topic                            the public classes
+topic_records, topic_reading     `write` and `read`
+table_rows, table_replica, stored_rows, stale_reads
+                                 `get` and `items`, and the copy of a table that they share with SQL
+backlogs, replicas               the check for added partitions, and the state of replicas
+"""

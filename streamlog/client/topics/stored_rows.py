@@ -1,0 +1,147 @@
+"""The last record of each key in each partition of a topic, as bytes. This module does no I/O.
+
+Tombstones are kept, because a key can have an older record in another partition (see `latest`).
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Hashable, Iterator
+from itertools import islice
+from struct import Struct
+from typing import Any, Final, NamedTuple
+
+from streamlog.client.reading.record_decoder import AS_STORED, Spelling
+from streamlog.columns import Columns
+from streamlog.files.column_types import HEADER, NATIVE_HEADER
+from streamlog.files.imported_rows import IMPORT_HEADERS
+from streamlog.record import Headers, Record
+
+ROW_BYTES: Final = 170
+"""The memory of a row apart from its key and value: two objects, the prefix and an entry in a dict."""
+_PREFIX: Final = Struct("<qqqI?")
+"""Precedes a value: the key's first offset, the offset, the timestamp, the number of its headers in a list, and
+whether it is a tombstone. A tuple of these would double the memory of a row."""
+_BATCH_ROWS: Final = 2_000
+_SPELLINGS_MAX: Final = 8
+_DECODING_HEADERS: Final = frozenset({"__key_schema_id", "__value_schema_id", HEADER, NATIVE_HEADER})
+
+
+class Check(NamedTuple):
+    """A condition on all records of a topic. Checks with equal names must give equal results."""
+
+    name: Hashable
+    accepts: Callable[[Columns], bool]
+
+
+class StoredRows:
+    """The rows of one topic. This class is not thread-safe."""
+
+    def __init__(self, topic: str) -> None:
+        self._topic = topic
+        self.size_bytes = 0
+        self.has_tombstones = self.has_keyless_records = False
+        self._partitions: dict[int, dict[bytes, bytes]] = defaultdict(dict)
+        self._headers: list[Headers] = [()]
+        self._header_numbers: dict[Headers, int] = {(): 0}
+        self._aliases: dict[Hashable, tuple[Spelling, dict[bytes | None, set[bytes]]]] = {}
+        """For each spelling, the stored keys that are not canonical, by their canonical key. Only they take memory."""
+        self._checks: dict[Hashable, Check | None] = {}
+        """The checks that have been requested, with None for those that have failed."""
+
+    def add(self, part: Columns) -> None:
+        """Apply the next records of a partition."""
+        rows, pack, unpack, growth = self._partitions[part.partition], _PREFIX.pack, _PREFIX.unpack_from, 0
+        columns: list[Any] = [part.keys, part.values, part.offsets, part.timestamps, part.headers]
+        for key, value, offset, timestamp, headers in zip(*columns, strict=True):
+            if key is None:
+                self.has_keyless_records = True
+                continue
+            if (old := rows.get(key)) is None:
+                first_offset, growth = offset, growth + len(key) + ROW_BYTES - _PREFIX.size
+            else:
+                first_offset, growth = unpack(old)[0], growth - len(old)
+            number = self._number_of(_kept_headers(headers)) if headers else 0
+            row = rows[key] = pack(first_offset, offset, timestamp, number, value is None) + (value or b"")
+            growth += len(row)
+        self.size_bytes += growth
+        self.has_tombstones |= None in (part.values or ())
+        for spelling, aliases in self._aliases.values():
+            self._add_aliases(part, spelling, aliases)
+        for name, check in self._checks.items():
+            if check is not None and not check.accepts(part):
+                self._checks[name] = None
+
+    def find(self, keys: Collection[bytes | None], spelling: Spelling) -> list[Record]:
+        """Return the records of some canonical keys, in the order in which a scan first meets them."""
+        stored = {key for key in keys if key is not None}
+        if spelling is not AS_STORED and (aliases := self._aliases_of(spelling)):
+            stored.update(*(aliases.get(key, ()) for key in keys))
+        found = [
+            (number, _PREFIX.unpack_from(rows[key]), key, rows[key][_PREFIX.size :])
+            for number, rows in self._partitions.items()
+            for key in stored
+            if key in rows
+        ]
+        return [
+            Record(
+                self._topic, number, offset, time, key, None if is_deleted else value, self._headers[headers]
+            )
+            for number, (_, offset, time, headers, is_deleted), key, value in sorted(found)
+        ]
+
+    def passes(self, check: Check) -> bool:
+        """Return whether a check accepts the rows that existed at its first use, and all later records."""
+        if check.name not in self._checks:
+            self._checks[check.name] = check if all(map(check.accepts, self.parts())) else None
+        return self._checks[check.name] is not None
+
+    def parts(self) -> Iterator[Columns]:
+        """Yield all records in batches. They are not in the order of their offsets."""
+        for number, rows in sorted(self._partitions.items()):
+            keys, entries = iter(rows), iter(rows.values())
+            while batch := list(islice(entries, _BATCH_ROWS)):
+                _, offsets, times, headers, deleted = zip(*map(_PREFIX.unpack_from, batch), strict=True)
+                yield Columns(
+                    self._topic,
+                    number,
+                    offsets,
+                    list(times),
+                    list(islice(keys, len(batch))),
+                    [
+                        None if is_deleted else row[_PREFIX.size :]
+                        for row, is_deleted in zip(batch, deleted, strict=True)
+                    ],
+                    list(map(self._headers.__getitem__, headers)),
+                )
+
+    def _number_of(self, headers: Headers) -> int:
+        number = self._header_numbers.setdefault(headers, len(self._headers))
+        if number == len(self._headers):
+            self._headers.append(headers)
+            self.size_bytes += sum(ROW_BYTES + len(value or b"") for _, value in headers)
+        return number
+
+    def _aliases_of(self, spelling: Spelling) -> dict[bytes | None, set[bytes]]:
+        if spelling.name not in self._aliases:
+            if len(self._aliases) >= _SPELLINGS_MAX:  # a program may create a new serde for each declaration
+                del self._aliases[next(iter(self._aliases))]
+            aliases: dict[bytes | None, set[bytes]] = defaultdict(set)
+            for part in self.parts():
+                self._add_aliases(part, spelling, aliases)
+            self._aliases[spelling.name] = spelling, aliases
+        return self._aliases[spelling.name][1]
+
+    def _add_aliases(
+        self, part: Columns, spelling: Spelling, aliases: dict[bytes | None, set[bytes]]
+    ) -> None:
+        for key, canonical in zip(part.keys or (), spelling.canonical_keys(part), strict=True):
+            if key is not None and key != canonical and key not in aliases[canonical]:
+                aliases[canonical].add(key)
+                self.size_bytes += 2 * (len(key) + ROW_BYTES)
+
+
+def _kept_headers(headers: Headers) -> Headers:
+    """Return the headers that describe a record's encoding, or else the bare names of those that mark an import."""
+    decoding = tuple(header for header in headers if header[0] in _DECODING_HEADERS)
+    return decoding or tuple((name, None) for name, _ in headers if name in IMPORT_HEADERS)

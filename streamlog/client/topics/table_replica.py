@@ -1,0 +1,234 @@
+"""A process's copy of a table, which `Topic.get` and SQL share. It has no thread, and catches up at each lookup.
+
+Invariants:
+ 1. A lookup reads to the last stable offsets that it finds when it begins. It never waits for a transaction.
+ 2. The copy continues only if it cannot have missed a change. It is rebuilt if the topic was recreated, if a new
+    leader may have truncated a log, or if compaction may have removed unread tombstones.
+ 3. A record below the start of its log is not a row.
+ 4. Nothing is logged under the lock, because a log handler may read the table.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Sequence
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from streamlog import pitfalls
+from streamlog.client.cancellation import check_cancelled
+from streamlog.client.reading.duplicates import without_duplicates
+from streamlog.client.reading.latest import selected_records
+from streamlog.client.reading.log_follower import LogFollower, stable_ranges
+from streamlog.client.reading.record_decoder import AS_STORED, Spelling
+from streamlog.client.services.internals import backend_of, closed_with, component_of, runtime_of
+from streamlog.client.topics.stored_rows import Check, StoredRows
+from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
+from streamlog.errors.wording import invalid_argument
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.columns import Columns
+    from streamlog.core.replica.replica import ReplicaState
+    from streamlog.record import Record, RecordMetadata
+
+LIMIT_VARIABLE: Final = "STREAMLOG_TABLE_MEMORY_MB"
+LIMIT_MB: Final = 512
+RETRY_MS: Final = 600_000
+"""The time after which a table that was too large is loaded again."""
+GARBAGE_BYTES: Final = 1 << 20
+"""A copy with deleted rows is rebuilt when it exceeds twice its initial size by this much."""
+WRITES_MAX: Final = 1_000
+"""The number of this process's writes after which those that have become visible are dropped."""
+
+
+class Found(NamedTuple):
+    """The result of a lookup."""
+
+    records: list[Record]
+    """The last record of each spelling of the keys in each partition, including tombstones."""
+    views: Sequence[ReplicaState]
+    is_regular: bool
+    """Whether all records of the table have a key, and pass the lookup's check."""
+
+
+def replica_of(cluster: Cluster, topic: str) -> TableReplica:
+    """Return the cluster's replica of a topic. A forked child gets a new one."""
+    return component_of(cluster, (TableReplica, topic), lambda cluster: TableReplica(cluster, topic))
+
+
+class TableReplica:
+    """The rows of one topic. Thread-safe."""
+
+    def __init__(self, cluster: Cluster, topic: str) -> None:
+        self._cluster, self._topic = cluster, topic
+        self._clock, self._lock = runtime_of(cluster).clock, runtime_of(cluster).lock()
+        self._follower = LogFollower(cluster, topic)
+        self._rows: StoredRows | None = None
+        self._topic_id = ""
+        self._views: Sequence[ReplicaState] = ()
+        """The offsets of the partitions at the last update."""
+        self._updated_ms = self._retry_ms = self._loaded_bytes = self._limit_bytes = 0
+        self._writes: dict[tuple[int, int], bytes] = {}
+        """The key of each partition and offset that this process has recently written."""
+        self._writes_max = WRITES_MAX
+
+    def close(self) -> None:
+        """Free the rows. The cluster closes the consumer."""
+        self._rows = None
+
+    def find(self, keys: Collection[bytes | None], spelling: Spelling, check: Check | None = None) -> Found:
+        """Look up some canonical keys."""
+        with self._lock:
+            rows, views = self._updated(), self._views
+            if rows is not None:
+                records, passes = rows.find(keys, spelling), check is None or rows.passes(check)
+        if rows is None:
+            if self._limit_bytes:
+                message = (
+                    f"its rows need more than {self._limit_bytes >> 20} MB, so each lookup scans its keys"
+                )
+                pitfalls.warn("table-too-large", f"topic {self._topic!r}", message, count=0)
+            rows, passes = self._scanned(views, {*keys, None}, spelling, check)
+            records = rows.find(keys, spelling)
+        if self._writes:
+            self._check_writes(views, keys)
+        records = [record for record in records if record.offset >= views[record.partition].log_start_offset]
+        return Found(records, views, passes and not rows.has_keyless_records)
+
+    def snapshot(self) -> tuple[list[Columns], Sequence[ReplicaState]]:
+        """Return the last record of each stored key in each partition, in any order, and the partitions' offsets."""
+        with self._lock:
+            rows, views = self._updated(), self._views
+            parts = [] if rows is None else list(rows.parts())
+        if rows is None:
+            parts = list(self._scanned(views, None, AS_STORED, None)[0].parts())
+        self._check_writes(views, None)
+        starts = [view.log_start_offset for view in views]
+        parts = [
+            selected_records(part, [offset >= starts[part.partition] for offset in part.offsets])
+            for part in parts
+        ]
+        return parts, views
+
+    # -- catching up -----------------------------------------------------------------------------------------
+
+    def _updated(self) -> StoredRows | None:
+        """Bring the rows up to date, and return them. Return None if they exceed the memory limit."""
+        now_ms = self._clock.wall_ms()
+        try:
+            topic_id, views = self._follower.views()
+        except UnknownTopicOrPartitionError:
+            self._rows = None
+            raise
+        rows, self._rows = self._rows, None  # an exception must not leave rows that are partly updated
+        if topic_id != self._topic_id:
+            self._follower.close()
+            self._free_deleted_tables()
+            rows, self._topic_id, self._retry_ms = None, topic_id, 0
+        if rows is not None and views != self._views and not self._continue(rows, views):
+            rows = None
+        if rows is None and now_ms >= self._retry_ms:
+            rows = self._loaded(views)
+        self._views, self._updated_ms, self._rows = views, now_ms, rows
+        return rows
+
+    def _free_deleted_tables(self) -> None:
+        """Free the rows of topics that no longer exist, since no lookup may ever notice that."""
+        loaded = [
+            other for other in closed_with(self._cluster) if isinstance(other, TableReplica) and other._rows
+        ]
+        topics = backend_of(self._cluster).topics if loaded else {}
+        for other in loaded:
+            if other._topic not in topics:
+                other.close()
+
+    def _loaded(self, views: Sequence[ReplicaState]) -> StoredRows | None:
+        rows, self._limit_bytes = StoredRows(self._topic), _limit_mb() << 20
+        if self._read(rows, stable_ranges(views)) is None:
+            self._retry_ms = self._clock.wall_ms() + RETRY_MS
+            return None
+        self._loaded_bytes = rows.size_bytes
+        return rows
+
+    def _continue(self, rows: StoredRows, views: Sequence[ReplicaState]) -> bool:
+        """Apply the records since the last update. Return False if the rows must be loaded again instead."""
+        ranges = stable_ranges(views)
+        for number, (old, new) in enumerate(zip(self._views, views, strict=False)):
+            if old.leader_epoch != new.leader_epoch or old.last_stable_offset > new.last_stable_offset:
+                return False
+            ranges[number] = range(max(old.last_stable_offset, new.log_start_offset), new.last_stable_offset)
+        if (count := self._read(rows, ranges)) is None:
+            return False
+        has_gaps = count < sum(map(len, ranges.values()))
+        if has_gaps and self._clock.wall_ms() - self._updated_ms >= self._follower.pause_ms_max():
+            return False
+        has_garbage = rows.has_tombstones or any(view.log_start_offset for view in views)
+        return not has_garbage or rows.size_bytes <= 2 * self._loaded_bytes + GARBAGE_BYTES
+
+    def _read(self, rows: StoredRows, ranges: dict[int, range]) -> int | None:
+        """Apply some records, and return their number. Return None if the rows exceed the memory limit."""
+        count = 0
+        with closing(self._follower.read(ranges)) as parts:
+            for part in parts:
+                count += len(part)
+                self._add(rows, part)
+                if rows.size_bytes > self._limit_bytes:
+                    return None
+        return count
+
+    def _add(self, rows: StoredRows, part: Columns) -> None:
+        check_cancelled()
+        rows.add(without_duplicates(part, self._cluster.consumer))
+
+    def _scanned(
+        self,
+        views: Sequence[ReplicaState],
+        keys: set[bytes | None] | None,
+        spelling: Spelling,
+        check: Check | None,
+    ) -> tuple[StoredRows, bool]:
+        """Read the whole topic. Return the rows of some keys or of all, and whether all records pass the check."""
+        rows, passes = StoredRows(self._topic), True
+        with closing(LogFollower(self._cluster, self._topic)) as follower:
+            for part in follower.read(stable_ranges(views)):
+                passes = passes and (check is None or check.accepts(part))
+                self._add(rows, part if keys is None else spelling.select(part, keys))
+        return rows, passes
+
+    # -- this process's writes -------------------------------------------------------------------------------
+
+    def note_write(self, key: bytes, written: RecordMetadata) -> None:
+        """Remember a write of a canonical key. This takes no lock, so it never waits for a lookup."""
+        self._writes[written.partition, written.offset] = key
+        if len(self._writes) > self._writes_max:
+            with suppress(StreamlogError):  # the write has succeeded
+                self._hidden_writes(self._follower.views()[1])
+            self._writes_max = 2 * len(self._writes) + WRITES_MAX
+
+    def _hidden_writes(self, views: Sequence[ReplicaState]) -> set[bytes]:
+        """Drop the writes that are visible, and return the keys of those that follow an open transaction."""
+        hidden = set()
+        for (number, offset), key in self._writes.copy().items():
+            if number >= len(views) or offset < views[number].last_stable_offset:
+                self._writes.pop((number, offset), None)
+            elif offset < views[number].high_watermark:
+                hidden.add(key)
+        return hidden
+
+    def _check_writes(self, views: Sequence[ReplicaState], keys: Collection[bytes | None] | None) -> None:
+        if (hidden := self._hidden_writes(views)) and (keys is None or not hidden.isdisjoint(keys)):
+            warn_of_hidden_write(self._topic, "this process")
+
+
+def warn_of_hidden_write(topic: str, writer: str) -> None:
+    """Warn that a lookup has returned an older row than its caller expects."""
+    message = f"a lookup misses a write of {writer}, because a transaction is still open in that partition"
+    pitfalls.warn("write-hidden-by-transaction", f"topic {topic!r}", message)
+
+
+def _limit_mb() -> int:
+    given = os.environ.get(LIMIT_VARIABLE) or str(LIMIT_MB)
+    if not given.isdecimal():
+        raise invalid_argument(LIMIT_VARIABLE, given, "a number of megabytes, as an integer >= 0")
+    return int(given)

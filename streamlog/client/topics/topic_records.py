@@ -1,0 +1,164 @@
+"""The implementation of `Topic.write`, and the entry to the methods that read a topic."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.client import serde
+from streamlog.client.handles import Formats
+from streamlog.client.producing.checks import check_headers
+from streamlog.client.producing.producer import Producer, place_alone
+from streamlog.client.reading.record_decoder import RecordDecoder
+from streamlog.client.record_serdes import (
+    RecordSerializer,
+)
+from streamlog.client.services.appender import Appender
+from streamlog.client.services.internals import backend_of, check_open, component_of, is_shared
+from streamlog.client.services.record_sizes import any_size, check_fits, explained
+from streamlog.client.topics.table_replica import replica_of
+from streamlog.client.topics.topic_reading import TopicReading
+from streamlog.client.transactions.queue import warn_if_in_transaction
+from streamlog.errors import RecordTooLargeError, SerializationError, UnsupportedOperationError
+from streamlog.format.batch import seal_columnar
+from streamlog.format.compression import CODECS, Codec
+from streamlog.record import Record, RecordMetadata
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.topics.table_rows import TableRows
+    from streamlog.record import HeadersLike
+
+_UNDECLARED: Final = Formats(serde.BYTES, serde.BYTES, False)
+
+
+class _Writer:
+    """Writes single records to all topics of a cluster. A forked child gets a new one.
+
+    A guest's records go through the `Appender`, and the producer only places them. Elsewhere the producer sends
+    them too, because its C extension commits a record faster than a request can.
+    """
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._shared: Any = backend_of(cluster) if is_shared(cluster) else None
+        self._created: list[Producer] = []
+
+    def close(self) -> None:
+        """Do nothing, since the cluster closes its producers."""
+
+    def write(
+        self, record: Record, partition: int | None, timestamp: int | datetime | None
+    ) -> RecordMetadata:
+        producer, topic, key, value = self._producer(), record.topic, record.key, record.value
+        if self._shared is None or self._shared.local is not None:
+            return producer.send(topic, value, key, record.headers or None, partition, timestamp).result()
+        buffer, number, timestamp_ms = place_alone(producer, record, partition, timestamp)
+        batch = seal_columnar(
+            [key],
+            [value],
+            headers=[record.headers] if record.headers else None,
+            timestamps=timestamp_ms,
+            codec=CODECS[buffer.topic_config.compression_type] or Codec.NONE,
+        )
+        appender = component_of(self._cluster, Appender, Appender)
+        produced = appender.append(topic, number, batch, producer.config.delivery_timeout_ms)
+        if produced.log_append_time >= 0:
+            timestamp_ms = produced.log_append_time
+        return RecordMetadata(topic, number, produced.base_offset, timestamp_ms)
+
+    def _producer(self) -> Producer:
+        if not self._created:
+            producer = self._cluster.producer(linger_ms=0, **any_size(self._cluster))
+            self._created.append(producer)
+            if producer is not self._created[0]:  # another thread was faster
+                producer.close()
+        return self._created[0]
+
+
+class TopicRecords:
+    """Writes and reads the records of one topic in its formats. Thread-safe."""
+
+    def __init__(
+        self, cluster: Cluster, name: str, formats: Formats | None, checks_sizes: bool = False
+    ) -> None:
+        """With `checks_sizes`, `serialized` rejects what is too large for `write`. Connectors may compress it."""
+        self._cluster, self._name = cluster, name
+        self._formats = formats or _UNDECLARED
+        self._serializer = RecordSerializer(
+            None,
+            None,
+            cluster,
+            ("key", "value"),
+            declared=(name, self._formats),
+            keeps_classes=True,
+            check_size=partial(check_fits, cluster, name) if checks_sizes else None,
+        )
+
+    def write(
+        self,
+        value: Any,
+        key: Any,
+        headers: HeadersLike | None,
+        partition: int | None,
+        timestamp: int | datetime | None,
+    ) -> RecordMetadata:
+        """Implement `Topic.write`."""
+        check_open(self._cluster)
+        record = self.serialized(value, key, headers)
+        warn_if_in_transaction("write()", self._name)
+        try:
+            written = component_of(self._cluster, _Writer, _Writer).write(record, partition, timestamp)
+        except RecordTooLargeError as error:
+            raise error if error.indefinite else explained(self._cluster, error) from None
+        if self._formats.is_table:
+            replica_of(self._cluster, self._name).note_write(self._decoder.identify(record), written)
+        return written
+
+    def serialized(self, value: Any, key: Any, headers: HeadersLike | None) -> Record:
+        """Return a record as bytes. Raise SerializationError if it does not fit the topic."""
+        name, formats = self._name, self._formats
+        if formats.is_table and key is None:
+            raise SerializationError(
+                f"topic {name!r} is a table, so each record needs a key; pass key=", topic=name
+            )
+        if value is None and not formats.is_table and formats.value is not serde.BYTES:
+            raise SerializationError(
+                f"cannot write None to {name!r}: it deletes a row, but the topic was not declared with table=True",
+                topic=name,
+            )
+        key_data, data, headers = self._serializer.serialize(name, key, value, headers)
+        return Record(
+            name,
+            key=serde.to_bytes(key_data, "key"),
+            value=serde.to_bytes(data, "value"),
+            headers=check_headers(headers) if headers else (),
+        )
+
+    @cached_property
+    def _decoder(self) -> RecordDecoder:
+        return RecordDecoder(self._cluster, self._name, self._formats)
+
+    @cached_property
+    def rows(self) -> TableRows:
+        """The current rows. Raises UnsupportedOperationError unless the topic was declared as a table."""
+        from streamlog.client.topics.table_rows import TableRows
+
+        if not self._formats.is_table:
+            raise UnsupportedOperationError(
+                f"get(), items() and `in` need the result of declare_topic({self._name!r}, table=True); for the records "
+                "of any other topic, use read(), as in read(key=..., last=1)",
+                topic=self._name,
+            )
+        return TableRows(self._cluster, self._decoder)
+
+    def reading(
+        self, key: Any, since: object, last: int | None, on_error: str | Callable[[Record, Exception], Any]
+    ) -> TopicReading:
+        """Check the arguments of `Topic.read`, and return its implementation."""
+        if self._formats.is_table:
+            self.rows.queries.run_if_due()
+        return TopicReading(self._cluster, self._decoder, key, since, last, on_error)

@@ -1,0 +1,319 @@
+"""`get`, `items` and `in` on declared tables."""
+
+import asyncio
+import tracemalloc
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from datetime import date, datetime, timezone
+from decimal import Decimal
+from uuid import UUID
+
+import pytest
+
+import streamlog
+from streamlog import Record, aio, serde
+from streamlog.client.topics import table_replica
+from streamlog.client.topics.stored_rows import StoredRows
+from streamlog.errors import (
+    DeserializationError,
+    SerializationError,
+    UnknownTopicOrPartitionError,
+    UnsupportedOperationError,
+)
+from tests.backend_kinds import KINDS, cluster_of_kind
+from tests.named_warnings import warnings_as_errors
+
+NOON = datetime(2026, 1, 5, 12, tzinfo=timezone.utc)
+
+
+@dataclass(frozen=True)
+class Seat:
+    row: int
+    letter: str
+
+
+def declare(cluster, key=str, value=int, **options):
+    return cluster.declare_topic("t", key=key, value=value, table=True, partitions=2, **options)
+
+
+def fill(cluster, numbers, value=b"1"):
+    with cluster.producer() as producer:
+        producer.send_many("t", [(b"%07d" % number, value) for number in numbers])
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_lookups_follow_writes_and_a_recreated_topic(kind, tmp_path):
+    with cluster_of_kind(kind, tmp_path) as cluster, warnings_as_errors():
+        table = declare(cluster)
+        assert (table.get("a"), table.get("a", 5), table.get(None), table.items()) == (None, 5, None, [])
+        table.write(0, key="a")
+        snapshot = table.items()
+        assert table.get("a", 5) == 0 and "a" in table and table[1] in table
+        table.write(None, key="a")
+        table.write(2, key="")
+        assert ("a" in table, table.get(""), table.items(), snapshot) == (False, 2, [("", 2)], [("a", 0)])
+        table.delete()
+        declare(cluster).write(3, key="a")
+        assert table.items() == [("a", 3)]
+        table.delete()
+        with pytest.raises(UnknownTopicOrPartitionError):
+            table.get("a")
+
+
+@pytest.mark.exclusive("opens a directory for writing and for reading")
+@pytest.mark.parametrize("brokers", [1, 3])
+def test_reader_sees_each_acknowledged_write(tmp_path, brokers):
+    with streamlog.open(tmp_path, brokers=brokers, sync="off") as owner:
+        table = declare(owner, replication_factor=brokers)
+        with streamlog.open(tmp_path, mode="r") as reader:
+            copy = declare(reader)
+            for number in range(4):
+                table.write(number, key="a")
+                assert copy.get("a") == number
+
+
+@pytest.mark.exclusive("it stops brokers")
+def test_rows_that_an_unclean_election_loses_are_dropped():
+    with streamlog.open(":memory:", brokers=2) as cluster:
+        table = declare(
+            cluster, replication_factor=2, min_insync_replicas=1, unclean_leader_election_enable=True
+        )
+        leader, follower = (cluster.brokers[number] for number in table[0].replicas)
+        table.write(1, key="kept", partition=0)
+        follower.stop()
+        table.write(2, key="lost", partition=0)
+        assert table.get("lost") == 2
+        leader.stop()
+        follower.start()
+        table.write(3, key="new", partition=0)
+        assert dict(table.items()) == {"kept": 1, "new": 3}
+
+
+def test_deleted_table_is_freed_when_another_is_loaded(cluster):
+    other = cluster.declare_topic("other", table=True)
+    other.get(b"a")
+    other.delete()
+    declare(cluster).get("a")
+    assert table_replica.replica_of(cluster, "other")._rows is None
+
+
+@pytest.mark.parametrize(("is_table", "key"), [(True, "7"), (False, 7)])
+def test_in_warns_if_it_cannot_be_true(cluster, is_table, key):
+    topic = cluster.declare_topic("t", key=int, value=int, table=is_table)
+    topic.write(1, key=7)
+    with warnings_as_errors("key-never-matches"):
+        assert key not in topic
+
+
+def test_imported_rows_are_read_through_their_class(cluster):
+    table = declare(cluster, value=Seat)
+    cluster.topic("t").write(b'{"ROW":"1","letter":"a"}', b"k", {"file": b"seats.csv"})
+    assert table.get("k") == table.items()[0][1] == next(table.read()).value == Seat(1, "a")
+
+
+def test_mistakes_are_reported(cluster):
+    table = declare(cluster)
+    for topic in (cluster.topic("t"), cluster.declare_topic("events", key=str)):
+        with pytest.raises(UnsupportedOperationError, match=r"read\("):
+            topic.get("a")
+        with pytest.raises(UnsupportedOperationError, match=r"read\("):
+            topic.items()
+    with pytest.raises(SerializationError, match="expected str"):
+        table.get(7)
+    table.write(1, key="good")
+    cluster.topic("t").write(b"x", key=b"bad")
+    assert table.get("good") == 1 and "bad" in table
+    for read in (table.items, lambda: table.get("bad")):
+        with pytest.raises(DeserializationError, match=r"b'bad'.*None to delete"):
+            read()
+    table.write(None, key="bad")
+    assert table.items() == [("good", 1)]
+
+
+@pytest.mark.parametrize(
+    ("key", "stored"),
+    [
+        (42, b"042"),
+        (UUID(int=5), b'"%b"' % str(UUID(int=5)).encode()),
+        (date(2026, 1, 5), b'"2026-01-05"'),
+        (Seat(1, "a"), b'{"row": 1, "letter": "a"}'),
+        (Decimal("1.5"), b'"1.50"'),
+        (NOON, b'"2026-01-05T14:00:00+02:00"'),
+    ],
+)
+def test_keys_are_compared_by_value(cluster, key, stored):
+    table, raw = declare(cluster, type(key)), cluster.topic("t")
+    with warnings_as_errors():
+        raw.write(b"1", key=stored, timestamp=1)
+        assert (table.get(key), table.items()) == (1, [(key, 1)])
+    with warnings_as_errors("table-key-stored-twice"):
+        table.write(2, key=key, timestamp=2)
+        assert (table.get(key), table.items()) == (2, [(key, 2)])
+    streamlog.pitfalls.take()
+    with warnings_as_errors():
+        raw.write(None, key=stored, timestamp=3)
+        table.write(2, key=key)
+        assert table.get(key) == 2 and list(cluster.sql("SELECT value FROM t")) == [(2,)]
+
+
+@pytest.mark.parametrize("id_in", ["prefix", "header"])
+def test_registered_schemas(cluster, id_in):
+    pytest.importorskip("fastavro")
+    table = declare(cluster, serde.avro(Seat, id_in=id_in), serde.avro(Seat, id_in=id_in))
+    old, new = Seat(1, "a"), Seat(2, "b")
+    table.write(new, key=old)
+    assert (table.get(old), table.get(new), table.items()) == (new, None, [(old, new)])
+    assert [record.value for record in table.read(key=old)] == [new]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_open_transaction_hides_later_writes(kind, tmp_path, monkeypatch):
+    monkeypatch.setattr(table_replica, "WRITES_MAX", 1)
+    with cluster_of_kind(kind, tmp_path) as cluster, cluster.producer(transactional_id="p") as producer:
+        table = declare(cluster)
+        table.write(1, key="a", partition=0)
+        with ThreadPoolExecutor() as pool, producer.transaction():
+            producer.send(table, 2, key="a", partition=0)
+            producer.flush()
+            pool.submit(table.write, 3, key="b", partition=0).result()
+            with warnings_as_errors():
+                assert table.get("a") == 1
+            with warnings_as_errors("write-hidden-by-transaction"):
+                assert table.get("b") is None
+        assert dict(table.items()) == {"a": 2, "b": 3}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_process_handler_sees_its_pending_outputs(kind, tmp_path):
+    def add(record):
+        assert dict(table.items()).get(record.key) == table.get(record.key)
+        return Record(key=record.key, value=table.get(record.key, 0) + record.value or None)
+
+    with cluster_of_kind(kind, tmp_path) as cluster, warnings_as_errors():
+        table, amounts = declare(cluster, int), cluster.declare_topic("in", key=int, value=int, partitions=2)
+        for key, amount in [(1, 2), (1, 3), (4, 1), (4, -1), (1, 4), (4, 7), (1, 1)]:
+            amounts.write(amount, key=key)
+        cluster.process(
+            cluster.consumer_group("sum", [amounts], max_poll_records=3), add, to=table, stop_at_end=True
+        )
+        assert dict(table.items()) == {1: 10, 4: 7}
+
+
+@pytest.mark.parametrize("key", [str, int])
+def test_process_handler_sees_its_yields_unless_it_fails(cluster, key):
+    def add(record):
+        for amount in record.value:
+            yield None
+            yield Record(other, key=record.key, value=1_000)
+            yield table.get(record.key, 0) + 10 // amount
+            assert table.items() == [(record.key, table.get(record.key))]
+
+    table, amounts = declare(cluster, key), cluster.declare_topic("in", key=key, value=list[int])
+    other, errors = cluster.declare_topic("other", key=key, value=int), []
+    for value in [1, 2], [1, 1, 0], [5, 10]:
+        amounts.write(value, key=key(7))
+    options = {"to": table, "stop_at_end": True, "on_error": lambda _, error: errors.append(type(error))}
+    cluster.process(cluster.consumer_group("sum", [amounts]), add, **options)
+    assert ([record.value for record in table.read()], errors) == ([10, 15, 17, 18], [ZeroDivisionError])
+
+
+def test_process_handler_is_warned_of_its_hidden_outputs(cluster):
+    table, amounts = declare(cluster), cluster.declare_topic("in", key=str, value=int, partitions=2)
+    amounts.write(1, key="a")
+    partition = amounts.write(1, key="a").partition
+    with cluster.producer(transactional_id="p") as producer, producer.transaction():
+        producer.send(table, 0, key="b", partition=partition)
+        producer.flush()
+        with warnings_as_errors("write-hidden-by-transaction"), ThreadPoolExecutor() as pool:
+            options = {"to": table, "stop_at_end": True}
+            pool.submit(
+                cluster.process,
+                cluster.consumer_group("sum", [amounts], max_poll_records=1),
+                lambda _: table.get("a", 0) + 1,
+                **options,
+            ).result()
+
+
+@pytest.mark.parametrize("yields", [False, True])
+def test_asyncio(yields):
+    async def main():
+        async def add(record):
+            return await table.get(record.key, 0) + record.value
+
+        async def add_in_steps(record):
+            for _ in range(record.value):
+                yield await table.get(record.key, 0) + 1
+
+        async with aio.open(":memory:") as cluster:
+            table, amounts = (
+                await declare(cluster),
+                await cluster.declare_topic("in", key=str, value=int, partitions=2),
+            )
+            for amount in (1, 2, 3):
+                await amounts.write(amount, key="a")
+            group = cluster.consumer_group("sum", [amounts], max_poll_records=3)
+            await cluster.process(group, add_in_steps if yields else add, to=table, stop_at_end=True)
+            assert await table.items() == [("a", 6)] and "a" in table and table[0] in table
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_each_thread_reads_its_writes(tmp_path, shared):
+    def count(key):
+        for _ in range(50):
+            table.write(table.get(key, 0) + 1, key=key)
+
+    with streamlog.open(tmp_path, shared=shared, sync="off") as cluster, ThreadPoolExecutor(4) as pool:
+        table = declare(cluster)
+        list(pool.map(count, "abcd"))
+        assert dict(table.items()) == dict.fromkeys("abcd", 50)
+
+
+@pytest.mark.parametrize(("limit", "warnings"), [("1", ["table-too-large"]), ("0", []), ("8", [])])
+def test_table_above_the_memory_limit_is_scanned(cluster, monkeypatch, limit, warnings):
+    monkeypatch.setenv("STREAMLOG_TABLE_MEMORY_MB", limit)
+    table = declare(cluster, int, bytes)
+    assert table.get(7) is None
+    fill(cluster, range(2000), b"x" * 1000)
+    fill(cluster, [8], None)
+    with warnings_as_errors(*warnings):
+        assert (table.get(7), table.get(8), len(table.items())) == (b"x" * 1000, None, 1999)
+    assert (table_replica.replica_of(cluster, "t")._rows is None) == (limit != "8")
+
+
+def test_memory_of_a_row(cluster):
+    table, count = declare(cluster), 11_500  # just after the dicts have grown
+    table.get("a")
+    fill(cluster, [0])
+    table.get("a")
+    fill(cluster, range(count))
+    tracemalloc.start()
+    try:
+        assert table.get("0000007") == 1
+        assert tracemalloc.get_traced_memory()[0] / count < 8 + 200
+    finally:
+        tracemalloc.stop()
+
+
+def test_expired_rows_are_freed(cluster):
+    table = declare(cluster, value=bytes, retention_ms="1d")
+    for start in range(0, 5000, 500):
+        for partition in table:
+            partition.delete_records(-1)
+        fill(cluster, range(start, start + 500), b"x" * 1000)
+        assert len(table.items()) == 500
+        assert table_replica.replica_of(cluster, "t")._rows.size_bytes < 2_500_000
+
+
+def test_interrupted_lookup_can_be_repeated(cluster, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    table = declare(cluster)
+    table.get("a")
+    table.write(1, key="a")
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr(StoredRows, "add", interrupt)
+        table.get("a")
+    assert table.get("a") == 1
