@@ -6,7 +6,7 @@ speedups:
 	python hatch_build.py
 
 sanitized:
-	python -m tests.sanitized
+	python -m tests.support.sanitized
 
 SINCE ?= main
 

@@ -55,7 +55,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--through-guest",
         action="store_true",
-        help="make the clusters that tests open guests of a shared directory (see tests/through_guest.py)",
+        help="make the clusters that tests open guests of a shared directory (see tests/support/through_guest.py)",
     )
 
 
@@ -167,9 +167,9 @@ def pytest_configure(config: pytest.Config) -> None:
         "markers", "posix(feature): tests a feature that Windows lacks, and is skipped there"
     )
     if sys.platform == "win32":
-        config.pluginmanager.import_plugin("tests.windows")
+        config.pluginmanager.import_plugin("tests.support.windows")
     if config.option.through_guest:
-        config.pluginmanager.import_plugin("tests.through_guest")
+        config.pluginmanager.import_plugin("tests.support.through_guest")
     if hasattr(config, "workerinput"):
         config.option.markexpr = config.workerinput["markexpr"]
     elif names_tests(config) and config.option.markexpr == DEFAULT:

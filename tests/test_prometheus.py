@@ -12,7 +12,7 @@ import streamlog
 import streamlog.aio
 from streamlog import errors
 from streamlog.prometheus import Collector
-from tests.backend_kinds import cluster_of_kind
+from tests.support.backend_kinds import cluster_of_kind
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "metrics.md"
 LAG = "kafka_coordinator_group_ConsumerLag_lag"

@@ -24,7 +24,7 @@ from streamlog.errors import ConfigError
 from tests.promises.interface import imported_for_types
 
 
-def test_exported_names_exist_and_are_sorted() -> None:
+def test_exported_names_exist_and_are_unique() -> None:
     assert all(hasattr(streamlog, name) for name in streamlog.__all__)
     assert list(streamlog.__all__) == sorted(streamlog.__all__)
 

@@ -14,7 +14,7 @@ import pytest
 import streamlog
 from streamlog import Record
 from streamlog.client.serde import Serde
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Node:

@@ -211,11 +211,12 @@ def folders_of_private_names() -> dict[str, set[str]]:
 
 
 def privacy(path: str, tree: ast.Module, source: str) -> Iterator[str]:
-    here = "client/cluster" if path == ACCESSORS else Path(path).parent.as_posix()
+    here = Path(path).parent.as_posix()
     for line, name in private_names(tree)[1]:
         homes = folders_of_private_names().get(name, {here})
         if (
             here not in homes
+            and not (path == ACCESSORS and "client/cluster" in homes)
             and name not in PRIVATE_STILL_USED.get(path, ())
             and here not in PRIVATE_STILL_USED
         ):

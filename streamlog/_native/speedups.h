@@ -419,7 +419,7 @@ typedef struct {
     PyObject *batch, *headers, *index, *key, *timestamp, *value;
 } Future;
 
-#ifndef SPARE_MAX /* tests/sanitized.py shrinks the free lists to detect use after free */
+#ifndef SPARE_MAX /* tests/support/sanitized.py shrinks the free lists to detect use after free */
 #define SPARE_MAX 4096
 #endif
 

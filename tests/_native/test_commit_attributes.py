@@ -13,7 +13,7 @@ import pytest
 import streamlog
 from streamlog._native import speedups
 from streamlog.backends.local.admin import brokers_of
-from tests.waiting import all_others_wait, ignore_threads_of_others, until
+from tests.support.waiting import all_others_wait, ignore_threads_of_others, until
 
 SOURCES = Path(__file__).resolve().parents[2] / "streamlog"
 TABLE = "_native/commit_attributes.h"

@@ -22,7 +22,7 @@ import streamlog
 from streamlog import Producer
 from streamlog.client.consuming import assigned_partition
 from streamlog.client.consuming.consumer import engine_of
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -28,7 +28,7 @@ from pathlib import Path
 
 import streamlog
 from streamlog.runtime import platform
-from tests.waiting import until
+from tests.support.waiting import until
 
 ROLES = ("single", "lists", "transactions", "copier", "copier", "member", "member")
 WRITERS = ROLES[:3]

@@ -22,7 +22,7 @@ import pytest
 import streamlog
 from streamlog.errors import StreamlogError, VersionConflictError
 from streamlog.testing.fuzz.transfers import Ledger
-from tests.waiting import until
+from tests.support.waiting import until
 
 KEYS = [f"counter-{number}" for number in range(6)]
 PROCESSES = 4

@@ -15,7 +15,7 @@ from streamlog.testing import read_records
 from streamlog.testing.queue_checkers import JobsFinishOnce, ScheduledOnce
 from tests.acceptance.queue_worker import DEAD_LETTERS, DELIVERY_LIMIT, JOBS, is_drained, queue_of
 from tests.acceptance.shared_directory import PROGRESS_SECONDS_MAX, ROOT
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.storm
 

@@ -12,7 +12,7 @@ import pytest
 import streamlog
 from tests.acceptance.shared_directory import PROGRESS_SECONDS_MAX, ROOT
 from tests.client.scheduling.jobs import enqueued
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.storm
 

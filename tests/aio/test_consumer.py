@@ -34,7 +34,7 @@ from streamlog.errors import (
 from streamlog.runtime.clock import monotonic_seconds
 from tests.aio.consuming import filled, polled
 from tests.aio.loops import in_loop, until, watched
-from tests.remote_member import COOPERATIVE, RemoteMember
+from tests.support.remote_member import COOPERATIVE, RemoteMember
 
 TP = TopicPartition("orders", 0)
 

@@ -12,7 +12,7 @@ import streamlog.aio
 from streamlog import Record
 from streamlog.errors import ConfigError
 from tests.aio.loops import in_loop, until
-from tests.waiting import SECONDS_MAX
+from tests.support.waiting import SECONDS_MAX
 
 
 async def filled(cluster: Any, count: int = 60) -> Any:

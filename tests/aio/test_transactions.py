@@ -24,7 +24,7 @@ from streamlog.errors import (
 from streamlog.storage.env_transactions import WriteTransaction
 from tests.aio.loops import in_loop, watched
 from tests.aio.transacting import OWN, filled, values
-from tests.waiting import SECONDS_MAX
+from tests.support.waiting import SECONDS_MAX
 
 
 @in_loop

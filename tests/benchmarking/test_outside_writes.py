@@ -6,8 +6,8 @@ import pytest
 
 import streamlog
 from streamlog.testing import benchmark_pipeline, wait_until
-from tests.backend_kinds import KINDS, cluster_of_kind
-from tests.named_warnings import warnings_as_errors
+from tests.support.backend_kinds import KINDS, cluster_of_kind
+from tests.support.named_warnings import warnings_as_errors
 
 NAME = "benchmark-writes-real-topic"
 

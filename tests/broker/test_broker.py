@@ -28,7 +28,7 @@ from streamlog.errors import (
 from streamlog.runtime import ThreadedRuntime
 from streamlog.storage import cleaner, log
 from tests.broker.builders import batch_of, in_thread, opened, produce, values_of
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

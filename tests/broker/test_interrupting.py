@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.broker.interrupting import HERE, Interrupt, count_places, interrupted_at, places, watching
-from tests.waiting import until
+from tests.support.waiting import until
 
 SOURCE = """
 from contextlib import suppress

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 import streamlog
-from tests.stale_directories import change, fill, prepare, recreate_topic
-from tests.waiting import SECONDS_MAX, until
+from tests.support.stale_directories import change, fill, prepare, recreate_topic
+from tests.support.waiting import SECONDS_MAX, until
 
 LONG = pytest.mark.long
 CONSUME = ("consume", "t", "--follow", "--dir", "link")

@@ -10,7 +10,7 @@ import pytest
 
 import streamlog
 from streamlog.backends.local.opening import open_for_command
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def stored(store: str, topic: str) -> list[bytes]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from tests import waiting
 from tests.cli.conftest import NASTY, Result
+from tests.support import waiting
 
 Run = Callable[..., Result]
 """Runs a command on the cluster under test."""

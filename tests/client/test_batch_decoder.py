@@ -14,7 +14,7 @@ from streamlog.client.batch_decoder import BatchDecoder
 from streamlog.client.handles import formats_of
 from streamlog.errors import SerializationError
 from streamlog.files.column_types import HEADER
-from tests.backend_kinds import KINDS, cluster_of_kind
+from tests.support.backend_kinds import KINDS, cluster_of_kind
 
 T = TypeVar("T")
 

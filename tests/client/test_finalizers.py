@@ -15,8 +15,8 @@ from streamlog.client.producing.producer import backend_of
 from streamlog.core.group.group_events import LeaveGroup
 from streamlog.errors import ReentrantCallError
 from streamlog.runtime import ThreadedRuntime, holds_lock
-from tests.collecting import until_collected
-from tests.waiting import SECONDS_MAX, until
+from tests.support.collecting import until_collected
+from tests.support.waiting import SECONDS_MAX, until
 
 LOCKS = {
     "turn": lambda brokers: brokers.broker.turn_lock,

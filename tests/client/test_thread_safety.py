@@ -26,8 +26,8 @@ from streamlog.client.producing.producer import backend_of
 from streamlog.errors import ClosedError, QueryCancelledError, TopicAlreadyExistsError
 from streamlog.metrics import Histogram
 from streamlog.streams import Streams
-from tests.backend_kinds import KINDS, cluster_of_kind, committed
-from tests.waiting import SECONDS_MAX, until
+from tests.support.backend_kinds import KINDS, cluster_of_kind, committed
+from tests.support.waiting import SECONDS_MAX, until
 
 THREADS = 4
 everywhere = pytest.mark.parametrize("cluster", KINDS, indirect=True)

@@ -15,7 +15,7 @@ from streamlog.broker.controller.metadata import AppendMetadata, MetadataLog
 from streamlog.cli import main
 from streamlog.errors import ConfigError, DiskFullError
 from streamlog.testing import MovingClock
-from tests.waiting import until
+from tests.support.waiting import until
 
 DAY = 86_400_000
 WEEK, YEAR = 7 * DAY, 365 * DAY

@@ -8,8 +8,8 @@ import pytest
 import streamlog
 from streamlog.backends.local.admin import brokers_of
 from streamlog.errors import ReentrantCallError
-from tests.commits import meanwhile
-from tests.waiting import until
+from tests.support.commits import meanwhile
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from streamlog.config import ClusterConfig, ConsumerConfig, ProducerConfig, Topi
 from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
 from streamlog.connectors.running.options import parsed
 from streamlog.errors import ConfigError
-from tests.backend_kinds import KINDS, cluster_of_kind
+from tests.support.backend_kinds import KINDS, cluster_of_kind
 
 ROLES = (ClusterConfig, TopicConfig, ProducerConfig, ConsumerConfig, ShareGroupConfig, ShareConsumerConfig)
 DAY_MS = 86_400_000

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import streamlog
-from tests import waiting
+from tests.support import waiting
 
 PROGRAMS = Path(__file__).with_name("programs.py")
 ROOT = PROGRAMS.parents[2]

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from tests import waiting
+from tests.support import waiting
 
 PASSWORD = "geheim"
 

@@ -9,7 +9,7 @@ import pytest
 import streamlog
 from streamlog import Record, connectors
 from streamlog.errors import ConfigError, IllegalStateError, ReadOnlyError, UnsupportedOperationError
-from tests import waiting
+from tests.support import waiting
 
 
 def ticks(position):

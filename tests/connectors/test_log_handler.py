@@ -15,8 +15,8 @@ import pytest
 
 import streamlog
 from streamlog import connectors
-from tests import waiting
 from tests.connectors.conftest import ROOT, values
+from tests.support import waiting
 
 
 @pytest.fixture

@@ -17,8 +17,8 @@ from streamlog import Record, TopicPartition, connectors
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import ConfigError, ConnectorError, IllegalStateError, UnknownTopicOrPartitionError
 from streamlog.testing import Simulation
-from tests import waiting
 from tests.connectors.conftest import run_and_kill, values
+from tests.support import waiting
 
 FAST = {"errors_retry_delay_max_ms": 1}
 

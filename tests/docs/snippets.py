@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 
 from streamlog.backends.local.opening import close_all
 from tests.docs.terminals import SECONDS_MAX, Terminals
-from tests.named_warnings import warnings_as_errors
-from tests.waiting import until
+from tests.support.named_warnings import warnings_as_errors
+from tests.support.waiting import until
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -11,7 +11,7 @@ from types import ModuleType
 
 import pytest
 
-from tests.named_warnings import warnings_as_errors
+from tests.support.named_warnings import warnings_as_errors
 
 RealData = Callable[..., "list[Path]"]
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "log_aggregation.py"

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 import streamlog
-from tests.waiting import until
+from tests.support.waiting import until
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "order_service"
 SERVERS = {

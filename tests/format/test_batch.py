@@ -21,7 +21,7 @@ from streamlog.format.batch import (
     records_of,
 )
 from streamlog.record import Record
-from tests.batch_samples import BAD, SEALERS, T, both_layouts, counts, forge, sample, seal, seal_v2
+from tests.support.batch_samples import BAD, SEALERS, T, both_layouts, counts, forge, sample, seal, seal_v2
 
 
 @both_layouts

@@ -14,8 +14,8 @@ from streamlog.format.batch import (
     seal_v2_columns,
 )
 from streamlog.format.batch_columnar import CONSTANT_RECORDS_MAX, encode_columns
-from tests.batch_samples import T, forge, sample
 from tests.format.layouts import to_columnar
+from tests.support.batch_samples import T, forge, sample
 
 
 def test_golden_columnar_bytes() -> None:

@@ -19,7 +19,7 @@ from streamlog.format.batch import (
     parse_header,
     records_of,
 )
-from tests.batch_samples import T, both_layouts, counts, forge, sample
+from tests.support.batch_samples import T, both_layouts, counts, forge, sample
 
 
 def test_header_layout_matches_kafka() -> None:

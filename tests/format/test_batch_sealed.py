@@ -23,8 +23,8 @@ from streamlog.format.batch import (
 )
 from streamlog.format.batch_header import TRANSACTIONAL
 from streamlog.format.batch_sealed import assemble, encode_body
-from tests.batch_samples import BAD, T, both_layouts, counts, forge, same_header, sample
 from tests.format.layouts import to_columnar
+from tests.support.batch_samples import BAD, T, both_layouts, counts, forge, same_header, sample
 
 header_strategy = st.tuples(st.text(max_size=4), st.none() | st.binary(max_size=8))
 bytes_strategy = st.none() | st.binary(max_size=20)

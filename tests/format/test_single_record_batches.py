@@ -13,7 +13,7 @@ from streamlog.format.batch import Batch, Codec, control_batch, records_of, sing
 from streamlog.format.batch_v2 import ControlType
 from streamlog.format.single_record_batches import RUN_RECORDS
 from streamlog.record import Record
-from tests.batch_samples import SEALERS, T, both_layouts, forge, seal
+from tests.support.batch_samples import SEALERS, T, both_layouts, forge, seal
 
 PREFIX = b"12345678"  # the store's prefix before each batch; its value is irrelevant here
 FIRST = 65_536 - 100  # so that offsets in a run carry into a higher byte

@@ -12,7 +12,7 @@ from pathlib import Path
 import streamlog
 from streamlog import Cluster, Record, TopicPartition
 from streamlog.errors import StreamlogError
-from tests.waiting import until
+from tests.support.waiting import until
 
 ROOT = Path(__file__).resolve().parents[2]
 READING = {"isolation_level": "read_committed", "stop_at_end": True}

@@ -6,7 +6,7 @@ from itertools import zip_longest
 from typing import Any
 
 from streamlog.storage import log
-from tests.waiting import until
+from tests.support.waiting import until
 
 SETTLE_SECONDS = 30.0
 

@@ -16,7 +16,7 @@ from streamlog.errors import ClosedError
 from streamlog.runtime import ThreadedRuntime
 from tests.broker.builders import in_thread
 from tests.integration.judging import read_dense
-from tests.waiting import until
+from tests.support.waiting import until
 
 LOST_SECONDS = 60.0
 """A wait this long means a lost wake-up, because a hand-off takes microseconds and nothing polls."""

@@ -16,7 +16,7 @@ import pytest
 
 import streamlog
 from streamlog import Streams, connectors, serde
-from tests.named_warnings import warnings_as_errors
+from tests.support.named_warnings import warnings_as_errors
 
 
 class Color(enum.Enum):

@@ -18,7 +18,7 @@ import streamlog
 from streamlog import TopicPartition
 from streamlog.errors import DeliveryError, DiskFullError, ReadersFullError, StorageError, StoreFullError
 from tests.integration.judging import check_sound, read_dense
-from tests.waiting import until
+from tests.support.waiting import until
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 VALUE_BYTES = 3_000

@@ -40,7 +40,7 @@ from tests.broker.interrupting import (
     places,
     raise_in,
 )
-from tests.waiting import SECONDS_MAX, until
+from tests.support.waiting import SECONDS_MAX, until
 
 pytestmark = pytest.mark.storm
 

@@ -19,7 +19,7 @@ from streamlog.runtime import platform
 from streamlog.runtime.platform import sockets as system_sockets
 from streamlog.storage.memory_directories import sweep_memory
 from tests.integration.owner_process import OwnerProcess
-from tests.sharing import guest_of
+from tests.support.sharing import guest_of
 
 windows_only = pytest.mark.skipif(not platform.IS_WINDOWS, reason="Windows only")
 TEXT_MODE_BYTES = b"\r\n\n\x1a after the end of a text file"

@@ -14,7 +14,7 @@ import pytest
 import streamlog
 from streamlog.errors import IllegalStateError
 from tests.broker.interrupting import KINDS, count_places, interrupted_at, places
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.storm
 

@@ -11,9 +11,9 @@ from contextlib import contextmanager
 import pytest
 
 import streamlog
-from tests import waiting
 from tests.integration import runners
 from tests.integration.runners import NUMBERS
+from tests.support import waiting
 
 pytestmark = pytest.mark.posix("SIGTERM")
 

@@ -22,7 +22,7 @@ from streamlog.client.transactions.transaction import Transaction
 from streamlog.errors import IllegalStateError, ProducerBusyError
 from tests.broker.builders import in_thread
 from tests.broker.interrupting import KINDS, count_places, interrupted_at, places
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.storm
 

@@ -6,9 +6,9 @@ import logging
 
 import pytest
 
-from tests.backend_kinds import cluster_of_kind
-from tests.extras import HAS_ARROW
 from tests.laws.scenes import Scene
+from tests.support.backend_kinds import cluster_of_kind
+from tests.support.extras import HAS_ARROW
 
 
 class Warnings(logging.Handler):

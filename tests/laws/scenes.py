@@ -11,9 +11,9 @@ from dataclasses import dataclass
 import streamlog.aio
 from streamlog import Streams, connectors
 from streamlog.aio.cluster import Opening
-from tests.backend_kinds import skip_without_kafka_queues
 from tests.laws.samples import Samples
-from tests.sharing import open_guest
+from tests.support.backend_kinds import skip_without_kafka_queues
+from tests.support.sharing import open_guest
 
 TEXT_KEYS = Samples(str, ["p", "q", "r"])
 

@@ -19,11 +19,11 @@ from streamlog import Streams, col, connectors, pitfalls, sum_
 from streamlog.connectors.databases import missed_deletes
 from streamlog.connectors.databases.query_source import polled_table
 from streamlog.connectors.files import file_source
-from tests import waiting
 from tests.connectors.http_server import serving
-from tests.extras import HAS_ARROW
 from tests.laws.cells import cells
 from tests.promises.archives import execute
+from tests.support import waiting
+from tests.support.extras import HAS_ARROW
 
 if HAS_ARROW:
     import pyarrow.parquet

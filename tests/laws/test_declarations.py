@@ -24,9 +24,9 @@ from streamlog.client.declarations import declaration_checks
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.services.flow_registry import latest_values, write_values
 from streamlog.errors import DeserializationError, TopicAlreadyExistsError
-from tests.extras import HAS_ARROW
 from tests.laws import stored_classes
 from tests.laws.cells import cells
+from tests.support.extras import HAS_ARROW
 
 T = TypeVar("T")
 

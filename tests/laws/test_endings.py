@@ -24,7 +24,7 @@ from streamlog.errors import ClosedError
 from streamlog.streams import Streams
 from tests.laws.cells import cells
 from tests.laws.workers import Reader, TaskReader, Visit, declare
-from tests.waiting import SECONDS_MAX, until
+from tests.support.waiting import SECONDS_MAX, until
 
 
 def axis(names):

@@ -10,7 +10,7 @@ from opentelemetry.trace import SpanKind
 import streamlog
 import streamlog.aio
 from streamlog import Record, errors, otel
-from tests.backend_kinds import KINDS, cluster_of_kind, committed
+from tests.support.backend_kinds import KINDS, cluster_of_kind, committed
 
 
 def send(cluster, *values):

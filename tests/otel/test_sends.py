@@ -13,7 +13,7 @@ from opentelemetry.trace import SpanKind, StatusCode
 import streamlog
 import streamlog.aio
 from streamlog import Record, errors, otel
-from tests.backend_kinds import KINDS, cluster_of_kind, committed
+from tests.support.backend_kinds import KINDS, cluster_of_kind, committed
 
 FOREIGN = b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 

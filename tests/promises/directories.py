@@ -16,7 +16,7 @@ from typing import Any
 
 import streamlog
 from streamlog import Cluster, OffsetAndMetadata, TopicPartition
-from tests.waiting import until
+from tests.support.waiting import until
 
 CODECS = ("none", "zstd", "gzip", "lz4", "snappy")
 MIRRORED = ["codec-zstd", "output"]

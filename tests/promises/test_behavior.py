@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.extras import HAS_ARROW
 from tests.promises.archives import extract
 from tests.promises.behavior.corrections import CORRECTIONS, NEW_WARNINGS, Correction
 from tests.promises.behavior.observations import Observations, observe
 from tests.promises.behavior.programs import PROGRAMS, ROUNDS
+from tests.support.extras import HAS_ARROW
 
 FOLDER = Path(__file__).parent
 RECORDINGS = [

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from streamlog import pitfalls
-from tests.backend_kinds import committed
 from tests.promises.archives import extract, open_after
 from tests.promises.declared_queries import QUERIES, charge, declare, send
+from tests.support.backend_kinds import committed
 
 
 @pytest.fixture

@@ -30,7 +30,7 @@ from streamlog.runtime import (
     thread_pool,
 )
 from tests.broker.builders import in_thread
-from tests.waiting import until
+from tests.support.waiting import until
 
 NO_EXCEPTIONS = (SystemExit, KeyboardInterrupt, asyncio.CancelledError, pytest.fail.Exception)
 """Exceptions that an application can raise and that `except Exception` does not catch."""

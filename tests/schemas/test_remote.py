@@ -9,7 +9,7 @@ from streamlog import connectors, errors, serde
 from streamlog.runtime.http_server import HttpServer
 from streamlog.schemas.server import Application
 from tests.schemas.samples import ID, Order, read, record, records, rows, send
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Flaky:

@@ -10,7 +10,7 @@ import pytest
 from streamlog import Streams, col, connectors, serde
 from streamlog.connectors.settings.kafka_connect import steps_of
 from tests.schemas.samples import BIG, CITY, ID, Order, decimal, field, read, record, records, send
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("id_in", ["prefix", "header"])

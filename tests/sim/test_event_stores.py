@@ -20,8 +20,8 @@ from streamlog.testing.checkers import InvariantViolatedError
 from streamlog.testing.fuzz.options import draw
 from streamlog.testing.fuzz.transfers import Ledger
 from streamlog.testing.fuzz.workload import run
-from tests.sharing import open_guest
 from tests.sim.other_clients import OTHER_CLIENTS
+from tests.support.sharing import open_guest
 
 KEYS = ("a", "b", "d")
 

@@ -17,8 +17,8 @@ import pytest
 from streamlog.testing.fuzz import hunt
 from streamlog.testing.fuzz.hunt import parse_seeds
 from streamlog.testing.fuzz.workload import FAULTS_MIN, OPERATIONS_MIN, SECONDS_MIN, Workload
-from tests.processes import said_by
 from tests.sim.seeds import cached_run, outcome_of
+from tests.support.processes import said_by
 
 pytestmark = pytest.mark.storm
 

@@ -16,7 +16,7 @@ from streamlog.client.services.internals import backend_of
 from streamlog.cluster.sharing.memory import memory_transport
 from streamlog.errors import StreamlogError
 from streamlog.testing import Simulation
-from tests.sharing import open_guest
+from tests.support.sharing import open_guest
 
 ROLES = ("single", "unsafe", "transactions", "copier", "copier", "member", "member")
 WRITERS = ROLES[:3]

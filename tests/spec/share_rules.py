@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from streamlog.errors import IllegalStateError, InvalidRecordStateError
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.wire_client import WireClient
 
 ACCEPT, RELEASE, REJECT = 1, 2, 3

@@ -18,8 +18,8 @@ from streamlog.errors import (
     InvalidRecordError,
     RecordTooLargeError,
 )
-from tests.busy_broker import busy_broker
-from tests.waiting import until
+from tests.support.busy_broker import busy_broker
+from tests.support.waiting import until
 
 
 @pytest.fixture

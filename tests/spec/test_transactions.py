@@ -23,7 +23,7 @@ from streamlog.errors import (
 from streamlog.format.batch import Batch, seal_columnar, seal_v2_columns
 from streamlog.storage.aborted import aborted_between
 from tests.spec.replicas import replicated
-from tests.waiting import until
+from tests.support.waiting import until
 
 T = 1_700_000_000_000
 A, B = 7, 8

@@ -33,7 +33,7 @@ from tests.broker.builders import (
     watch_decisions,
 )
 from tests.broker.interrupting import KINDS
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 
 import streamlog
 from streamlog import Streams, col, connectors, count, pitfalls, serde, sum_
-from tests.backend_kinds import committed
+from tests.support.backend_kinds import committed
 
 
 @dataclass

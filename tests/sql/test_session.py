@@ -11,7 +11,7 @@ import pytest
 
 import streamlog
 from streamlog.errors import IllegalStateError, SqlError
-from tests.waiting import until
+from tests.support.waiting import until
 
 CLICKS = "CREATE STREAM clicks (id STRING KEY, PAGE STRING, ms INT) WITH (partitions=2)"
 SELF = "FROM clicks a JOIN clicks b"

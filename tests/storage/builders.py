@@ -16,7 +16,7 @@ from streamlog.storage import cleaner, log
 from streamlog.storage.cleaner import CompactionWork
 from streamlog.storage.env import Environment
 from streamlog.storage.verification import Problem, check_bodies, check_structure
-from tests.batch_samples import seal_v2
+from tests.support.batch_samples import seal_v2
 
 LAYOUTS = ("columnar", "v2")
 Item = tuple[bytes | None, bytes | None, int]  # key, value, timestamp

@@ -30,7 +30,7 @@ from streamlog.storage.env_files import verify_file
 from streamlog.storage.env_transactions import WriteTransaction
 from streamlog.storage.journal import Journal
 from streamlog.storage.journal_inspection import inspect
-from tests.waiting import until
+from tests.support.waiting import until
 
 MODES = ("full", "normal")
 DATA = "broker-0/data.mdb"

@@ -18,7 +18,7 @@ from streamlog.errors import StreamlogError
 from streamlog.storage import filesystem, journal, journal_format, partial_sync
 from streamlog.storage.changed_pages import changed_pages
 from streamlog.storage.journal import JournaledStore
-from tests.waiting import until
+from tests.support.waiting import until
 
 needs_range_sync = pytest.mark.skipif(
     speedups is None or sys.platform != "linux", reason="only the C extension on Linux syncs ranges"

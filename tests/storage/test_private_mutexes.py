@@ -13,7 +13,7 @@ import pytest
 pytestmark = pytest.mark.posix("LMDB's semaphores")
 
 PROGRAM = """
-import sys, tests.macos
+import sys, tests.support.macos
 import lmdb, streamlog
 from streamlog.storage import private_mutexes, stopped_processes
 from streamlog.storage.env import Environment

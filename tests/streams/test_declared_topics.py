@@ -11,7 +11,7 @@ import streamlog
 from streamlog import Streams, col, pitfalls, session, tumbling
 from streamlog.client.declarations.descriptions import description_of
 from streamlog.values.described_values import split_window
-from tests.backend_kinds import committed
+from tests.support.backend_kinds import committed
 
 Color = enum.Enum("Color", {name: name for name in ("red", "green", "blue", "black")})
 KEYS = {

@@ -10,7 +10,7 @@ from streamlog.client.services import record_sizes
 from streamlog.errors import RecordTooLargeError
 from streamlog.streams.running.main_loop import opened, step
 from streamlog.testing import TopologyDriver, benchmark_pipeline, read_records
-from tests.waiting import until
+from tests.support.waiting import until
 
 LIMIT = 5_000_000
 LARGE = b"x" * 2_000_000

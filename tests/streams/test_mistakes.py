@@ -8,7 +8,7 @@ import pytest
 
 from streamlog.errors import ConfigError, IllegalStateError, UnknownTopicOrPartitionError
 from streamlog.streams import Streams
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)

@@ -11,7 +11,7 @@ from streamlog import Streams, serde
 from streamlog.client.cluster import private
 from streamlog.client.services.internals import backend_of
 from streamlog.errors import ClosedError
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Line(msgspec.Struct):

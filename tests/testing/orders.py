@@ -1,6 +1,6 @@
 """Write to the topic of the `cluster` fixture, and leave its records uncommitted."""
 
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def send(cluster, partition=1):

@@ -13,8 +13,8 @@ import streamlog.aio
 from streamlog import Reject, Retry
 from streamlog.errors import ConfigError, DeserializationError
 from streamlog.testing import aio, assert_records, drain
-from tests.backend_kinds import KINDS, cluster_of_kind, skip_without_kafka_queues
-from tests.named_warnings import warnings_as_errors
+from tests.support.backend_kinds import KINDS, cluster_of_kind, skip_without_kafka_queues
+from tests.support.named_warnings import warnings_as_errors
 
 
 def queue_in(cluster, **options):

@@ -10,7 +10,7 @@ import pytest
 from streamlog import Retry, Streams
 from streamlog.testing import assert_records, settle, wait_until
 from streamlog.testing.shared_clusters import shared_cluster
-from tests.named_warnings import warnings_as_errors
+from tests.support.named_warnings import warnings_as_errors
 
 
 @pytest.fixture

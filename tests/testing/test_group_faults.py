@@ -11,7 +11,7 @@ import pytest
 import streamlog
 from streamlog.errors import UnknownMemberIdError
 from streamlog.testing import Faults
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.consumer_group import WireGroup
 from tests.wire.wire_client import WireClient
 

@@ -9,7 +9,7 @@ import pytest
 import streamlog
 from streamlog.errors import ConfigError
 from streamlog.testing import MovingClock, assert_records, settle
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_clock_can_be_advanced_and_set() -> None:

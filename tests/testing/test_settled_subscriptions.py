@@ -6,7 +6,7 @@ import pytest
 
 import streamlog
 from streamlog.testing import NotSettledError, settle
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.consumer_group import WireGroup
 from tests.wire.wire_client import WireClient
 

@@ -16,7 +16,7 @@ from streamlog.broker.coordinators.marker_sender import MarkerSender
 from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.testing import settling
 from streamlog.testing.settling import NotSettledError, Stuck, settle
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.consumer_group import WireGroup
 from tests.wire.wire_client import WireClient
 

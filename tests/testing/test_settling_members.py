@@ -15,8 +15,8 @@ from streamlog.core.group.consumer_protocol import (
 )
 from streamlog.errors import CommitFailedError, CoordinatorLoadInProgressError
 from streamlog.testing import Faults, NotSettledError, settle, settling
+from tests.support.waiting import until
 from tests.testing.orders import abandon_record, send
-from tests.waiting import until
 from tests.wire.consumer_group import WireGroup
 from tests.wire.wire_client import WireClient, fetch
 

@@ -14,7 +14,7 @@ from streamlog.backends.local.share_groups import LocalShareGroups
 from streamlog.testing import Faults, NotSettledError, settle
 from streamlog.testing.fixtures import describe_state
 from streamlog.testing.leaks import Leaks
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

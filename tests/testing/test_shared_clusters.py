@@ -10,8 +10,8 @@ import pytest
 from streamlog import errors
 from streamlog.testing import assert_records, read_records
 from streamlog.testing.shared_clusters import SharedCluster, shared_cluster
+from tests.support.waiting import until
 from tests.testing.conftest import Run
-from tests.waiting import until
 from tests.wire.consumer_group import WireGroup
 from tests.wire.wire_client import WireClient
 

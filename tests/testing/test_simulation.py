@@ -16,7 +16,7 @@ from streamlog.errors import (
     SimulationStalledError,
 )
 from streamlog.testing import Simulation
-from tests.processes import said_by
+from tests.support.processes import said_by
 
 
 def test_time_advances_only_when_no_actor_is_ready() -> None:

@@ -12,7 +12,7 @@ import pytest
 from streamlog import Cluster
 from streamlog.testing import Faults, NotSettledError, settle
 from streamlog.testing.leaks import Leaks
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.consumer_group import WireGroup
 from tests.wire.wire_client import WireClient, fetch
 

@@ -10,7 +10,7 @@ from streamlog import serde, tumbling
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.streams import Streams
 from streamlog.testing import TopologyDriver
-from tests.named_warnings import warnings_as_errors
+from tests.support.named_warnings import warnings_as_errors
 
 
 @pytest.mark.parametrize("begin_ms", [0, 5_000])

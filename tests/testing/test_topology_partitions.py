@@ -8,7 +8,7 @@ import streamlog
 from streamlog import Streams, col, hopping, session, sliding, tumbling
 from streamlog.errors import ConfigError
 from streamlog.testing import TopologyDriver
-from tests.named_warnings import warnings_as_errors
+from tests.support.named_warnings import warnings_as_errors
 
 HIDES = "driver-hides-partitions"
 VISITS = {

@@ -19,7 +19,7 @@ from streamlog.wire.protocol.codec import (
     read_request_header,
 )
 from streamlog.wire.protocol.schema import Field, read_message
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.wire_client import WireClient, batch, produce_fields
 
 EXAMPLES: dict[str, Any] = {

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import streamlog
-from tests.waiting import SECONDS_MAX
+from tests.support.waiting import SECONDS_MAX
 
 Open = Callable[..., Any]
 

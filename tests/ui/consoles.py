@@ -13,7 +13,7 @@ import streamlog
 from streamlog import Streams, col, connectors, serde
 from streamlog.ui.server import create_application
 from streamlog.ui.site import Site
-from tests.waiting import SECONDS_MAX, until
+from tests.support.waiting import SECONDS_MAX, until
 
 MODES = ("owner", "idle", "exclusive", "shared", "kafka")
 MARKUP = "<img src=x onerror=alert(1)></textarea></pre><script>alert(2)</script>'\"&amp;{{7*7}}"

@@ -13,13 +13,13 @@ from urllib.parse import quote_plus
 import pytest
 
 import streamlog
+from tests.support.waiting import until
 from tests.ui.browsers import Open, expect
 from tests.ui.browsers import browser as browser
 from tests.ui.browsers import open_page as open_page
 from tests.ui.browsers import owner as owner
 from tests.ui.consoles import MARKUP, VIEWS, opened
 from tests.ui.hostile import NAME, VALUES, write_hostile
-from tests.waiting import until
 
 pytestmark = pytest.mark.browser
 

@@ -8,7 +8,7 @@ from streamlog.errors import IllegalStateError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import ManualClock
 from streamlog.ui.jobs import IDLE_MS_MAX, KEPT_MAX, RUNNING_MAX, Job, Jobs
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Endless(Job):

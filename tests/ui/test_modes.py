@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 import streamlog
+from tests.support.waiting import until
 from tests.ui.consoles import MODES, VIEWS, client_of, opened
-from tests.waiting import until
 
 
 def stored(path: Path) -> object:

@@ -12,9 +12,9 @@ import pytest
 
 import streamlog
 from streamlog.errors import UnknownTopicOrPartitionError
-from tests.stale_directories import CHANGES, change, contents, fill, prepare, recreate_topic
+from tests.support.stale_directories import CHANGES, change, contents, fill, prepare, recreate_topic
+from tests.support.waiting import until
 from tests.ui.consoles import Client, client_of, opened
-from tests.waiting import until
 
 POLL = {"X-Console": "poll"}
 

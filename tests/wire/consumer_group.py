@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from streamlog.wire.protocol.codec import Message
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.wire_client import WireClient
 
 COORDINATOR_ERRORS = (14, 15, 16)

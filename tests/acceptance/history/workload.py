@@ -17,7 +17,7 @@ from tests.acceptance.history.events import (
     OffsetCommitted,
     Polled,
 )
-from tests.sharing import open_guest
+from tests.support.sharing import open_guest
 
 PLAIN_TOPIC, MIXED_TOPIC, COPY_TOPIC = TOPICS = "plain", "mixed", "copy"
 PARTITIONS = 2

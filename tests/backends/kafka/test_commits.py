@@ -12,7 +12,7 @@ from streamlog.backends.kafka.consumer import KafkaBackend
 from streamlog.backends.kafka.membership import KafkaMembership
 from streamlog.errors import IllegalGenerationError
 from streamlog.testing import Faults
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("is_loss_reported_first", [False, True])

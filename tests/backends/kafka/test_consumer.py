@@ -30,7 +30,7 @@ from streamlog.errors import (
 )
 from streamlog.record import TopicPartition
 from streamlog.testing import Faults
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("stop_at_end", [False, True])

@@ -10,7 +10,7 @@ import pytest
 pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
 
 import streamlog
-from tests.backend_kinds import skip_without_kafka_queues
+from tests.support.backend_kinds import skip_without_kafka_queues
 
 pytestmark = pytest.mark.posix("fork")
 

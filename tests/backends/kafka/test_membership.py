@@ -12,7 +12,7 @@ pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
 import streamlog
 from streamlog.backends.kafka.membership import KafkaMembership
 from streamlog.client.consuming.consumer import engine_of
-from tests.waiting import until
+from tests.support.waiting import until
 
 HEARD_SECONDS = 0.1
 """The time to allow for librdkafka to learn of a coordinator's decision, which cannot be queried."""

@@ -16,7 +16,7 @@ from streamlog import Cluster
 from streamlog.client.producing.producer import backend_of
 from streamlog.errors import ClosedError, StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.testing import Faults
-from tests.waiting import until
+from tests.support.waiting import until
 
 FOREVER_MS = 3_600_000
 

@@ -15,7 +15,7 @@ import pytest
 pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
 
 import streamlog
-from tests.waiting import until
+from tests.support.waiting import until
 
 ADDRESS = "127.0.0.1:9092"
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "processes.md"

@@ -13,7 +13,7 @@ pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
 import streamlog
 from tests.streams import three_programs
 from tests.streams.three_programs import INPUT, PARTITIONS, expected, fill, found, make_topics, program
-from tests.waiting import until
+from tests.support.waiting import until
 
 SECONDS = 120
 

@@ -22,7 +22,7 @@ from streamlog.errors import (
     TransactionAbortableError,
 )
 from streamlog.testing import Faults
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_producer_survives_invalid_txn_state_on_abort() -> None:

@@ -20,7 +20,7 @@ from streamlog.client.producing import producer_batch
 from streamlog.client.producing.producer import backend_of
 from streamlog.errors import ClosedError, ReentrantCallError, StreamlogTimeoutError
 from streamlog.testing import Simulation
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class TimeLimit(Exception):

@@ -16,7 +16,7 @@ from streamlog import Cluster, StreamlogError, Topic, TopicPartition
 from streamlog._native import speedups
 from streamlog.backends.local import consumer as local_consumer
 from streamlog.client.consuming.assigned_partition import AssignedPartition
-from tests.waiting import until
+from tests.support.waiting import until
 
 PARTITIONS = [TopicPartition("orders", 0), TopicPartition("orders", 1)]
 

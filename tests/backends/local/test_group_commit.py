@@ -8,7 +8,7 @@ import streamlog
 from streamlog.backends.local import group_commit
 from streamlog.backends.local.group_commit import GroupCommit
 from streamlog.runtime import ThreadedRuntime
-from tests.waiting import SECONDS_MAX, until
+from tests.support.waiting import SECONDS_MAX, until
 
 
 class Writes:

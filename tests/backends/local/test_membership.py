@@ -28,7 +28,7 @@ from streamlog.errors import (
     StreamlogError,
 )
 from streamlog.testing import Simulation
-from tests.waiting import until
+from tests.support.waiting import until
 
 RANGE, COOPERATIVE = ["range"], ["cooperative-sticky"]
 STRATEGIES = pytest.mark.parametrize(

@@ -31,7 +31,7 @@ from streamlog.errors import (
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import ManualClock
 from streamlog.testing import Simulation
-from tests.waiting import until
+from tests.support.waiting import until
 
 SEEDS = pytest.mark.parametrize("seed", [1, 2, 3])
 NO_OFFSET = -1

@@ -26,7 +26,7 @@ from streamlog.storage import fold_checkpoints
 from streamlog.storage.env_transactions import WriteTransaction
 from streamlog.storage.fold_checkpoints import PIECE_BYTES_MAX, load_fold
 from tests.broker.builders import opened
-from tests.waiting import until
+from tests.support.waiting import until
 
 TOPIC = "a-topic-of-many-partitions"
 ONE_PARTITION = {"offsets_topic_num_partitions": 1}

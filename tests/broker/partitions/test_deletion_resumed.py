@@ -8,7 +8,7 @@ import streamlog
 from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions import deletion
 from tests.integration.replicas import assert_alike
-from tests.waiting import until
+from tests.support.waiting import until
 
 RECORDS = 12
 

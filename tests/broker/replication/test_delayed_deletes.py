@@ -17,7 +17,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.testing import Simulation
-from tests.waiting import until
+from tests.support.waiting import until
 
 PARKED = "kafka.server:type=DelayedOperationPurgatory,name=PurgatorySize,delayedOperation=DeleteRecords"
 

@@ -15,7 +15,7 @@ from streamlog.broker.replication.fetch_scheduler import IDLE_CHECKS_MAX, FetchS
 from streamlog.broker.replication.fetcher import ReplicaFetcher
 from streamlog.runtime import ThreadedRuntime
 from streamlog.testing import Simulation
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

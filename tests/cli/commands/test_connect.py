@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from tests import waiting
 from tests.connectors.http_server import serving
+from tests.support import waiting
 
 pytest.importorskip("sqlalchemy")
 

@@ -14,7 +14,7 @@ import pytest
 import streamlog
 from streamlog import connectors, pitfalls
 from streamlog.errors import IllegalStateError
-from tests import waiting
+from tests.support import waiting
 
 pytest.importorskip("sqlalchemy")
 

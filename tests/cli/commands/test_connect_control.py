@@ -10,7 +10,7 @@ import pytest
 
 import streamlog
 from streamlog import Record, connectors
-from tests import waiting
+from tests.support import waiting
 
 
 def ticks(position):

@@ -10,7 +10,7 @@ import pytest
 
 import streamlog
 from streamlog.core.share.schedule_topic import schedule_name
-from tests.busy_queue import COUNTS, busy_queue
+from tests.support.busy_queue import COUNTS, busy_queue
 
 IDLE = {**COUNTS, "waiting": 9, "running": 0, "members": 0}
 

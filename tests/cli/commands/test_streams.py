@@ -15,7 +15,7 @@ import streamlog
 from streamlog.cli.commands.streams_reports import combined_reports, saving_measurements
 from streamlog.cli.terminal import Terminal
 from tests.cli.conftest import ENVIRONMENT
-from tests.waiting import until
+from tests.support.waiting import until
 
 PROGRAM = """
 import streamlog

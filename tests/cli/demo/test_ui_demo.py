@@ -10,7 +10,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
-from tests.waiting import SECONDS_MAX
+from tests.support.waiting import SECONDS_MAX
 
 fetch = build_opener(ProxyHandler({})).open
 

@@ -14,8 +14,8 @@ import streamlog.aio
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.producing.producer import backend_of
 from streamlog.errors import DeliveryError
-from tests.collecting import until_collected
-from tests.waiting import until
+from tests.support.collecting import until_collected
+from tests.support.waiting import until
 
 VALUES = [b"%d" % number for number in range(20)]
 

@@ -9,8 +9,8 @@ import pytest
 import streamlog
 from streamlog import col
 from streamlog.errors import ConfigError, UnsupportedOperationError
-from tests.sharing import guest_of
-from tests.waiting import until
+from tests.support.sharing import guest_of
+from tests.support.waiting import until
 
 
 @pytest.fixture

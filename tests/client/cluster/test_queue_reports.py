@@ -11,8 +11,8 @@ import streamlog
 from streamlog.client.cluster import queue_reports
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.testing import Simulation
-from tests.busy_queue import COUNTS, busy_queue
-from tests.waiting import until
+from tests.support.busy_queue import COUNTS, busy_queue
+from tests.support.waiting import until
 
 NAME = f"{queue_reports.MBEAN},group=mailers"
 

@@ -22,7 +22,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.testing import Simulation
-from tests.remote_member import COOPERATIVE, RemoteMember
+from tests.support.remote_member import COOPERATIVE, RemoteMember
 
 T0 = TopicPartition("single", 0)
 

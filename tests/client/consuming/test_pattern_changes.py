@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from streamlog import Cluster, TopicPartition
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_new_pattern_replaces_the_previous_one(cluster: Cluster) -> None:

@@ -18,7 +18,7 @@ from streamlog.client.declarations import descriptions
 from streamlog.client.declarations.descriptions import describe, description_of
 from streamlog.errors import ConfigError, SerializationError, TopicAlreadyExistsError
 from streamlog.values.descriptions import TEXT, Description, Encoding
-from tests.backend_kinds import KINDS, cluster_of_kind, committed
+from tests.support.backend_kinds import KINDS, cluster_of_kind, committed
 
 
 @dataclass

@@ -13,8 +13,8 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.controller import metadata
 from streamlog.core.cluster.cluster_image import ClusterImage
 from streamlog.errors import TopicAlreadyExistsError
-from tests.sharing import guest_of
-from tests.waiting import until
+from tests.support.sharing import guest_of
+from tests.support.waiting import until
 
 
 def declare(cluster: Cluster) -> streamlog.Topic:

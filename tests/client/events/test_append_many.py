@@ -17,7 +17,7 @@ from streamlog.errors import (
     VersionConflictError,
 )
 from streamlog.format.batch import seal_columnar
-from tests.backend_kinds import cluster_of_kind
+from tests.support.backend_kinds import cluster_of_kind
 
 
 @pytest.fixture(params=["owner", "guest"])

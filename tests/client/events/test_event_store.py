@@ -30,7 +30,7 @@ from streamlog.errors import (
 )
 from streamlog.storage import key_reading
 from streamlog.storage.key_index import key_slot
-from tests.backend_kinds import cluster_of_kind, committed
+from tests.support.backend_kinds import cluster_of_kind, committed
 
 SERDES = {"key_serializer": "str", "value_serializer": "json"}
 NEIGHBOR = next(key for key in "bcdefgh" if partition_of(key.encode(), 2) == partition_of(b"a", 2))

@@ -11,7 +11,7 @@ import pytest
 import streamlog
 from streamlog import Record, serde
 from streamlog.errors import ConfigError, SerializationError
-from tests.named_warnings import warnings_as_errors
+from tests.support.named_warnings import warnings_as_errors
 
 pydantic = pytest.importorskip("pydantic")
 

@@ -24,9 +24,9 @@ from streamlog.storage import key_index, key_reading
 from streamlog.storage.format_file import read_format
 from streamlog.storage.keys import INDEX_BASE, INDEX_KEY
 from streamlog.ui.browsing.scanning import Filter, Scanner
-from tests.backend_kinds import cluster_of_kind
 from tests.client.corruption import flip
-from tests.named_warnings import warnings_as_errors
+from tests.support.backend_kinds import cluster_of_kind
+from tests.support.named_warnings import warnings_as_errors
 from tests.wire import admin_requests
 from tests.wire.wire_client import WireClient, batch, produce
 

@@ -4,8 +4,8 @@ from contextlib import suppress
 
 import pytest
 
-from tests.backend_kinds import cluster_of_kind
 from tests.client.groups.runners import opened, run, warnings
+from tests.support.backend_kinds import cluster_of_kind
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ import streamlog.aio
 from streamlog import connectors
 from streamlog.errors import ConfigError
 from streamlog.testing import read_records
-from tests.backend_kinds import KINDS, cluster_of_kind
 from tests.client.groups.runners import fail, opened, send
+from tests.support.backend_kinds import KINDS, cluster_of_kind
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from streamlog import Cluster, Record, Topic, TopicPartition
 from streamlog.errors import CommitFailedError, ConfigError, DeserializationError
 from streamlog.testing import Simulation
 from tests.client.ending import ended_by
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from streamlog.client.producing.producer import Producer
 from streamlog.errors import PolicyViolationError
 from streamlog.testing import Faults, Simulation, read_records
 from tests.client.groups.runners import WAYS, fail, opened, put, run, send, values, warnings
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

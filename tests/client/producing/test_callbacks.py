@@ -18,7 +18,7 @@ from streamlog.client.producing.callbacks import DeliveryCallbacks
 from streamlog.client.producing.producer_batch import ProducerBatch
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.runtime import Service, ThreadedRuntime
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def settled_batch(callbacks: DeliveryCallbacks, partition: int, settled: bool = True) -> ProducerBatch:

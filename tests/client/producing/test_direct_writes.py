@@ -20,8 +20,8 @@ from streamlog.client.producing.producer import backend_of
 from streamlog.config import TopicConfig
 from streamlog.errors import DeliveryError, DiskFullError, RecordTooLargeError, StreamlogError
 from tests.client.producing.direct_writes import TOPICS, counted, metadata_of, records, send_all
-from tests.commits import fail_once, meanwhile
-from tests.waiting import SECONDS_MAX, all_others_wait, ignore_threads_of_others, until
+from tests.support.commits import fail_once, meanwhile
+from tests.support.waiting import SECONDS_MAX, all_others_wait, ignore_threads_of_others, until
 
 pytestmark = [
     pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON"),

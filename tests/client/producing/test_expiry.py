@@ -13,7 +13,7 @@ import pytest
 import streamlog
 import streamlog.aio
 from streamlog import Record, pitfalls
-from tests.backend_kinds import KINDS, cluster_of_kind
+from tests.support.backend_kinds import KINDS, cluster_of_kind
 
 DAY_MS = 86_400_000
 SENDS = {

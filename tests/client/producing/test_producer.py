@@ -25,8 +25,8 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from tests.broker.interrupting import KINDS, interrupted_at
-from tests.busy_broker import busy_broker
-from tests.waiting import until
+from tests.support.busy_broker import busy_broker
+from tests.support.waiting import until
 
 
 def values(topic: Topic, partition: int = 0) -> list[bytes | None]:

@@ -10,7 +10,7 @@ import streamlog
 import streamlog.aio
 from streamlog import Record, TopicPartition
 from streamlog.errors import ConfigError, InvalidTimestampError, SerializationError
-from tests.backend_kinds import KINDS, cluster_of_kind, committed
+from tests.support.backend_kinds import KINDS, cluster_of_kind, committed
 
 NOON = datetime(2024, 1, 1, 13, 0, 0, 999_999, tzinfo=timezone(timedelta(hours=1)))
 NOON_MS = 1_704_110_400_999

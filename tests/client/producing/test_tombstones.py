@@ -4,7 +4,7 @@ import pytest
 
 import streamlog
 from streamlog import pitfalls
-from tests.backend_kinds import committed
+from tests.support.backend_kinds import committed
 
 KEYS = [b"user-%d" % number for number in range(20)]
 

@@ -7,8 +7,8 @@ import pytest
 
 import streamlog
 from streamlog.testing import MovingClock
-from tests.backend_kinds import cluster_of_kind, skip_without_kafka_queues
-from tests.waiting import until
+from tests.support.backend_kinds import cluster_of_kind, skip_without_kafka_queues
+from tests.support.waiting import until
 
 
 def queue(cluster):

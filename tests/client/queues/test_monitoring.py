@@ -7,7 +7,7 @@ import pytest
 
 import streamlog
 from streamlog.testing import MovingClock
-from tests.backend_kinds import cluster_of_kind
+from tests.support.backend_kinds import cluster_of_kind
 
 
 def test_wait_counts_only_while_a_job_is_due():

@@ -15,8 +15,8 @@ from streamlog.client.services.internals import admin_of
 from streamlog.connectors import resend
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.testing import MovingClock
-from tests.backend_kinds import cluster_of_kind, skip_without_kafka_queues
 from tests.promises.archives import archives, extract, open_after
+from tests.support.backend_kinds import cluster_of_kind, skip_without_kafka_queues
 
 BERLIN = ZoneInfo("Europe/Berlin")
 

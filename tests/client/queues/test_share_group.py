@@ -16,8 +16,8 @@ from streamlog.cluster.sharing import link
 from streamlog.connectors import resend
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.testing import MovingClock, Simulation
-from tests.sharing import guest_of, open_guest
-from tests.waiting import until
+from tests.support.sharing import guest_of, open_guest
+from tests.support.waiting import until
 
 
 @pytest.fixture

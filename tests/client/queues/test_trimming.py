@@ -5,7 +5,7 @@ import pytest
 import streamlog
 from streamlog import Retry, TopicPartition
 from streamlog.testing import MovingClock
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

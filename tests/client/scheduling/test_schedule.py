@@ -14,7 +14,7 @@ from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.testing import MovingClock, Simulation
 from streamlog.testing.request_faults import Faults
 from tests.client.scheduling.jobs import WAIT_MS, enqueued, numbers
-from tests.waiting import all_others_wait, ignore_threads_of_others, until
+from tests.support.waiting import all_others_wait, ignore_threads_of_others, until
 
 GROUP = "mail/é \n" * 50
 NAME = schedule_name(GROUP)

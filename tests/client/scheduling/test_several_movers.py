@@ -11,7 +11,7 @@ from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.services.locks import lock_holder
 from streamlog.core.share.schedule_topic import schedule_name
 from tests.client.scheduling.jobs import WAIT_MS, numbers
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
 

@@ -11,9 +11,9 @@ import pytest
 
 import streamlog
 from streamlog import pitfalls
-from tests.backend_kinds import committed
-from tests.named_warnings import warnings_as_errors
-from tests.sharing import open_guest
+from tests.support.backend_kinds import committed
+from tests.support.named_warnings import warnings_as_errors
+from tests.support.sharing import open_guest
 
 KEYS = {
     str: ["", "a", "b", "é", '"a"', "42", "042"],

@@ -13,8 +13,8 @@ import streamlog
 import streamlog.aio
 from streamlog.errors import ElectionNotNeededError, PreferredLeaderNotAvailableError
 from streamlog.testing import MovingClock, wait_until
-from tests.backend_kinds import KINDS, cluster_of_kind
-from tests.named_warnings import warnings_as_errors
+from tests.support.backend_kinds import KINDS, cluster_of_kind
+from tests.support.named_warnings import warnings_as_errors
 
 pytestmark = pytest.mark.exclusive("injects faults into brokers")
 TOO_FEW = "min-insync-above-replicas"

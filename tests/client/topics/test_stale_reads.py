@@ -10,8 +10,8 @@ import streamlog
 from streamlog import Record, aio
 from streamlog.client.topics import stale_reads
 from streamlog.sql.persistent.workers.query_group import QueryGroup
-from tests.backend_kinds import KINDS, cluster_of_kind
-from tests.named_warnings import warnings_as_errors
+from tests.support.backend_kinds import KINDS, cluster_of_kind
+from tests.support.named_warnings import warnings_as_errors
 
 QUERY = "CREATE TABLE t AS SELECT key, COUNT(*) AS n FROM clicks GROUP BY key"
 SELECT = "SELECT n FROM t WHERE key = ?"

@@ -20,8 +20,8 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
     UnsupportedOperationError,
 )
-from tests.backend_kinds import KINDS, cluster_of_kind
-from tests.named_warnings import warnings_as_errors
+from tests.support.backend_kinds import KINDS, cluster_of_kind
+from tests.support.named_warnings import warnings_as_errors
 
 NOON = datetime(2026, 1, 5, 12, tzinfo=timezone.utc)
 

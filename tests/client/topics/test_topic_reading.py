@@ -8,8 +8,8 @@ import pytest
 
 from streamlog import aio, serde
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
-from tests.backend_kinds import KINDS, cluster_of_kind
-from tests.named_warnings import warnings_as_errors
+from tests.support.backend_kinds import KINDS, cluster_of_kind
+from tests.support.named_warnings import warnings_as_errors
 
 
 def values(records):

@@ -29,8 +29,8 @@ from streamlog.errors import (
     TransactionAbortableError,
 )
 from streamlog.testing import Simulation
-from tests.backend_kinds import KINDS, cluster_of_kind, committed
-from tests.waiting import SECONDS_MAX, until
+from tests.support.backend_kinds import KINDS, cluster_of_kind, committed
+from tests.support.waiting import SECONDS_MAX, until
 
 everywhere = pytest.mark.parametrize("cluster", KINDS, indirect=True)
 

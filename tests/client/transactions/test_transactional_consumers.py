@@ -13,7 +13,7 @@ from streamlog.backends.local import transaction_manager
 from streamlog.backends.local.transaction_manager import call_transaction
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import ConfigError, StreamlogTimeoutError
-from tests.waiting import SECONDS_MAX
+from tests.support.waiting import SECONDS_MAX
 
 IN = TopicPartition("in", 0)
 

@@ -30,7 +30,7 @@ from streamlog.errors import (
 from streamlog.testing import Faults, Simulation
 from tests.client.transactions.helpers import cluster as cluster
 from tests.client.transactions.helpers import fill, read
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def identity_of(producer: Any) -> Any:

@@ -12,7 +12,7 @@ import streamlog
 from streamlog import TopicPartition
 from streamlog.cluster.readonly import opened_reader
 from streamlog.errors import StaleDirectoryError, UnknownTopicOrPartitionError
-from tests.stale_directories import CHANGES, change, contents, fill, prepare, recreate_topic
+from tests.support.stale_directories import CHANGES, change, contents, fill, prepare, recreate_topic
 
 
 def first_value(cluster: streamlog.Cluster) -> bytes | None:

@@ -10,7 +10,7 @@ import streamlog
 from streamlog.backends.local.admin import brokers_of
 from streamlog.core.transaction.transaction import State
 from streamlog.record import TopicPartition
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("brokers", [1, 3])

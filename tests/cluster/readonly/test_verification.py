@@ -26,8 +26,8 @@ from streamlog.errors import NotAStreamlogDirectoryError
 from streamlog.storage import log
 from streamlog.storage.env import Environment
 from streamlog.storage.keys import CheckpointKind, pack_key
-from tests.processes import said_by
-from tests.waiting import until
+from tests.support.processes import said_by
+from tests.support.waiting import until
 
 T0 = TopicPartition("t", 0)
 

@@ -11,7 +11,7 @@ from contextlib import ExitStack
 import pytest
 
 import streamlog
-from tests.sharing import open_guest
+from tests.support.sharing import open_guest
 
 INTERPRETER = """
 import sys, streamlog

@@ -11,7 +11,7 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.cluster.sharing.commit_delay import CommitDelay, Writer
 from streamlog.storage.journal import Journal
 from streamlog.testing import Simulation
-from tests.sharing import open_guest
+from tests.support.sharing import open_guest
 
 
 def commits(sync_us, pauses_us, count=1_000):

@@ -13,8 +13,8 @@ from streamlog.client.services.internals import backend_of
 from streamlog.cluster.sharing import direct_produce, frames, host
 from streamlog.cluster.sharing.host_watches import HostWatches
 from tests.client.producing.direct_writes import TOPICS, counted, records, send_all
-from tests.sharing import guest_of
-from tests.waiting import SECONDS_MAX, until
+from tests.support.sharing import guest_of
+from tests.support.waiting import SECONDS_MAX, until
 
 pytestmark = pytest.mark.skipif(speedups is None, reason="the C extension is not in use")
 

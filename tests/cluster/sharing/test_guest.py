@@ -19,7 +19,7 @@ from streamlog.errors import (
     UnsupportedOperationError,
 )
 from streamlog.testing import Simulation
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import streamlog
 from streamlog.backends.local.opening import open_as_owner, open_for_command
 from streamlog.errors import ClusterLockedError, ConfigError, UnsupportedOperationError
 from streamlog.storage import guests
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("brokers", [1, 3])

@@ -11,7 +11,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.testing import Simulation
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

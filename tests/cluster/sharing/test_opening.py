@@ -29,7 +29,7 @@ from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.platform import posix_sockets
 from streamlog.storage.guests import Presence
 from streamlog.version import VERSION
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_exclusive_and_shared_openers_reject_each_other(directory):

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import streamlog
-from tests.backend_kinds import committed
+from tests.support.backend_kinds import committed
 
 PROGRAM = """
 import multiprocessing, sys, threading

@@ -14,7 +14,7 @@ from streamlog.errors import StreamlogTimeoutError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.version import VERSION
 from tests.broker.interrupting import interrupted_at
-from tests.waiting import until
+from tests.support.waiting import until
 
 FORKS = """
 import os, threading, warnings

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from streamlog.runtime.switch_interval import DEFAULT_US, SHORT_US
-from tests.waiting import until
+from tests.support.waiting import until
 
 INTERVAL_US = "round(sys.getswitchinterval() * 1e6)"
 

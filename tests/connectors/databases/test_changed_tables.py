@@ -6,8 +6,8 @@ import pytest
 
 from streamlog import Record, pitfalls
 from streamlog.errors import ConnectorError
-from tests import waiting
 from tests.connectors.databases.helpers import export, run, send, send_in_order
+from tests.support import waiting
 
 
 def warnings() -> list[str]:

@@ -15,7 +15,6 @@ from streamlog.client.declarations.descriptions import describe
 from streamlog.connectors.settings import endpoints
 from streamlog.files.column_types import native_headers
 from streamlog.values.descriptions import TABLE, Description, Encoding
-from tests import waiting
 from tests.connectors.databases.helpers import (
     dead_letters,
     dialect_of,
@@ -26,6 +25,7 @@ from tests.connectors.databases.helpers import (
     send_records,
 )
 from tests.connectors.declared import LONG, NOON, NewOrder, Order, Paid, Size
+from tests.support import waiting
 
 PRICE = Decimal("9.50")
 

@@ -12,7 +12,7 @@ import pytest
 from streamlog import Record, connectors
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.files.column_types import HEADER
-from tests import waiting
+from tests.support import waiting
 
 pytest.importorskip("pyarrow")
 import pyarrow.dataset

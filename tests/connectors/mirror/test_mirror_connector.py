@@ -9,8 +9,8 @@ import pytest
 import streamlog
 from streamlog import connectors
 from streamlog.errors import ConfigError, IllegalStateError
-from tests import waiting
 from tests.connectors.conftest import values
+from tests.support import waiting
 
 
 @pytest.fixture

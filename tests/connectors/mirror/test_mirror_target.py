@@ -13,8 +13,8 @@ from streamlog.client.services.internals import backend_of
 from streamlog.connectors.mirror import mirror_target
 from streamlog.errors import ConfigError, PolicyViolationError
 from streamlog.wire.handlers.requests import SERVED
-from tests.backend_kinds import skip_without_kafka_queues
 from tests.integration.moved_shop import predicted_mirror, send
+from tests.support.backend_kinds import skip_without_kafka_queues
 
 
 @pytest.fixture

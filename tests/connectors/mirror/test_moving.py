@@ -23,7 +23,6 @@ from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams import col, tumbling
 from streamlog.streams.tasks.progress import TimeProgress, decode_progress
 from streamlog.testing.moving_clock import MovingClock
-from tests.backend_kinds import skip_without_kafka_queues
 from tests.integration.moved_shop import (
     check_move_there_and_back,
     finish_all_but,
@@ -31,6 +30,7 @@ from tests.integration.moved_shop import (
     send,
     values,
 )
+from tests.support.backend_kinds import skip_without_kafka_queues
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from streamlog.connectors.resetting import clear_fields
 from streamlog.connectors.running.positions import CHECKED
 from streamlog.errors import ConnectorError
 from tests.promises.archives import execute
-from tests.waiting import until
+from tests.support.waiting import until
 
 Size, Floor = Enum("Size", {"LARGE": "large"}), IntEnum("Floor", {"FIRST": 1})
 Line = make_dataclass("Line", [("price", Decimal)])

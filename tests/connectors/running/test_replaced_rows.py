@@ -7,7 +7,7 @@ import pytest
 from streamlog import Record, Streams, col, connectors, sum_
 from tests.connectors.databases.helpers import export, run, send, send_records
 from tests.connectors.http_server import serving
-from tests.named_warnings import warnings_as_errors
+from tests.support.named_warnings import warnings_as_errors
 
 WARNING = "sink-replaces-rows"
 ORDERS = [(b"c%d" % (number % 3), {"id": number}) for number in range(10)]

@@ -12,10 +12,10 @@ from streamlog.client.declarations.descriptions import description_of
 from streamlog.connectors.files import table_files
 from streamlog.connectors.files.earlier_reads import SHARES_FIELD
 from streamlog.connectors.mirror.mirror_run import Mirror
-from tests import waiting
 from tests.connectors.conftest import values
 from tests.connectors.databases.helpers import run
 from tests.connectors.importing import copy
+from tests.support import waiting
 
 
 @dataclass

@@ -12,8 +12,8 @@ from streamlog import Record, connectors
 from streamlog.connectors.running.source_connector import SourceConnector
 from streamlog.errors import ConnectorError
 from streamlog.testing import Simulation
-from tests import waiting
 from tests.connectors.conftest import values
+from tests.support import waiting
 
 
 class Tables:

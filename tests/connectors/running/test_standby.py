@@ -11,8 +11,8 @@ from streamlog import Record, connectors
 from streamlog.connectors.running import standby
 from streamlog.errors import ConnectorError, IllegalStateError
 from tests.connectors.conftest import values
-from tests.sharing import open_guest
-from tests.waiting import until
+from tests.support.sharing import open_guest
+from tests.support.waiting import until
 
 
 class Numbers:

@@ -14,8 +14,8 @@ from streamlog.connectors.servers import http_client
 from streamlog.connectors.servers.http_client import AwayError, HttpClient, Response
 from streamlog.connectors.servers.http_urls import proxy_for
 from streamlog.errors import ConfigError, ConnectorError
-from tests import waiting
 from tests.connectors.http_server import Answer, Request, serving
+from tests.support import waiting
 
 pytest.importorskip("urllib3")
 

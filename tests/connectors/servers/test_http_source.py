@@ -14,9 +14,9 @@ import pytest
 from streamlog import connectors
 from streamlog.connectors.servers import http_source, seen_items
 from streamlog.errors import ConfigError, ConnectorError
-from tests import waiting
 from tests.connectors.conftest import values
 from tests.connectors.http_server import Answer, Request, serving
+from tests.support import waiting
 
 pytest.importorskip("urllib3")
 

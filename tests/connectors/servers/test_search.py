@@ -13,8 +13,8 @@ from streamlog import Record, connectors
 from streamlog.connectors.servers import search_sink
 from streamlog.connectors.servers.http_client import AwayError
 from streamlog.errors import ConfigError, ConnectorError
-from tests import waiting
 from tests.connectors.http_server import Answer, Request, serving
+from tests.support import waiting
 from tests.wire.tls_files import make_tls_files
 
 pytest.importorskip("urllib3")

@@ -10,8 +10,8 @@ from streamlog import Record, connectors
 from streamlog.connectors.servers import webhook_sink
 from streamlog.connectors.servers.http_client import AwayError
 from streamlog.errors import ConfigError, ConnectorError
-from tests import waiting
 from tests.connectors.http_server import Answer, Request, fine, serving
+from tests.support import waiting
 
 pytest.importorskip("urllib3")
 

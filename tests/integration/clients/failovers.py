@@ -8,7 +8,7 @@ import streamlog
 from streamlog.broker.requests.coordinator_api import coordinator_partition
 from tests.integration.clients.client import Client, ClientError
 from tests.integration.clients.scenarios import WAIT_S, World, numbered, read, reader, values, values_of
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def failover(world: World, client: Client) -> None:

@@ -25,7 +25,7 @@ from tests.integration.clients.client import (
     NotInClientError,
     Received,
 )
-from tests.waiting import until
+from tests.support.waiting import until
 
 BEGAN_MS = 1_700_000_000_000
 WAIT_S = 30

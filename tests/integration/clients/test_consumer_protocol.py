@@ -17,7 +17,7 @@ from streamlog.backends.local.admin import brokers_of
 from tests.integration.clients.features import SCENARIOS
 from tests.integration.clients.matrix import CLIENTS, FEATURES
 from tests.integration.clients.scenarios import WAIT_S, World, shared, values, values_of
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.integration,

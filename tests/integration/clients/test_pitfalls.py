@@ -16,7 +16,7 @@ from google_crc32c import value as crc32c
 import streamlog
 from streamlog.format.batch import CRC_START, parse_batch
 from streamlog.wire.protocol.codec import encode_request
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.wire_client import KEYS, WireClient, batch, fetch, fetch_fields, produce, produce_fields
 
 pytestmark = pytest.mark.integration

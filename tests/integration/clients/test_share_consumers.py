@@ -14,7 +14,7 @@ import pytest
 import streamlog
 from streamlog.cluster.share_groups import state_partition
 from tests.integration.clients.jvm import class_path
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests import waiting
+from tests.support import waiting
 
 PASSWORD = "geheim"
 SETUP = f"""

@@ -17,9 +17,9 @@ import psycopg
 import pytest
 
 import streamlog
-from tests import waiting
 from tests.connectors.postgres import served
 from tests.integration.clients.building import built
+from tests.support import waiting
 
 POM = Path(__file__).parent / "kafka_connect" / "pom.xml"
 WORKER = """\

@@ -9,8 +9,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests import waiting
 from tests.integration.connectors.opensearch import count, found
+from tests.support import waiting
 
 ROOT = Path(__file__).parents[3]
 KILLS = 3

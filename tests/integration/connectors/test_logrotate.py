@@ -16,8 +16,8 @@ import pytest
 
 import streamlog
 from streamlog import connectors
-from tests import waiting
 from tests.connectors.conftest import values
+from tests.support import waiting
 
 LOGROTATE = shutil.which("logrotate") or shutil.which("logrotate", path="/usr/sbin")
 pytestmark = pytest.mark.skipif(LOGROTATE is None, reason="logrotate is not installed")

@@ -10,8 +10,8 @@ import pytest
 import streamlog
 from streamlog import connectors
 from streamlog.errors import ConnectorError
-from tests import waiting
 from tests.integration.connectors.opensearch import ask, count, found
+from tests.support import waiting
 
 
 @pytest.fixture

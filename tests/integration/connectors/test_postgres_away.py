@@ -10,9 +10,9 @@ import pytest
 import streamlog
 from streamlog import connectors
 from streamlog.errors import ConnectorError
-from tests import waiting
 from tests.connectors.postgres import Server, servers
 from tests.integration.connectors.postgres_database import copy
+from tests.support import waiting
 
 
 @pytest.fixture

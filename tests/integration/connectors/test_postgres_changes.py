@@ -15,9 +15,9 @@ import streamlog
 from streamlog import connectors
 from streamlog.cli import main
 from streamlog.errors import ConfigError, ConnectorError
-from tests import waiting
 from tests.connectors.importing import VISITS, described
 from tests.integration.connectors.postgres_database import Tables, copy, next_batch, server, summary, tables
+from tests.support import waiting
 
 __all__ = ["server", "tables"]
 

@@ -12,7 +12,6 @@ import streamlog
 from streamlog import connectors
 from streamlog.connectors.databases import postgres_source
 from streamlog.errors import ConnectorError
-from tests import waiting
 from tests.connectors.conftest import cluster
 from tests.connectors.postgres import Server, served, servers
 from tests.integration.connectors.postgres_database import (
@@ -25,6 +24,7 @@ from tests.integration.connectors.postgres_database import (
     summary,
     tables,
 )
+from tests.support import waiting
 
 __all__ = ["cluster", "server", "tables"]
 

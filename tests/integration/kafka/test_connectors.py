@@ -13,7 +13,7 @@ import pytest
 import streamlog
 from streamlog import Cluster, Record, connectors
 from streamlog.errors import ConnectorError
-from tests import waiting
+from tests.support import waiting
 
 
 def values(cluster: Cluster, topic: str) -> list[Any]:

@@ -14,7 +14,7 @@ import pytest
 
 import streamlog
 from streamlog.core.group.consumer_protocol import Subscription, encode_subscription
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.consumer_group import WireGroup
 from tests.wire.wire_client import WireClient
 

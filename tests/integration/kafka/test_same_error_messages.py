@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import streamlog
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.admin_requests import REQUESTS, TOPIC, create, messages_in, producers
 from tests.wire.wire_client import WireClient
 

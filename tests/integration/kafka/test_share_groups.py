@@ -29,7 +29,7 @@ from tests.spec.share_rules import (
     raw_broker_failure,
     raw_groups_shrink_until_the_limit,
 )
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.wire_client import WireClient
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import streamlog
 from streamlog import Cluster
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_another_client_reads_and_controls_a_query(url: str, name: str) -> None:

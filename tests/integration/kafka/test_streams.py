@@ -15,7 +15,7 @@ from streamlog.errors import TopologyChangedError
 from streamlog.streams import Table
 from tests.integration.kafka.broker import LIGHT, PASSWORDS
 from tests.streams.partitioned_joins import NUMBERS, PARTITIONS, Shop
-from tests.waiting import until
+from tests.support.waiting import until
 
 MINUTE_MS = 60_000
 BEGIN_MS = 1_700_000_000_000 - 1_700_000_000_000 % MINUTE_MS

@@ -18,7 +18,7 @@ from streamlog.errors import (
     ProducerFencedError,
     TransactionAbortableError,
 )
-from tests.waiting import until
+from tests.support.waiting import until
 
 FAST = {"heartbeat_interval_ms": 100, "fetch_max_wait_ms": 50}
 

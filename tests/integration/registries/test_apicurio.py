@@ -13,7 +13,7 @@ import streamlog
 from benchmarks import jars
 from streamlog import Record, errors, serde
 from tests.schemas.samples import CITY, ID, Order, Sale, field, http, proto, read, record, rows, send
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.systems]
 

@@ -9,10 +9,10 @@ from uuid import UUID
 
 import streamlog.aio
 from streamlog import Cluster, Reject, Streams, serde
-from tests.extras import HAS_ARROW
 from tests.promises.behavior import shop
 from tests.promises.behavior.observations import Results, outcome, stored
 from tests.promises.behavior.shop import Deposit, Note, Status, Withdrawal, declare
+from tests.support.extras import HAS_ARROW
 
 SAMPLES = {
     "dataclass": (int, 7, shop.Order, shop.order(1)),

@@ -7,11 +7,11 @@ from decimal import Decimal
 from pathlib import Path
 
 from streamlog import Cluster, Record, connectors
-from tests.extras import HAS_ARROW
 from tests.promises.archives import START_MS, execute
 from tests.promises.behavior import shop
 from tests.promises.behavior.observations import Results, stored
 from tests.promises.behavior.shop import Deposit, Withdrawal, declare
+from tests.support.extras import HAS_ARROW
 
 if HAS_ARROW:
     import pyarrow.parquet

@@ -1,10 +1,10 @@
 """Programs that query declared topics with SQL."""
 
 from streamlog import Cluster, Reject
-from tests.extras import HAS_ARROW
 from tests.promises.behavior import shop
 from tests.promises.behavior.observations import Results, outcome, stored, stored_latest
 from tests.promises.behavior.shop import Note, declare
+from tests.support.extras import HAS_ARROW
 
 PULL_QUERIES = {
     "all columns": "SELECT * FROM orders",

@@ -11,7 +11,7 @@ import pytest
 
 import streamlog
 from streamlog import connectors
-from tests.backend_kinds import committed
+from tests.support.backend_kinds import committed
 
 EAST = timezone(timedelta(hours=2))
 

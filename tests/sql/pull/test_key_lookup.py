@@ -14,7 +14,7 @@ from streamlog.sql.columns import scan, topic_source
 from streamlog.sql.pull import pull_query
 from streamlog.sql.pull.sources import Statement
 from streamlog.sql.session import Sql
-from tests.sharing import open_guest
+from tests.support.sharing import open_guest
 
 
 @dataclass

@@ -10,7 +10,7 @@ import pytest
 import streamlog
 from streamlog import connectors, pitfalls, serde
 from streamlog.errors import SqlError, StreamlogError
-from tests.backend_kinds import committed
+from tests.support.backend_kinds import committed
 
 AT = datetime(2026, 1, 1, 12, tzinfo=timezone(timedelta(hours=2)))
 

@@ -19,7 +19,7 @@ from streamlog.streams.running import retries
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.run_state import give_back
 from streamlog.testing import read_records
-from tests.waiting import until
+from tests.support.waiting import until
 
 USERS = "abcdef"
 

@@ -11,7 +11,7 @@ from streamlog.streams.running import writers
 from tests.sql.persistent.workers import chained_queries as clicks
 from tests.streams.remedies.shop import follows
 from tests.streams.scenes import HOUR, KEYS, START, send, warned, written
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @follows("[upstream-query-stalled]", ways="run terminate")

@@ -12,7 +12,7 @@ from tests.sql.pull.resent_orders import IDS, fail_and_resend, send_orders
 from tests.streams.remedies.queries import SALES, SUMS, start
 from tests.streams.remedies.shop import follows, quoted, summing, totals
 from tests.streams.scenes import HOUR, latest, send, warned
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @follows("[internal-topic-under-replicated]")

@@ -12,7 +12,7 @@ from streamlog import Streams, col, sum_
 from streamlog.errors import IllegalStateError, StreamProcessingError
 from streamlog.streams.rows.async_calls import AsyncRunner, blocking, resolved, use_loop
 from streamlog.testing import TopologyDriver
-from tests.waiting import SECONDS_MAX
+from tests.support.waiting import SECONDS_MAX
 
 
 def plain(function):

@@ -8,7 +8,7 @@ import pytest
 
 from streamlog import Streams
 from streamlog.errors import IllegalStateError, StreamProcessingError, UnknownTopicOrPartitionError
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

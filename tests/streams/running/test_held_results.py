@@ -5,9 +5,9 @@ import pytest
 import streamlog
 from streamlog import Streams, col, session, tumbling
 from streamlog.streams.running.main_loop import opened, step
-from tests.sharing import open_guest
 from tests.streams.scenes import DAY, KEYS, MINUTE, START, latest, send, warned, written
-from tests.waiting import until
+from tests.support.sharing import open_guest
+from tests.support.waiting import until
 
 HELD = ["idle-partition-holds-results"]
 

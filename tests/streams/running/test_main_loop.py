@@ -11,7 +11,7 @@ import streamlog
 from streamlog.client.services.internals import processing_producer
 from streamlog.errors import ProducerFencedError, StreamProcessingError
 from streamlog.streams import Streams
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def doubling(cluster, **options):

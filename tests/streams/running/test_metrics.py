@@ -11,7 +11,7 @@ from streamlog.errors import ResourceNotFoundError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import ManualClock
 from streamlog.streams import Streams
-from tests.waiting import until
+from tests.support.waiting import until
 
 THREAD = "kafka.streams:type=stream-thread-metrics"
 TASK = "kafka.streams:type=stream-task-metrics"

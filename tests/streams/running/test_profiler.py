@@ -13,7 +13,7 @@ from streamlog.runtime.clock import ManualClock
 from streamlog.streams.running import profiler
 from streamlog.streams.steps.aggregates import Aggregates
 from streamlog.testing import TopologyDriver
-from tests.waiting import until
+from tests.support.waiting import until
 
 NOW_MS = 1_000_000
 

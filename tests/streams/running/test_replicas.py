@@ -17,7 +17,7 @@ from streamlog.streams.running.main_loop import opened
 from streamlog.streams.running.replicas import Replicas
 from streamlog.streams.running.run_state import give_back
 from streamlog.streams.tasks.checkpoint import Checkpoints
-from tests.waiting import until
+from tests.support.waiting import until
 
 KEYS = [f"k{number}" for number in range(12)]
 STORES = ("n", "tumbling", "session", "sliding", "rows", "last")

@@ -13,7 +13,7 @@ from streamlog.streams import Streams, col, count, sum_
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.run_state import close_engine, open_engine
 from tests.streams import three_programs
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture(params=[1, 3])

@@ -18,7 +18,7 @@ from streamlog.streams.running.main_loop import opened
 from streamlog.streams.steps import concurrent_calls
 from streamlog.streams.steps.concurrent_calls import ConcurrentCalls
 from streamlog.testing import TopologyDriver
-from tests.waiting import SECONDS_MAX
+from tests.support.waiting import SECONDS_MAX
 
 
 class Skipping:

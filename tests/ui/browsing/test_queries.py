@@ -10,8 +10,8 @@ import pytest
 
 import streamlog
 from streamlog.ui.browsing import queries
+from tests.support.waiting import SECONDS_MAX, until
 from tests.ui.consoles import Client
-from tests.waiting import SECONDS_MAX, until
 
 
 def result_of(client: Client, statement: str) -> Any:

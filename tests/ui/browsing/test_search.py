@@ -15,8 +15,8 @@ import streamlog
 from streamlog.ui.browsing import search
 from streamlog.ui.browsing.scanning import Filter, Scanner
 from streamlog.ui.views import messages
+from tests.support.waiting import until
 from tests.ui.consoles import Client
-from tests.waiting import until
 
 FILTERS = {
     "": lambda value: True,

@@ -11,8 +11,8 @@ import pytest
 import streamlog
 from streamlog import connectors
 from streamlog.ui.views.topics import redacted
+from tests.support.waiting import until
 from tests.ui.consoles import FIELDS, Client, avro, client_of
-from tests.waiting import until
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import streamlog
-from tests.busy_queue import COUNTS, busy_queue
+from tests.support.busy_queue import COUNTS, busy_queue
 from tests.ui.consoles import MARKUP, client_of
 
 

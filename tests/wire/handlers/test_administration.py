@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 import streamlog
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.wire_client import WireClient, batch, produce
 
 

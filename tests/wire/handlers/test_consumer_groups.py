@@ -12,8 +12,8 @@ import pytest
 import streamlog
 from streamlog.errors import InconsistentGroupProtocolError, NonEmptyGroupError
 from streamlog.testing import Faults
-from tests.sharing import open_guest
-from tests.waiting import until
+from tests.support.sharing import open_guest
+from tests.support.waiting import until
 from tests.wire.consumer_group import WireGroup
 from tests.wire.wire_client import WireClient
 

@@ -10,7 +10,7 @@ import pytest
 import streamlog
 from streamlog.backends.local.admin import brokers_of
 from tests.broker import interrupting
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.wire_client import WireClient, batch, fetch_fields, produce_fields
 
 

@@ -13,7 +13,7 @@ from streamlog.errors import ShareSessionNotFoundError
 from streamlog.format.batch import Batch, parse_batch
 from streamlog.testing import Faults
 from streamlog.wire.handlers import share_fetching, share_sessions
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.share_member import Member, configure, offsets
 from tests.wire.wire_client import WireClient, batch, produce
 

@@ -14,7 +14,7 @@ import streamlog
 from streamlog.core.transaction.transaction import PRODUCER_EPOCH_MAX
 from streamlog.wire.handlers import transactions as wire_transactions
 from streamlog.wire.protocol.codec import encode_request
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.wire_client import WireClient, batch, fetch, produce, produce_fields
 
 

@@ -13,7 +13,7 @@ import streamlog
 from streamlog.wire.handlers import requests
 from streamlog.wire.protocol.codec import encode_request
 from streamlog.wire.server import connection
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.wire_client import WireClient, batch, fetch, fetch_fields, produce, produce_fields
 
 

@@ -15,7 +15,7 @@ from streamlog.wire.protocol.codec import encode_request
 from streamlog.wire.server import memory
 from streamlog.wire.server.listener import Listener
 from streamlog.wire.server.memory import HELD_BYTES_SMALL, RECEIVE_BYTES, ClientMemory
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.wire_client import KEYS, WireClient, batch, fetch, fetch_fields, produce_fields
 
 CLIENTS = 8

@@ -6,7 +6,7 @@ import pytest
 
 import streamlog
 from streamlog.wire.server import refused_connections
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.wire_client import WireClient
 
 

@@ -8,7 +8,7 @@ import pytest
 
 import streamlog
 from streamlog.streams.running.main_loop import opened, step
-from tests.waiting import until
+from tests.support.waiting import until
 
 START_MS = 1_700_000_040_000
 COLUMNS = "(id INT, page STRING, ts BIGINT)"

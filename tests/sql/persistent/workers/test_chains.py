@@ -11,7 +11,6 @@ from streamlog.errors import GroupAuthorizationError, StreamProcessingError
 from streamlog.sql.functions.registry import FUNCTIONS
 from streamlog.streams.running import writers
 from streamlog.streams.running.main_loop import release_results
-from tests.sharing import open_guest
 from tests.sql.persistent.workers import chained_queries
 from tests.sql.persistent.workers.chained_queries import (
     FINAL,
@@ -28,6 +27,7 @@ from tests.sql.persistent.workers.chained_queries import (
     total,
     written,
 )
+from tests.support.sharing import open_guest
 
 driven, stopped = chained_queries.driven, chained_queries.stopped  # fixtures
 

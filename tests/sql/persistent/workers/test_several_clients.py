@@ -16,8 +16,8 @@ from streamlog.errors import GroupAuthorizationError, SqlError, StreamProcessing
 from streamlog.sql.functions.registry import FUNCTIONS
 from streamlog.sql.persistent.workers import catch_up, worker
 from streamlog.sql.persistent.workers.query_group import QueryGroup
-from tests.sharing import open_guest
-from tests.waiting import until
+from tests.support.sharing import open_guest
+from tests.support.waiting import until
 
 COUNT = "TABLE per_page AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page"
 SLOW = "STREAM slow AS SELECT id, ms FROM clicks WHERE ms > "

@@ -12,8 +12,8 @@ import pytest
 import streamlog
 from streamlog.errors import SqlError
 from tests.cli.conftest import ENVIRONMENT
-from tests.sharing import open_guest
-from tests.waiting import until
+from tests.support.sharing import open_guest
+from tests.support.waiting import until
 
 SCHEMA = """
 CREATE STREAM IF NOT EXISTS clicks (page STRING) WITH (partitions=3);

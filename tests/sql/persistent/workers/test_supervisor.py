@@ -19,7 +19,7 @@ from streamlog.errors import InvalidRecordError, StreamProcessingError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import ManualClock
 from streamlog.streams.steps.joins.stream_join import StreamJoin
-from tests.waiting import until
+from tests.support.waiting import until
 
 COUNT = "CREATE TABLE per_page AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page"
 KEEP = {"log.retention.ms": -1}

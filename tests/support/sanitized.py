@@ -2,7 +2,7 @@
 
 Use `make sanitized`, or:
 
-    python -m tests.sanitized [pytest arguments]
+    python -m tests.support.sanitized [pytest arguments]
 
 The extension is built in a copy of the package, which leaves the optimized build in place. This requires a C
 compiler with sanitizers and takes about a minute.
@@ -17,7 +17,7 @@ import tempfile
 from pathlib import Path
 from shutil import copy, copytree, ignore_patterns
 
-HERE = Path(__file__).resolve().parents[1]
+HERE = Path(__file__).resolve().parents[2]
 TESTS = [
     "tests/_native/test_speedups.py",
     "tests/_native/test_columns.py",

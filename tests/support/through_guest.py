@@ -38,7 +38,7 @@ OPENERS = (
     "streamlog.aio.cluster.open_cluster",
     "streamlog.backends.connecting.open_cluster",
 )
-TEST_CODE = (str(Path(__file__).parent), str(Path(streamlog.__file__).parent / "testing"))
+TEST_CODE = (str(Path(__file__).parents[1]), str(Path(streamlog.__file__).parent / "testing"))
 
 _patch = pytest.MonkeyPatch()
 _guests_attribute = SharedDirectory.__getattr__

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import streamlog
-from tests.sharing import guest_of
+from tests.support.sharing import guest_of
 
 KINDS = ["owner", "guest", "kafka"]
 
