@@ -26,7 +26,7 @@ from tests.promises.interface import imported_for_types
 
 def test_exported_names_exist_and_are_unique() -> None:
     assert all(hasattr(streamlog, name) for name in streamlog.__all__)
-    assert list(streamlog.__all__) == sorted(streamlog.__all__)
+    assert len(streamlog.__all__) == len(set(streamlog.__all__))
 
 
 LATE = (
