@@ -30,7 +30,7 @@ from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.errors import ClosedError, IllegalStateError
 from streamlog.record import OffsetAndMetadata, Record, TopicPartition
 from streamlog.runtime.clock import monotonic_seconds
-from streamlog.runtime.pollers import current_poller
+from streamlog.runtime.hooks.pollers import current_poller
 
 ResultT = TypeVar("ResultT")
 ConsumerT = TypeVar("ConsumerT")

@@ -33,7 +33,7 @@ from streamlog.errors import (
     IllegalStateError,
 )
 from streamlog.record import K_co, Record, TopicPartition, V_co
-from streamlog.runtime.signals import task_ended_by_sigterm
+from streamlog.runtime.hooks.signals import task_ended_by_sigterm
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta

@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any
 
 from streamlog.client.groups.processing import collecting_yields
-from streamlog.runtime.signals import task_ended_by_sigterm
+from streamlog.runtime.hooks.signals import task_ended_by_sigterm
 
 
 async def in_thread(

@@ -34,7 +34,7 @@ from streamlog.client.scheduling.schedule import PAGE_JOBS
 from streamlog.client.signatures import typed_as
 from streamlog.client.transactions.queue import warn_if_in_transaction
 from streamlog.record import K_co, V_co, V_contra
-from streamlog.runtime.signals import task_ended_by_sigterm
+from streamlog.runtime.hooks.signals import task_ended_by_sigterm
 
 if TYPE_CHECKING:
     from datetime import datetime, tzinfo

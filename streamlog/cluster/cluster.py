@@ -69,8 +69,9 @@ from streamlog.errors import (
 from streamlog.errors.wording import invalid_argument, plural
 from streamlog.metrics import MetricsRegistry
 from streamlog.runtime import Runtime, ThreadedRuntime, call_all
-from streamlog.runtime.address_space import address_space_limit, limit_malloc_arenas, raise_mmap_threshold
+from streamlog.runtime.address_space import address_space_limit
 from streamlog.runtime.greenlets import ThreadKind
+from streamlog.runtime.hooks.allocator import limit_malloc_arenas, raise_mmap_threshold
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import Environment
 from streamlog.storage.env_files import has_data

@@ -46,7 +46,7 @@ from streamlog.connectors.running.source_tasks import SharedSourceConnector
 from streamlog.connectors.running.standby import Standby, runner_of
 from streamlog.errors import ConfigError, ConnectorError, IllegalStateError, UnknownTopicOrPartitionError
 from streamlog.runtime import WARNING, Logger
-from streamlog.runtime.signals import ended_by_sigterm
+from streamlog.runtime.hooks.signals import ended_by_sigterm
 
 if TYPE_CHECKING:
     from typing_extensions import Self

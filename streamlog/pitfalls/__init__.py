@@ -22,7 +22,8 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest, plural
-from streamlog.runtime import WARNING, Logger, forks, new_process_lock
+from streamlog.runtime import WARNING, Logger, new_process_lock
+from streamlog.runtime.hooks import forks
 
 if TYPE_CHECKING:
     from streamlog.pitfalls.catalogue.pitfall import Pitfall

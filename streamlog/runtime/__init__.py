@@ -26,9 +26,10 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, cast
 
 from streamlog.errors import StreamlogError
-from streamlog.runtime import forks, greenlets, platform, prefork
+from streamlog.runtime import greenlets, platform, prefork
 from streamlog.runtime.address_space import address_space_hint
 from streamlog.runtime.clock import Clock, SystemClock, give_way
+from streamlog.runtime.hooks import forks
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor

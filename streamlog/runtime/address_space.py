@@ -1,53 +1,13 @@
-"""Adjust the C allocator, stay within the address-space limit (`ulimit -v`) and report that limit in errors."""
+"""Read the address-space limit (`ulimit -v`), and report it in errors."""
 
 from __future__ import annotations
 
-import os
-from functools import cache
-from typing import Final
-
 from streamlog.runtime import platform
-
-TIGHT_LIMIT_BYTES: Final = 16 << 30
-MALLOC_ARENAS_MAX: Final = 2
-MMAP_THRESHOLD_BYTES: Final = 16 * 1024 * 1024
-_M_ARENA_MAX: Final = -8  # from glibc's malloc.h
 
 
 def address_space_limit() -> int | None:
     """Return the limit in bytes, or None if there is none."""
     return platform.resource_limit("AS")
-
-
-@cache
-def raise_mmap_threshold() -> None:
-    """Allocate and free a large block, which raises glibc's dynamic mmap threshold permanently.
-
-    Otherwise every batch of about 128 KiB is allocated in freshly mapped, zeroed pages. In measurements, that
-    reduced `send_many` of 1 KiB records to a third of its speed.
-    """
-    bytes(MMAP_THRESHOLD_BYTES)
-
-
-def limit_malloc_arenas() -> None:
-    """Under a tight limit, keep glibc from reserving 64 MiB for each thread, unless MALLOC_ARENA_MAX is set.
-
-    The threads of three brokers would otherwise use up 2 GB and leave no room for the next thread's stack.
-    """
-    limit = address_space_limit()
-    if (
-        limit is None
-        or limit >= TIGHT_LIMIT_BYTES
-        or not platform.IS_LINUX
-        or "MALLOC_ARENA_MAX" in os.environ
-    ):
-        return
-    try:
-        import ctypes
-
-        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, MALLOC_ARENAS_MAX)
-    except (ImportError, OSError, AttributeError):
-        pass  # no ctypes, or a C library without arenas
 
 
 def address_space_hint() -> str:

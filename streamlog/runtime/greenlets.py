@@ -18,7 +18,7 @@ from importlib import import_module
 from typing import Any, Final
 
 from streamlog.errors import IllegalStateError
-from streamlog.runtime import forks
+from streamlog.runtime.hooks import forks
 
 _background: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 _inherited: Final[set[Any]] = set()

@@ -9,7 +9,8 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import ConfigError, ListenerError, UnsupportedOperationError
-from streamlog.runtime import ThreadTask, forks, new_lock, platform
+from streamlog.runtime import ThreadTask, new_lock, platform
+from streamlog.runtime.hooks import forks
 from streamlog.runtime.platform.sockets import SOCKETS_MAX
 
 if TYPE_CHECKING:

@@ -15,7 +15,8 @@ from contextlib import suppress
 from typing import Final
 
 from streamlog.errors import IllegalStateError
-from streamlog.runtime import forks, greenlets
+from streamlog.runtime import greenlets
+from streamlog.runtime.hooks import forks
 
 FORK_HOOKS: Final = "py-call-uwsgi-fork-hooks"
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from streamlog.runtime import ThreadedRuntime, forks
+from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime.hooks import forks
 
 WAIT_MS_MAX: Final = 10_000
 

@@ -16,7 +16,7 @@ from streamlog.client.cancellation import Cancellation, check_cancelled, current
 from streamlog.client.rows import Rows, log_unread_warnings
 from streamlog.errors import IllegalStateError, QueryCancelledError, SqlError
 from streamlog.runtime import call_all
-from streamlog.runtime.signals import ended_by_sigterm
+from streamlog.runtime.hooks.signals import ended_by_sigterm
 from streamlog.sql import syntax
 from streamlog.sql.columns.zoned_windows import check_bounds, mentions_bounds
 from streamlog.sql.context import Context

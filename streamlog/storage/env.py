@@ -42,8 +42,9 @@ from streamlog.errors import (
     StorageError,
     StoreFullError,
 )
-from streamlog.runtime import ThreadWaiter, forks, new_process_lock, platform
+from streamlog.runtime import ThreadWaiter, new_process_lock, platform
 from streamlog.runtime.address_space import address_space_hint, address_space_limit
+from streamlog.runtime.hooks import forks
 from streamlog.storage import failed_syncs, filesystem, map_size
 from streamlog.storage.durable_snapshots import DurableSnapshots
 from streamlog.storage.env_files import (

@@ -16,8 +16,9 @@ import os
 import weakref
 from contextlib import suppress
 
-from streamlog.runtime import forks, platform
+from streamlog.runtime import platform
 from streamlog.runtime.clock import give_way
+from streamlog.runtime.hooks import forks
 from streamlog.storage.filesystem import DIRECTORY_MODE, FILE_MODE, failed
 from streamlog.storage.permissions import give_away
 

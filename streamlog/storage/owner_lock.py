@@ -16,8 +16,9 @@ import weakref
 from typing import TYPE_CHECKING, Final
 
 from streamlog.errors import ClusterLockedError
-from streamlog.runtime import forks, platform
+from streamlog.runtime import platform
 from streamlog.runtime.clock import give_way
+from streamlog.runtime.hooks import forks
 from streamlog.storage.filesystem import FILE_MODE, failed
 from streamlog.storage.lmdb_errors import is_inherited
 from streamlog.storage.ownership import GUESTS, LOCK_FILE, pid_namespace, read_owner, write_owner

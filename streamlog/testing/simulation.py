@@ -42,7 +42,7 @@ from streamlog.errors import (
 from streamlog.errors.wording import invalid_argument
 from streamlog.runtime import Lock, TurnLock, Waiter
 from streamlog.runtime.clock import ManualClock
-from streamlog.runtime.pollers import note_thread_end
+from streamlog.runtime.hooks.pollers import note_thread_end
 from streamlog.testing.checkers import InvariantViolatedError
 from streamlog.testing.simulation_actors import Actor, SimulatedLock, SimulatedTask, SimulatedWaiter
 

@@ -21,7 +21,7 @@ SECONDS = 60
 PRELUDE = """
 import asyncio, multiprocessing, os, signal, sys, threading, time
 import streamlog, streamlog.aio
-from streamlog.runtime import signals
+from streamlog.runtime.hooks import signals
 from tests.integration import runners
 
 def say(*words):

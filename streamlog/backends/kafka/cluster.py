@@ -27,7 +27,7 @@ from streamlog.config import ConsumerConfig, ProducerConfig
 from streamlog.errors import (
     ConfigError,
 )
-from streamlog.runtime import forks
+from streamlog.runtime.hooks import forks
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer

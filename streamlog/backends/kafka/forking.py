@@ -13,7 +13,7 @@ import weakref
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.client.cluster.inherited import continue_in_child
-from streamlog.runtime import forks
+from streamlog.runtime.hooks import forks
 from streamlog.runtime.imports import forget_unfinished_imports
 
 if TYPE_CHECKING:

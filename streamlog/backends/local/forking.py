@@ -21,8 +21,9 @@ from streamlog.client.cluster.inherited import continue_in_child
 from streamlog.client.cluster.registry import OpenCluster, registry
 from streamlog.client.cluster.worker_exit import worker_exit
 from streamlog.cluster.sharing import sockets  # noqa: F401 (so that its fork hook runs after the pause)
-from streamlog.runtime import ThreadedRuntime, TurnLock, forks, greenlets, new_process_lock, platform, prefork
+from streamlog.runtime import ThreadedRuntime, TurnLock, greenlets, new_process_lock, platform, prefork
 from streamlog.runtime.clock import SystemClock, give_way
+from streamlog.runtime.hooks import forks
 from streamlog.runtime.imports import forget_unfinished_imports
 from streamlog.storage.env import Environment, environments_in
 

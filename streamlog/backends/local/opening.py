@@ -25,7 +25,8 @@ from streamlog.config.cluster_config import REMEMBERED_OPTIONS
 from streamlog.core.cluster.cluster_image import OPEN_OPTIONS
 from streamlog.errors import ConfigError, StorageError
 from streamlog.errors.wording import invalid_argument, plural
-from streamlog.runtime import WARNING, Logger, Runtime, forks
+from streamlog.runtime import WARNING, Logger, Runtime
+from streamlog.runtime.hooks import forks
 from streamlog.storage.directory import ClusterDirectory, absolute
 from streamlog.storage.owner_lock import locked_error
 

@@ -7,7 +7,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.registry import MEMORY
-from streamlog.runtime import Runtime, forks
+from streamlog.runtime import Runtime
+from streamlog.runtime.hooks import forks
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.backends.local.kinds import is_broker_cluster
 from streamlog.client.services.internals import backend_of, is_shared
 from streamlog.errors import StorageError, StreamlogTimeoutError
-from streamlog.runtime import WARNING, Logger, ThreadedRuntime, forks, new_process_lock
+from streamlog.runtime import WARNING, Logger, ThreadedRuntime, new_process_lock
+from streamlog.runtime.hooks import forks
 from streamlog.storage.ownership import live_owner, read_owner
 
 if TYPE_CHECKING:

@@ -47,17 +47,9 @@ from streamlog.errors import (
     StreamlogError,
     StreamlogTimeoutError,
 )
-from streamlog.runtime import (
-    WARNING,
-    Logger,
-    Runtime,
-    ThreadedRuntime,
-    call_all,
-    forks,
-    new_process_lock,
-    prefork,
-)
+from streamlog.runtime import WARNING, Logger, Runtime, ThreadedRuntime, call_all, new_process_lock, prefork
 from streamlog.runtime.greenlets import ThreadKind
+from streamlog.runtime.hooks import forks
 from streamlog.storage import guests
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env_files import Sync

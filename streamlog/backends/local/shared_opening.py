@@ -17,7 +17,8 @@ from streamlog.client.services.internals import backend_of
 from streamlog.cluster.dynamic_config import check_second_opening
 from streamlog.cluster.sharing.terms import check_brokers, check_terms, remembered_of
 from streamlog.errors import ConfigError, InvalidRequestError
-from streamlog.runtime import Runtime, forks, new_process_lock
+from streamlog.runtime import Runtime, new_process_lock
+from streamlog.runtime.hooks import forks
 from streamlog.storage.directory import absolute
 from streamlog.storage.owner_lock import locked_error
 

@@ -124,7 +124,7 @@ class Cluster(
         try:
             try:
                 if isinstance(exception, KeyboardInterrupt):
-                    from streamlog.runtime.signals import stop_threads_after
+                    from streamlog.runtime.hooks.signals import stop_threads_after
 
                     stop_threads_after(exception)  # their current records need the cluster
             finally:

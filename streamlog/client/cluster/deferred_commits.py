@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.groups.group_offsets import GroupOffsets
     from streamlog.record import OffsetAndMetadata, TopicPartition
-    from streamlog.runtime.pollers import Poller
+    from streamlog.runtime.hooks.pollers import Poller
 
 
 class _Origin(NamedTuple):

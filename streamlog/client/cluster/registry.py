@@ -12,7 +12,8 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.runtime import call_all, call_in_thread, forks, new_process_lock
+from streamlog.runtime import call_all, call_in_thread, new_process_lock
+from streamlog.runtime.hooks import forks
 
 # Their fork hooks must precede the registry's, or clearing it could finalize and release the parent's locks.
 from streamlog.storage import env, file_locks, owner_lock  # noqa: F401

@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
 from streamlog.client.cluster.registry import registry
 from streamlog.errors import StreamlogError
 from streamlog.errors.wording import plural
-from streamlog.runtime import ERROR, Logger, ThreadedRuntime, call_all, forks, holds_lock, platform
+from streamlog.runtime import ERROR, Logger, ThreadedRuntime, call_all, holds_lock, platform
+from streamlog.runtime.hooks import forks
 from streamlog.runtime.prefork import is_called_by
 
 if TYPE_CHECKING:

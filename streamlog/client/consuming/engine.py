@@ -17,7 +17,7 @@ Invariants:
     and leaves `in_step` set. Later calls then raise an error, and closing does not commit, because the
     positions may have passed records that were never delivered. Waiting for records and running a rebalance
     listener are not part of a step.
- 5. Closing does not commit records that another thread or task may still be processing (`runtime.pollers`).
+ 5. Closing does not commit records that another thread or task may still be processing (`runtime.hooks.pollers`).
 
 Sources: Kafka ClassicKafkaConsumer, KIP-62.
 """
@@ -44,9 +44,9 @@ from streamlog.client.metrics import ConsumerTraffic
 from streamlog.errors import ClosedError, IllegalStateError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
-from streamlog.runtime import forks
-from streamlog.runtime.forks import is_current
-from streamlog.runtime.pollers import Poller, current_poller
+from streamlog.runtime.hooks import forks
+from streamlog.runtime.hooks.forks import is_current
+from streamlog.runtime.hooks.pollers import Poller, current_poller
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend

@@ -466,7 +466,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
 
 def execute_run(group: ConsumerGroup, run: GroupRun) -> Report:
     """Execute a blocking run."""
-    from streamlog.runtime.signals import ended_by_sigterm
+    from streamlog.runtime.hooks.signals import ended_by_sigterm
 
     with ended_by_sigterm(run.stop), stoppable(run):
         run.run(prepare_outputs(group, run.to, run.policy.dead_letters))

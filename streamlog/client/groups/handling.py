@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from streamlog.client.groups.batches import BatchWorker
 from streamlog.client.groups.worker import GroupWorker, Run, complete, unawaited_error
-from streamlog.runtime.signals import stop_threads_after
+from streamlog.runtime.hooks.signals import stop_threads_after
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend

@@ -38,9 +38,9 @@ from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
 from streamlog.config import ProducerConfig
 from streamlog.errors import IllegalStateError, StreamlogError
 from streamlog.record import Headers, HeadersLike, K_contra, Record, RecordLike, V_contra
-from streamlog.runtime import forks
 from streamlog.runtime.clock import SystemClock
-from streamlog.runtime.forks import is_current
+from streamlog.runtime.hooks import forks
+from streamlog.runtime.hooks.forks import is_current
 
 if TYPE_CHECKING:
     from datetime import datetime

@@ -55,7 +55,7 @@ from streamlog.errors import (
     UnsupportedOperationError,
 )
 from streamlog.record import K_co, Record, V_co, V_contra
-from streamlog.runtime.signals import ended_by_sigterm
+from streamlog.runtime.hooks.signals import ended_by_sigterm
 
 if TYPE_CHECKING:
     from datetime import datetime, tzinfo

@@ -22,7 +22,8 @@ from streamlog.client.scheduling.transfer import LOGGER, OvertakenError, Transfe
 from streamlog.client.services.internals import backend_of
 from streamlog.client.transactions.transaction import FATAL
 from streamlog.errors.kept_errors import fresh_copy
-from streamlog.runtime import INFO, WARNING, Logger, Service, forks
+from streamlog.runtime import INFO, WARNING, Logger, Service
+from streamlog.runtime.hooks import forks
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

@@ -31,7 +31,8 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.errors.kept_errors import fresh_copy
-from streamlog.runtime import call_all, forks
+from streamlog.runtime import call_all
+from streamlog.runtime.hooks import forks
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping

@@ -59,7 +59,8 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.metrics import Meter, MetricsRegistry
-from streamlog.runtime import Runtime, ThreadedRuntime, forks
+from streamlog.runtime import Runtime, ThreadedRuntime
+from streamlog.runtime.hooks import forks
 from streamlog.storage import log
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import Environment

@@ -41,8 +41,9 @@ from streamlog.errors import (
     TopicAlreadyExistsError,
     UnknownTopicOrPartitionError,
 )
-from streamlog.runtime import Runtime, call_all, call_in_thread, forks, interrupts_lock_holder
-from streamlog.runtime.address_space import raise_mmap_threshold
+from streamlog.runtime import Runtime, call_all, call_in_thread, interrupts_lock_holder
+from streamlog.runtime.hooks import forks
+from streamlog.runtime.hooks.allocator import raise_mmap_threshold
 from streamlog.storage.lmdb_errors import forked
 from streamlog.storage.ownership import read_owner
 from streamlog.version import VERSION

@@ -40,8 +40,8 @@ from streamlog.cluster.sharing.terms import (
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.errors import ConfigError, InvalidRequestError, NetworkError, StreamlogError
 from streamlog.format.batch import parse_batch
-from streamlog.runtime import switch_interval
 from streamlog.runtime.activity import PROCESS
+from streamlog.runtime.hooks import switch_interval
 from streamlog.storage import guests
 
 if TYPE_CHECKING:

@@ -22,7 +22,8 @@ from itertools import islice
 from typing import Any, Final
 
 from streamlog.cluster.sharing.frames import FRAME_BYTES_MAX, split
-from streamlog.runtime import Runtime, forks, greenlets, new_process_lock, platform, prefork
+from streamlog.runtime import Runtime, greenlets, new_process_lock, platform, prefork
+from streamlog.runtime.hooks import forks
 from streamlog.runtime.platform import sockets as system
 from streamlog.runtime.platform.sockets import POLLIN, POLLOUT, SEND_FLAGS
 from streamlog.storage.directory import OWNER_SOCKET

@@ -30,6 +30,7 @@ from streamlog.errors import (
 )
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.runtime import WARNING, Logger
+from streamlog.runtime.hooks.garbage_collection import LARGE_RECORDS, rare_collections
 from streamlog.streams.deployment.code_digests import digest_of
 from streamlog.streams.deployment.manifest import note_eviction, read_evictions
 from streamlog.streams.rows.async_calls import AsyncRunner
@@ -39,7 +40,6 @@ from streamlog.streams.rows.topology import EVERY, Subtopology
 from streamlog.streams.running.batch_size import BatchSize
 from streamlog.streams.running.copartitioning import Copartitioning
 from streamlog.streams.running.empty_results import explain_empty_results
-from streamlog.streams.running.garbage_collection import LARGE_RECORDS, rare_collections
 from streamlog.streams.running.held_results import check_held_results
 from streamlog.streams.running.metrics import EngineMetrics
 from streamlog.streams.running.planning import checked_deployment, plan_topology

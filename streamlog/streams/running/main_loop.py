@@ -18,7 +18,7 @@ from streamlog.errors import (
     TransactionAbortableError,
 )
 from streamlog.errors.wording import plural
-from streamlog.runtime.signals import stopped_by_signals
+from streamlog.runtime.hooks.signals import stopped_by_signals
 from streamlog.streams.running.engine import POLL_SECONDS, Engine
 from streamlog.streams.running.run_state import close_engine, open_engine
 

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from streamlog.client.services.internals import backend_of
 from streamlog.errors import IllegalStateError, TopologyChangedError
-from streamlog.runtime import forks
+from streamlog.runtime.hooks import forks
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

@@ -21,7 +21,7 @@ import msgspec
 from streamlog.client.services.internals import admin_of
 from streamlog.client.state_store import StateStore, delete_store, file_name
 from streamlog.errors import ClusterLockedError, ConfigError, StorageError, UnsupportedOperationError
-from streamlog.runtime import forks
+from streamlog.runtime.hooks import forks
 from streamlog.streams.tasks.disk import DiskRegion
 
 if TYPE_CHECKING:

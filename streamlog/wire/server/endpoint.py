@@ -11,7 +11,8 @@ import socket
 from selectors import EVENT_READ
 from typing import TYPE_CHECKING, Final
 
-from streamlog.runtime import WARNING, Logger, forks
+from streamlog.runtime import WARNING, Logger
+from streamlog.runtime.hooks import forks
 from streamlog.runtime.platform.sockets import allow_rebinding
 from streamlog.wire.server.connection import MAPPED, Connection
 

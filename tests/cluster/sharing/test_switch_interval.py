@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from streamlog.runtime.switch_interval import DEFAULT_US, SHORT_US
+from streamlog.runtime.hooks.switch_interval import DEFAULT_US, SHORT_US
 from tests.support.waiting import until
 
 INTERVAL_US = "round(sys.getswitchinterval() * 1e6)"

@@ -18,7 +18,7 @@ from streamlog.backends.local.reader_cluster import ReaderCluster
 from streamlog.client.services.internals import backend_of, is_shared, runtime_of
 from streamlog.errors import ClosedError, SqlError, StreamlogError
 from streamlog.runtime import ERROR, WARNING, Logger, new_lock
-from streamlog.runtime.signals import stopped_by_signals
+from streamlog.runtime.hooks.signals import stopped_by_signals
 from streamlog.sql.execution import is_read_only
 from streamlog.sql.persistent.catalogue.entries import TOPIC
 from streamlog.sql.persistent.workers.query_group import START_MS_MAX, is_claimed, polling

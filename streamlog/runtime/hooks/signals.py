@@ -28,13 +28,12 @@ from streamlog.runtime import (
     ERROR,
     Logger,
     ThreadWaiter,
-    forks,
     is_main_thread,
     is_own_thread,
     platform,
     start_bare_thread,
-    unguarded_runs,
 )
+from streamlog.runtime.hooks import forks, unguarded_runs
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop

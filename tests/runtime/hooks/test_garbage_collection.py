@@ -8,7 +8,7 @@ import pytest
 
 import streamlog
 from streamlog.errors import StreamProcessingError
-from streamlog.streams.running.garbage_collection import LARGE_RECORDS, YOUNG_OBJECTS
+from streamlog.runtime.hooks.garbage_collection import LARGE_RECORDS, YOUNG_OBJECTS
 from streamlog.streams.running.main_loop import opened
 
 

@@ -135,7 +135,7 @@ def test_fork_in_c_is_like_os_fork(tmp_path, mode, is_pure):
 
 LOCKS = """
 import ctypes, os, pathlib, signal, sys, threading, time
-from streamlog.runtime import forks
+from streamlog.runtime.hooks import forks
 
 def waiting_threads():
     locks = [threading.Lock() for _ in range(4)]

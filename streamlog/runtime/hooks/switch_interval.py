@@ -12,7 +12,8 @@ from __future__ import annotations
 import sys
 from typing import Final
 
-from streamlog.runtime import forks, new_process_lock
+from streamlog.runtime import new_process_lock
+from streamlog.runtime.hooks import forks
 
 DEFAULT_US: Final = 5_000
 SHORT_US: Final = 101
