@@ -54,7 +54,8 @@ bench:
 	pytest -q benchmarks -m "benchmark or not benchmark" --benchmark-only
 
 docs:
-	mkdocs build --strict
+	python docs/site_pages.py
+	zensical build --strict --clean
 
 format:
 	ruff check --fix .

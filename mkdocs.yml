@@ -1,11 +1,11 @@
-# Build the site with `make docs`, or preview it with `mkdocs serve`. Tools: pip install '.[docs]'
+# Zensical's configuration. Build the site with `make docs`. Tools: pip install '.[docs]'
 
 site_name: streamlog
 site_description: An embedded Kafka for Python
+docs_dir: build/docs  # docs/site_pages.py writes it.
 use_directory_urls: false  # Links also work when the site is opened from disk.
 
 theme:
-  name: material
   font: false  # The site loads nothing from the internet.
   features: [navigation.tabs, navigation.footer, content.code.copy, search.highlight, toc.follow]
   palette:
@@ -15,17 +15,6 @@ theme:
       scheme: slate
 
 extra_css: [site.css]
-hooks: [docs/mkdocs_hooks.py]
-exclude_docs: |
-  *.py
-  __pycache__/
-not_in_nav: /repository/
-
-validation:
-  omitted_files: warn
-  absolute_links: warn
-  unrecognized_links: warn
-  anchors: warn
 
 markdown_extensions:
   - admonition
@@ -45,7 +34,7 @@ plugins:
           paths: [.]
           options:
             docstring_style: google
-            extensions: ["docs/mkdocs_hooks.py:HideCatchAll"]
+            extensions: ["docs/site_pages.py:HideCatchAll"]
             filters: ["!^_"]
             heading_level: 2
             inherited_members: true

@@ -95,6 +95,16 @@ def test_every_page_can_be_reached_from_the_readme() -> None:
     assert [page for page in PAGES if page not in seen] == []
 
 
+def test_every_page_is_in_the_navigation_of_the_site() -> None:
+    """Zensical reports neither a page that the navigation omits nor an entry without a page."""
+    navigation = (ROOT / "mkdocs.yml").read_text().partition("\nnav:\n")[2]
+    listed = {
+        ROOT / (name.removeprefix("repository/") if name.startswith("repository/") else f"docs/{name}")
+        for name in re.findall(r"\S+\.md$", navigation, re.MULTILINE)
+    }
+    assert listed ^ set(PAGES) == {ROOT / "README.md"}
+
+
 def test_pages_named_in_the_code_exist() -> None:
     """Check the pages that error messages and docstrings refer to."""
     folders = ("streamlog", "tests", "examples", "benchmarks")

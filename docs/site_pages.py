@@ -1,22 +1,20 @@
-"""MkDocs hooks that let the same Markdown work in the repository and on the site.
+"""Write the pages of the documentation site to build/docs/, from which Zensical builds it.
 
-Pages link to files outside docs/, such as the examples and the changelog, but MkDocs publishes only docs/.
-These hooks add those files to the site under repository/ and adjust the links in both directions.
-They also draw Mermaid state diagrams, whose renderer the theme would load from the internet.
+The same Markdown must work in the repository and on the site. Pages link to files outside docs/, such as the
+examples and the changelog, so this script adds those under repository/ and adjusts the links in both directions.
+It also draws Mermaid state diagrams, whose renderer the theme would load from the internet.
 """
 
 from __future__ import annotations
 
 import posixpath
 import re
+import shutil
 from html import escape
 from pathlib import Path
 from typing import Any
 
 import griffe
-from mkdocs.config.defaults import MkDocsConfig
-from mkdocs.structure.files import File, Files
-from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).resolve().parents[1]
 PUBLISHED = ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "LICENSE", "examples/**/*.py")
@@ -24,46 +22,53 @@ CODE_OR_LINK = re.compile(r"^```.*?^```$|`[^`\n]*`|\]\((?P<path>[\w./-]+)(?=[#)]
 STATE_DIAGRAM = re.compile(r"^```mermaid\nstateDiagram-v2\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 TRANSITION = re.compile(r"(\S+) --> ([^\s:]+)(?:: (.*))?")
 
-# The page for each published file, by the file's path in the repository.
-PAGES = {
-    name: f"repository/{name.removesuffix('.md')}.md"
-    for pattern in PUBLISHED
-    for name in sorted(path.relative_to(ROOT).as_posix() for path in ROOT.glob(pattern))
-}
-SOURCES = {page: name for name, page in PAGES.items()}
 
-
-def on_files(files: Files, config: MkDocsConfig) -> Files:
-    """Add the published files. A file that is not Markdown becomes a page with one code block."""
-    for name, page in PAGES.items():
-        text = (ROOT / name).read_text(encoding="utf-8")
-        if not name.endswith(".md"):
+def write_pages(root: Path) -> None:
+    """Replace build/docs/ with the site's pages. A file that is not Markdown becomes one code block."""
+    output = root / "build" / "docs"
+    shutil.rmtree(output, ignore_errors=True)
+    shutil.copytree(root / "docs", output, ignore=shutil.ignore_patterns("*.py", "__pycache__"))
+    patterns = (*PUBLISHED, "docs/**/*.md")
+    names = [path.relative_to(root).as_posix() for pattern in patterns for path in root.glob(pattern)]
+    for name in names:
+        text = (root / name).read_text(encoding="utf-8")
+        if name.endswith(".md"):
+            text = convert_links(text, name)
+            text = STATE_DIAGRAM.sub(lambda match: draw_states(match[1]), unescape_pipes(text))
+        else:
             language = "python" if name.endswith(".py") else "text"
             text = f"---\nsearch:\n  exclude: true\n---\n# `{name}`\n\n````{language}\n{text}````\n"
-        files.append(File.generated(config, page, content=text))
-    return files
+        page = output / site_path(name)
+        page.parent.mkdir(parents=True, exist_ok=True)
+        page.write_text(text, encoding="utf-8")
 
 
-def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
-    """Convert links from repository paths to site paths. MkDocs reports any that do not resolve."""
-    uri = page.file.src_uri
-    source = SOURCES.get(uri, f"docs/{uri}")
-    if not source.endswith(".md"):
-        return markdown
+def site_path(name: str) -> str:
+    """Return the path on the site for a path in the repository."""
+    if name.startswith("docs/"):
+        return name.removeprefix("docs/")
+    return f"repository/{name.removesuffix('.md')}.md"
+
+
+def convert_links(markdown: str, name: str) -> str:
+    """Convert the links of the file `name` to site paths. Zensical reports any that do not resolve."""
 
     def convert(match: re.Match[str]) -> str:
         if match["path"] is None:
             return match[0]
-        target = posixpath.normpath(posixpath.join(posixpath.dirname(source), match["path"]))
-        target = PAGES.get(target, target.removeprefix("docs/"))
-        return "](" + posixpath.relpath(target, posixpath.dirname(uri) or ".")
+        target = posixpath.normpath(posixpath.join(posixpath.dirname(name), match["path"]))
+        return "](" + posixpath.relpath(site_path(target), posixpath.dirname(site_path(name)) or ".")
 
-    return STATE_DIAGRAM.sub(lambda match: draw_states(match[1]), CODE_OR_LINK.sub(convert, markdown))
+    return CODE_OR_LINK.sub(convert, markdown)
 
 
-def on_page_content(html: str, **_: Any) -> str:
+def unescape_pipes(markdown: str) -> str:
     """Remove the backslash that GitHub needs before a pipe in a table. Python-Markdown keeps it in code."""
-    return re.sub(r"<td\b.*?</td>", lambda cell: cell[0].replace("\\|", "|"), html)
+
+    def unescape(row: re.Match[str]) -> str:
+        return re.sub(r"`[^`]*`", lambda code: code[0].replace("\\|", "|"), row[0])
+
+    return re.sub(r"^\|.*", unescape, markdown, flags=re.MULTILINE)
 
 
 def draw_states(source: str) -> str:
@@ -95,3 +100,7 @@ class HideCatchAll(griffe.Extension):
     def on_function_instance(self, *, func: griffe.Function, **_: Any) -> None:
         if "others" in func.parameters and str(func.parameters["others"].annotation) == "NoReturn":
             del func.parameters["others"]
+
+
+if __name__ == "__main__":
+    write_pages(ROOT)
