@@ -3,11 +3,13 @@
     python hatch_build.py        build it in place, for development
 
 `pip install` calls the build hook. Set STREAMLOG_PURE_PYTHON=1 to skip the extension.
+The metadata hook derives the package's description from the README.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import sys
 import tempfile
 from pathlib import Path
@@ -44,11 +46,32 @@ def is_wanted() -> bool:
     return getattr(sys, "_is_gil_enabled", lambda: True)()
 
 
+def without_relative_links(markdown: str) -> str:
+    """Remove the repository's images and turn its links into file names, because an index has neither."""
+
+    def replace(match: re.Match[str]) -> str:
+        if match["path"] is None or "://" in match["path"]:
+            return match[0]
+        if match["image"]:
+            return ""
+        return f"{match['text']} (`{match['path']}`)" if match["path"] else match["text"]
+
+    code = r"^```.*?^```$|`[^`\n]*`"
+    link = r"(?P<image>!?)\[(?P<text>[^\]]*)\]\((?P<path>[^)#]*)[^)]*\)"
+    return re.sub(f"{code}|{link}", replace, markdown, flags=re.MULTILINE | re.DOTALL)
+
+
 try:
     from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+    from hatchling.metadata.plugin.interface import MetadataHookInterface
 except ImportError:  # run as a script, without hatchling
     pass
 else:
+
+    class CustomMetadataHook(MetadataHookInterface):
+        def update(self, metadata: dict[str, Any]) -> None:
+            text = without_relative_links((HERE / "README.md").read_text(encoding="utf-8"))
+            metadata["readme"] = {"content-type": "text/markdown", "text": text}
 
     class CustomBuildHook(BuildHookInterface):  # type: ignore[type-arg, unused-ignore]
         def initialize(self, version: str, build_data: dict[str, Any]) -> None:
