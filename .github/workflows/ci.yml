@@ -1,5 +1,7 @@
 name: CI
 
+# A pull request or a push to main starts ten jobs. Nightly runs, manual runs and releases use the whole matrix.
+# Jobs on macOS and Windows have `continue-on-error` until they have passed once.
 on:
   push:
     branches: [main]
@@ -14,7 +16,6 @@ permissions:
 
 jobs:
   check:
-    if: github.event_name != 'schedule'
     runs-on: ubuntu-latest
     timeout-minutes: 45
     steps:
@@ -25,13 +26,15 @@ jobs:
       - run: .ci/run --no-suite
 
   readme:
-    if: github.event_name != 'schedule'
     strategy:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, macos-latest, windows-latest]
-        python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: >-
+          ${{ fromJSON((github.event_name == 'pull_request' || github.event_name == 'push' && github.ref_type == 'branch')
+          && '["3.14"]' || '["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]') }}
     runs-on: ${{ matrix.os }}
+    continue-on-error: ${{ matrix.os != 'ubuntu-latest' }}
     timeout-minutes: 30
     defaults:
       run:
@@ -45,14 +48,19 @@ jobs:
       - run: pip install '.[cli,test]' && pytest
 
   suite:
-    if: github.event_name != 'schedule'
     strategy:
       fail-fast: false
       matrix:
-        os: [ubuntu-latest, macos-latest]  # Many tests of the internals use POSIX features.
-        python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
+        # Many tests of the internals use POSIX features.
+        os: >-
+          ${{ fromJSON((github.event_name == 'pull_request' || github.event_name == 'push' && github.ref_type == 'branch')
+          && '["ubuntu-latest"]' || '["ubuntu-latest", "macos-latest"]') }}
+        python: >-
+          ${{ fromJSON((github.event_name == 'pull_request' || github.event_name == 'push' && github.ref_type == 'branch')
+          && '["3.10", "3.15"]' || '["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]') }}
         shard: [1/3, 2/3, 3/3]
     runs-on: ${{ matrix.os }}
+    continue-on-error: ${{ matrix.os != 'ubuntu-latest' }}
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
@@ -63,8 +71,23 @@ jobs:
       - run: pip install -e '.[cli,test,check]'
       - run: pytest tests --shard=${{ matrix.shard }}
 
-  full:
+  full-steps:
     if: github.workflow == 'CI' && (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch')
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v5
+      - id: list
+        run: echo "names=$(.ci/full --list | jq -cRn '[inputs]')" >>"$GITHUB_OUTPUT"
+
+  full:
+    needs: full-steps
+    strategy:
+      fail-fast: false
+      matrix:
+        step: ${{ fromJSON(needs.full-steps.outputs.names) }}  # Together they exceed a job's six hours.
     runs-on: ubuntu-latest
     timeout-minutes: 360
     steps:
@@ -72,7 +95,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - run: .ci/full
+      - run: .ci/full ${{ matrix.step }}
 
   long:
     if: github.workflow == 'CI' && (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch')

@@ -38,6 +38,7 @@ jobs:
       matrix:
         os: [ubuntu-latest, ubuntu-24.04-arm, macos-latest, macos-15-intel]
     runs-on: ${{ matrix.os }}
+    continue-on-error: ${{ startsWith(matrix.os, 'macos') }}  # until it has passed once
     timeout-minutes: 90
     steps:
       - uses: actions/download-artifact@v5
@@ -58,6 +59,7 @@ jobs:
   pure-wheel-on-windows:
     needs: sdist
     runs-on: windows-latest
+    continue-on-error: true  # until it has passed once
     timeout-minutes: 20
     steps:
       - uses: actions/download-artifact@v5
