@@ -15,27 +15,14 @@ Example:
 PYTEST_DONT_REWRITE: without this marker, pytest warns if streamlog was imported before it started.
 """
 
-import gc as _gc
 from typing import TYPE_CHECKING as _TYPE_CHECKING
 
-_gc_was_enabled = _gc.isenabled()
-# Pause the garbage collector: these imports create no garbage, yet they would trigger about twelve
-# collections, a tenth of the import time. The imported objects are long-lived, so `freeze` followed by
-# `unfreeze` moves them to the oldest generation without scanning them.
-_gc.disable()
-try:
-    from streamlog import errors
-    from streamlog.backends.local.opening import open
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.errors import StreamlogError
-    from streamlog.record import OffsetAndMetadata, OffsetAndTimestamp, Record, RecordMetadata, TopicPartition
-    from streamlog.version import VERSION as __version__
-finally:
-    if _gc_was_enabled:
-        if not _gc.get_freeze_count():
-            _gc.freeze()
-            _gc.unfreeze()
-        _gc.enable()
+from streamlog import errors
+from streamlog.backends.local.opening import open
+from streamlog.client.cluster.cluster import Cluster
+from streamlog.errors import StreamlogError
+from streamlog.record import OffsetAndMetadata, OffsetAndTimestamp, Record, RecordMetadata, TopicPartition
+from streamlog.version import VERSION as __version__
 
 if _TYPE_CHECKING:
     from streamlog.backends.connecting import connect

@@ -89,19 +89,6 @@ def test_program_that_only_writes_does_not_load_consumers(tmp_path: Path) -> Non
     assert (done.returncode, done.stderr) == (0, "")
 
 
-@pytest.mark.parametrize("before", ["", "gc.disable()", "gc.freeze()"])
-def test_importing_leaves_garbage_collector_settings_unchanged(before: str) -> None:
-    program = f"""if True:
-        import gc, msgspec
-        {before}
-        was = gc.isenabled(), gc.get_freeze_count() > 1000
-        import streamlog
-        assert (gc.isenabled(), gc.get_freeze_count() > 1000) == was, was
-    """
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
-
-
 def _public() -> dict[str, object]:
     """Return every public object that supports `help()`, keyed by qualified name."""
     found: dict[str, object] = {}

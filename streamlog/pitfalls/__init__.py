@@ -78,6 +78,9 @@ def record(name: str, subject: str, message: str, *, count: int = 1, remedy: str
         return None
     text = describe(name, subject, message, remedy)
     with _lock:
+        if not _counts:
+            atexit.unregister(log_totals)  # `take` may have cleared the counts
+            atexit.register(log_totals)
         subjects = _counts.setdefault(name, {})
         if subject not in subjects and len(subjects) >= SUBJECTS_MAX:
             subject = OTHER_SUBJECTS
@@ -119,9 +122,6 @@ def _new_totals(pitfalls: Mapping[str, Pitfall]) -> list[str]:
                 affected = f"this warning has affected {plural(count.total, pitfall.unit)} in total"
                 messages.append(f"{subject}: {affected} [{name}]")
     return messages
-
-
-atexit.register(log_totals)
 
 
 def take() -> list[str]:

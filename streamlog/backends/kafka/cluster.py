@@ -47,10 +47,10 @@ class KafkaCluster(Cluster):
 
     def __init__(self, connection: Connection) -> None:
         """Wrap a connection. Applications call `streamlog.connect` instead."""
-        close_all_at_exit()
         current = CurrentConnection(connection)
         backend = cast("Connection", current)
         opened = registry.add(backend, KafkaAdmin(current, self), KafkaClients(current), object(), {})
+        close_all_at_exit()
         super().__init__(opened)
         watch(opened)
 

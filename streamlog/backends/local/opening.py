@@ -149,7 +149,6 @@ def _open_exclusive(
         if parsed.replica_lag_max_messages is not None:
             _warn_of_lag_in_messages(parsed.replica_lag_max_messages, stacklevel=4)
         directory = _directory(text, parsed)
-        close_all_at_exit()
         try:
             if key is None or isinstance(key, tuple):
                 key = identity(text) or object()
@@ -157,7 +156,9 @@ def _open_exclusive(
             directory.close()
             raise
         backend = BrokerCluster(directory, brokers, sync, parsed, runtime, None, remembered, opener)
-        return Cluster(registry.add(backend, LocalAdmin(backend), LocalClients(backend), key, requested))
+        opened = registry.add(backend, LocalAdmin(backend), LocalClients(backend), key, requested)
+        close_all_at_exit()
+        return Cluster(opened)
 
 
 open_cluster = open
@@ -384,7 +385,7 @@ def _check_same_options(
 
 
 def close_all_at_exit() -> None:
-    """Register the exit hook again after each open.
+    """Register the exit hook again after each open, once the cluster is in the registry.
 
     Exit hooks run in reverse order, and this one must flush records before the directory's own hook closes
     it.

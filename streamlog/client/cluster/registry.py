@@ -13,7 +13,7 @@ import os
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.runtime import call_all, call_in_thread, new_process_lock
-from streamlog.runtime.hooks import forks
+from streamlog.runtime.hooks import forks, wrappers
 
 # Their fork hooks must precede the registry's, or clearing it could finalize and release the parent's locks.
 from streamlog.storage import env, file_locks, owner_lock  # noqa: F401
@@ -67,6 +67,8 @@ class OpenCluster:
         with registry.lock:
             if registry.clusters.get(self.key) is self:
                 del registry.clusters[self.key]
+            if not registry.clusters:
+                wrappers.restore_all()
 
 
 class OpenReader:
@@ -93,7 +95,8 @@ class Registry:
         self, backend: Backend, admin: Admin, clients: ClientFactory, key: object, options: dict[str, Any]
     ) -> OpenCluster:
         """Register a newly opened cluster."""
-        opened = self.clusters[key] = OpenCluster(backend, admin, clients, key, options)
+        with self.lock:
+            opened = self.clusters[key] = OpenCluster(backend, admin, clients, key, options)
         return opened
 
     def release_reader(self, reader: object) -> None:

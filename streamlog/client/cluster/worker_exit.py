@@ -6,6 +6,8 @@ have a hook of their own. Producers are flushed and not closed, because the appl
 
 Leaving `with Pool()` kills the workers with a signal, as soon as the parent has their results. A pool's worker
 therefore flushes after each task, before it returns the result, and termination waits for nothing.
+
+The registry removes these hooks when the last cluster closes.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from streamlog.client.cluster.registry import registry
 from streamlog.errors import StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.runtime import ERROR, Logger, ThreadedRuntime, call_all, holds_lock, platform
-from streamlog.runtime.hooks import forks
+from streamlog.runtime.hooks import forks, wrappers
 from streamlog.runtime.prefork import is_called_by
 
 if TYPE_CHECKING:
@@ -45,24 +47,23 @@ class WorkerExit:
 
     def __init__(self) -> None:
         self.queues: weakref.WeakSet[Queue] = weakref.WeakSet()
-        self._real_exit: Callable[[int], NoReturn] | None = None
-        self._uwsgi_hook: Callable[[], None] | None = None
-        self._flushes_tasks = False
+        self._has_forked = False
+        """Whether this process has forked while a cluster was open."""
 
     def register(self) -> None:
-        """Install the hooks that are missing. Call this after opening a cluster."""
-        if self._real_exit is None and forks.is_worker():
-            self._wrap_exit()
-        if not self._flushes_tasks and _is_multiprocessing_child():
-            self._wrap_task_results()
-        uwsgi: Any = sys.modules.get("uwsgi")
-        previous = getattr(uwsgi, "atexit", None)
-        if uwsgi is not None and (previous is None or previous is not self._uwsgi_hook):
-            uwsgi.atexit = self._uwsgi_hook = lambda: call_all([*filter(None, [previous]), self._finish])
+        """Install the hooks that are missing. Call this after adding a cluster to the registry."""
+        if self._has_forked or forks.is_worker():
+            wrappers.install(os, "_exit", self._wrap_exit)
+        pickler = getattr(sys.modules.get("multiprocessing.reduction"), "ForkingPickler", None)
+        if pickler is not None and _is_multiprocessing_child():
+            wrappers.install(pickler, "dumps", self._wrap_task_results)
+        if (uwsgi := sys.modules.get("uwsgi")) is not None:
+            wrappers.install(uwsgi, "atexit", self._wrap_uwsgi_hook)
 
     def before_fork(self) -> None:
-        if self._real_exit is None and _clusters():
-            self._wrap_exit()
+        if _clusters():
+            self._has_forked = True
+            wrappers.install(os, "_exit", self._wrap_exit)
 
     def flush(self) -> None:
         """Deliver the records of all queues and producers, and log the failures."""
@@ -81,9 +82,10 @@ class WorkerExit:
                 cluster._producers.stop()  # wait for the close of a collected producer
             self.flush()
 
-    def _wrap_exit(self) -> None:
-        real_exit = self._real_exit = os._exit
+    def _wrap_uwsgi_hook(self, previous: Callable[[], None] | None) -> Callable[[], None]:
+        return lambda: call_all([*filter(None, [previous]), self._finish])
 
+    def _wrap_exit(self, real_exit: Callable[[int], NoReturn]) -> Callable[[int], NoReturn]:
         def flush_and_exit(status: int) -> NoReturn:
             """Send streamlog's batched records, and then exit without any other cleanup."""
             try:
@@ -92,22 +94,17 @@ class WorkerExit:
             finally:
                 real_exit(status)
 
-        vars(os)["_exit"] = flush_and_exit
+        return flush_and_exit
 
-    def _wrap_task_results(self) -> None:
+    def _wrap_task_results(self, real_dumps: Any) -> object:
         """Flush before a pool's worker pickles a result. It has no hook for that, and holds no lock yet."""
-        pickler: Any = getattr(sys.modules.get("multiprocessing.reduction"), "ForkingPickler", None)
-        if pickler is None:
-            return
-        real_dumps = vars(pickler)["dumps"]
 
         def flush_and_dump(cls: type, *arguments: Any, **options: Any) -> Any:
             if _is_pool_worker(sys._getframe(1).f_back):  # the caller of a queue's `put`
                 self.flush()
             return real_dumps.__get__(None, cls)(*arguments, **options)
 
-        self._flushes_tasks = True
-        pickler.dumps = classmethod(flush_and_dump)
+        return classmethod(flush_and_dump)
 
     def _finish_in_time(self) -> None:
         try:

@@ -19,12 +19,12 @@ YOUNG_OBJECTS: Final = 500_000
 @contextmanager
 def rare_collections() -> Iterator[None]:
     """Raise the garbage collector's threshold, unless another thread has done so and will restore it."""
-    young, *older = gc.get_threshold()
+    young = gc.get_threshold()[0]
     is_raised_here = 0 < young < YOUNG_OBJECTS
     if is_raised_here:
-        gc.set_threshold(YOUNG_OBJECTS, *older)
+        gc.set_threshold(YOUNG_OBJECTS)
     try:
         yield
     finally:
-        if is_raised_here:
-            gc.set_threshold(young, *older)
+        if is_raised_here and gc.get_threshold()[0] == YOUNG_OBJECTS:  # otherwise the program has set its own
+            gc.set_threshold(young)

@@ -56,7 +56,8 @@ class _ThreadPoller(Poller):
         super().__init__()
         # A thread does not keep its exception, and `threading.excepthook` belongs to the program.
         self.source, self._report_error = thread, getattr(thread, "_invoke_excepthook", None)
-        vars(thread)["_invoke_excepthook"] = self._on_error
+        if type(thread).__name__ != "_MainThread":  # its hook is never called
+            vars(thread)["_invoke_excepthook"] = self._on_error
 
     def _on_error(self, thread: threading.Thread) -> None:
         self.state = State.FAILED

@@ -8,7 +8,7 @@ import pytest
 
 import streamlog
 from streamlog.errors import StreamProcessingError
-from streamlog.runtime.hooks.garbage_collection import LARGE_RECORDS, YOUNG_OBJECTS
+from streamlog.runtime.hooks.garbage_collection import LARGE_RECORDS, YOUNG_OBJECTS, rare_collections
 from streamlog.streams.running.main_loop import opened
 
 
@@ -35,3 +35,13 @@ def test_the_threshold_is_restored_after_a_large_batch(fails):
                 assert fails
     assert YOUNG_OBJECTS in seen
     assert gc.get_threshold() == before
+
+
+def test_a_threshold_that_the_program_sets_during_a_batch_stays():
+    before = gc.get_threshold()
+    try:
+        with rare_collections():
+            gc.set_threshold(1234)
+        assert gc.get_threshold()[0] == 1234
+    finally:
+        gc.set_threshold(*before)
