@@ -150,6 +150,8 @@ def banned_calls(path: str, tree: ast.Module, source: str) -> Iterator[str]:
         name = ".".join(ast.unparse(node.func).split(".")[-2:])
         if name == "print" and place_of(path) != "cli":
             yield f"{path}:{node.lineno}: print outside cli"
+        if name.lower().endswith("cluster.producer") and path != ACCESSORS:
+            yield f"{path}:{node.lineno}: tracing would see this producer: use internal_producer"
         if name in BANNED_CALLS and not (path in RANDOM_IN and "random" in BANNED_CALLS[name]):
             yield f"{path}:{node.lineno}: {name}(): {BANNED_CALLS[name]}"
 
@@ -352,6 +354,7 @@ BAD = [
     (banned_calls, "broker/broker.py", "import datetime\ndatetime.datetime.now()"),
     (banned_calls, "broker/broker.py", "import uuid\nuuid.uuid4()"),
     (banned_calls, "broker/broker.py", "partition = hash(key) % 4"),
+    (banned_calls, "sql/session.py", "self._cluster.producer()"),
     (no_leftovers, "broker/broker.py", "x = 1  # TODO: later"),
     (no_leftovers, "broker/broker.py", "# XXX"),
     (sizes, "broker/broker.py", LONG_FUNCTION),

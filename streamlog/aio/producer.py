@@ -36,7 +36,12 @@ from streamlog.client.producing.checks import checked_outgoing
 from streamlog.client.producing.failures import attach
 from streamlog.client.producing.gate import SPACE_POLL_MS
 from streamlog.client.producing.producer import Producer as BlockingProducer
-from streamlog.client.producing.producer import backend_of, not_transactional_error, record_serializer_of
+from streamlog.client.producing.producer import (
+    backend_of,
+    mark_internal,
+    not_transactional_error,
+    record_serializer_of,
+)
 from streamlog.client.producing.producer_batch import SentMany
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.config import ProducerConfig
@@ -91,7 +96,7 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
         backend: Any = backend_of(blocking)
         self._backend: LoopBackend = backend
         self._workers = workers
-        self._blocking = blocking
+        self._blocking = mark_internal(blocking)
         self._serializer = record_serializer_of(blocking)
         self._on_close = on_close
         self._on_failure = on_failure

@@ -26,6 +26,7 @@ from streamlog.client.queues.share_group import (
     opened,
     prepare_run,
     queue_policy,
+    schedule_untraced,
 )
 from streamlog.client.queues.time_limit import timeout_ms_of
 from streamlog.client.queues.worker import LockKeeper, QueueWorker
@@ -121,7 +122,8 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
         """
         warn_if_in_transaction("schedule()", name_of(topic))
         return await self._call(
-            lambda group: group.schedule(
+            lambda group: schedule_untraced(
+                group,
                 topic,
                 value,
                 key,

@@ -9,7 +9,7 @@ from math import ceil
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.producing.partitioner import Crc32Partitioner
-from streamlog.client.services.internals import runtime_of
+from streamlog.client.services.internals import internal_producer, runtime_of
 from streamlog.client.services.record_sizes import any_size, explaining_sizes
 from streamlog.runtime.clock import monotonic_seconds
 
@@ -87,8 +87,8 @@ class Driver:
         name = "streamlog-benchmark-driver" if self._is_atomic else None
         with (
             explaining_sizes(self._cluster),
-            self._cluster.producer(
-                linger_ms=LINGER_MS, transactional_id=name, **any_size(self._cluster)
+            internal_producer(
+                self._cluster, linger_ms=LINGER_MS, transactional_id=name, **any_size(self._cluster)
             ) as producer,
             producer.transaction() if self._is_atomic else nullcontext(),
         ):

@@ -30,7 +30,13 @@ import msgspec
 from streamlog import pitfalls
 from streamlog.client.cluster.worker_exit import worker_exit
 from streamlog.client.handles import Handle, name_of
-from streamlog.client.services.internals import before_closing, is_remote, is_shared, runtime_of
+from streamlog.client.services.internals import (
+    before_closing,
+    internal_producer,
+    is_remote,
+    is_shared,
+    runtime_of,
+)
 from streamlog.connectors.running.connector import TOPICS_READ
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Service
@@ -81,7 +87,7 @@ class LogHandler(logging.Handler):
         self._buffer_memory = buffer_memory
         self._cluster, self._reconnects = weakref.ref(cluster), is_shared(cluster) or is_remote(cluster)
         self._is_closed = self._may_warn = False
-        self._producer = cluster.producer()
+        self._producer = internal_producer(cluster)
         self._start(cluster)
 
     def _start(self, cluster: Cluster) -> None:

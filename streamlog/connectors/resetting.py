@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from streamlog.client.services.internals import internal_producer
 from streamlog.connectors.databases.postgres_source import drop_slot, slot_name
 from streamlog.connectors.files.earlier_reads import shared_logs, shares_logs
 from streamlog.connectors.running.positions import (
@@ -36,7 +37,9 @@ def clear_source(cluster: Cluster, name: str, url: str | None) -> None:
     """Drop a source's slot and delete its positions. `url` replaces the stored one, which has no password."""
     known = stored_fields(cluster) if TOPIC in cluster.topics else {}
     for part in sorted({part for part, _ in known if part.partition("/")[0] == name}):
-        with cluster.producer(transactional_id=PREFIX + part) as producer:  # this fences an earlier run
+        with internal_producer(
+            cluster, transactional_id=PREFIX + part
+        ) as producer:  # this fences an earlier run
             wait_until_stable(cluster, part)
             stored = {
                 key[1]: fields for key, fields in stored_fields(cluster).items() if key[0] == part and fields
@@ -61,7 +64,7 @@ def adopted_logs(cluster: Cluster, name: str) -> dict[tuple[str, str], list[str]
 
 def clear_fields(cluster: Cluster, name: str, topic: str, fields: Iterable[str]) -> None:
     """Delete some fields of a source's position."""
-    with cluster.producer(transactional_id=PREFIX + name) as producer:
+    with internal_producer(cluster, transactional_id=PREFIX + name) as producer:
         _delete(producer, name, cluster.topic(topic).topic_id, fields)
 
 

@@ -1,15 +1,14 @@
 """Wrappers for the methods that send or schedule records.
 
 Invariants:
- 1. Only the application's calls are traced. The library sends its own records with the same methods, and an
-    asyncio call leads to a blocking one. Dead letters, retries and due jobs keep the context that they have.
+ 1. Only the application's calls are traced. The library sends its own records with internal producers, and an
+    asyncio producer wraps one. Dead letters, retries and due jobs keep the context that they have.
  2. A span ends when its records are written or have failed. Tracing never reads a failure from a future, because
     `flush` would then consider it reported.
 """
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -22,7 +21,7 @@ from streamlog.aio.deferred import DeferredSend, SendingMany
 from streamlog.aio.producer import Producer as AsyncProducer
 from streamlog.aio.share_group import ShareGroup as AsyncShareGroup
 from streamlog.client.producing.checks import check_headers, split_items
-from streamlog.client.producing.producer import Producer
+from streamlog.client.producing.producer import Producer, is_internal
 from streamlog.client.producing.producer_batch import SendFuture, SentMany
 from streamlog.client.queues.share_group import ShareGroup
 from streamlog.client.topics.topic import Topic
@@ -53,10 +52,8 @@ def wrap_sends(tracing: Tracing) -> None:
     tracing.replace(AsyncShareGroup, "schedule", _traced_async_schedule)
 
 
-def _is_traced(tracing: Tracing) -> bool:
-    """Return whether the wrapper that calls this was called by the application, or as its handler."""
-    module = str(sys._getframe(2).f_globals.get("__name__"))
-    return tracing.is_on and (not module.startswith("streamlog.") or module == "streamlog.otel.handlers")
+def _is_traced(tracing: Tracing, producer: object) -> bool:
+    return tracing.is_on and not is_internal(producer)
 
 
 def _traced_send(tracing: Tracing, send: Method) -> Method:
@@ -69,7 +66,7 @@ def _traced_send(tracing: Tracing, send: Method) -> Method:
         *rest: Any,
         **options: Any,
     ) -> Any:
-        if not _is_traced(tracing):
+        if not _is_traced(tracing, self):
             return send(self, topic, value, key, headers, *rest, **options)
         attributes = record_attributes(key, value)
         checked = () if headers is None else check_headers(headers)
@@ -81,7 +78,7 @@ def _traced_send(tracing: Tracing, send: Method) -> Method:
 
 def _traced_send_many(tracing: Tracing, send_many: Method) -> Method:
     def traced(self: Any, topic: str, items: Iterable[Any]) -> Any:
-        if not _is_traced(tracing) or not (items := list(items)):
+        if not _is_traced(tracing, self) or not (items := list(items)):
             return send_many(self, topic, items)
         split_items(items)  # raises the error for an invalid item
         attributes = {BATCH_COUNT: len(items)}
@@ -105,7 +102,9 @@ def _traced_send_columns(tracing: Tracing, send_columns: Method) -> Method:
     def traced(
         self: Any, topic: str, values: Any, keys: Any = None, *, headers: Any = None, **options: Any
     ) -> Any:
-        if not (_is_traced(tracing) and _is_column(values) and (headers is None or _is_column(headers))):
+        if not (
+            _is_traced(tracing, self) and _is_column(values) and (headers is None or _is_column(headers))
+        ):
             return send_columns(self, topic, values, keys, headers=headers, **options)
         values = list(values)
         given = [check_headers(own or ()) for own in ([()] * len(values) if headers is None else headers)]
@@ -169,7 +168,7 @@ def _traced_write(tracing: Tracing, write: Method) -> Method:
     def traced(
         self: Any, value: Any, key: Any = None, headers: Any = None, *rest: Any, **options: Any
     ) -> Any:
-        if not _is_traced(tracing):
+        if not tracing.is_on:
             return write(self, value, key, headers, *rest, **options)
         with _writing(tracing, self.name, record_attributes(key, value), headers) as with_context:
             return write(self, value, key, with_context, *rest, **options)
@@ -200,7 +199,7 @@ def _writing(tracing: Tracing, topic: str, attributes: Attributes, headers: Any)
 
 def _traced_schedule(tracing: Tracing, schedule: Method) -> Method:
     def traced(self: Any, topic: str, value: Any, key: Any = None, **options: Any) -> Any:
-        if not _is_traced(tracing):
+        if not tracing.is_on:
             return schedule(self, topic, value, key, **options)
         with _scheduling(tracing, topic, record_attributes(key, value), options) as traced_options:
             return schedule(self, topic, value, key, **traced_options)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from streamlog import errors
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
-from streamlog.client.services.internals import backend_of
+from streamlog.client.services.internals import backend_of, internal_producer
 from streamlog.client.services.schema_presence import TOPIC
 from streamlog.errors.schemas import SchemaRegistryError, SchemaRegistryUnavailableError
 from streamlog.record import TopicPartition
@@ -123,7 +123,7 @@ class SchemaLog:
             )
 
     def _write(self, decide: Callable[[State], tuple[T, list[Change]]], deadline_ms: int) -> T:
-        with self._cluster.producer(transactional_id=TOPIC, client_id=CLIENT_ID) as producer:
+        with internal_producer(self._cluster, transactional_id=TOPIC, client_id=CLIENT_ID) as producer:
             # The markers of the previous writer's transaction may still be on their way.
             self._catch_up(self._cluster.topic(TOPIC)[0].high_watermark, deadline_ms)
             result, changes = decide(self._state)

@@ -13,7 +13,7 @@ from streamlog import pitfalls
 from streamlog.backends.local.opening import open_cluster
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.record_serdes import RecordSerializer
-from streamlog.client.services.internals import use_registry_of
+from streamlog.client.services.internals import internal_producer, use_registry_of
 from streamlog.client.services.record_sizes import RECORD_BYTES_MAX, any_size
 from streamlog.columns import Columns
 from streamlog.config.durations import Duration, duration_ms
@@ -88,7 +88,7 @@ class TopologyDriver:
                 self._cluster.create_topic(
                     topic, partitions=counts.get(topic, 1), config={"retention.ms": -1}
                 )
-            self._producer = self._cluster.producer(**any_size(self._cluster))
+            self._producer = internal_producer(self._cluster, **any_size(self._cluster))
             cleanup.callback(setattr, app.program, "options", app.program.options)
             app.program.options = replace(app.program.options, state_dir=None)
             if app.program.schema_formats and not app.program.has_unopened_directory:

@@ -1,6 +1,7 @@
 """Spans and headers of sends, and turning tracing on and off."""
 
 import asyncio
+import logging
 import subprocess
 import sys
 import time
@@ -12,7 +13,7 @@ from opentelemetry.trace import SpanKind, StatusCode
 
 import streamlog
 import streamlog.aio
-from streamlog import Record, errors, otel
+from streamlog import Record, connectors, errors, otel
 from tests.support.backend_kinds import KINDS, cluster_of_kind, committed
 
 FOREIGN = b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
@@ -84,6 +85,29 @@ def test_asyncio_sends_have_one_span_each_even_if_deferred(traces):
     headers = asyncio.run(main())
     assert traces.paths() == ["first", *["first > send in"] * 2, "second", *["second > send in"] * 2]
     assert headers == {(("traceparent", traceparent(span)),) for span in traces.named("send in")}
+
+
+def test_asyncio_schedule_has_one_span(traces):
+    async def main():
+        async with streamlog.aio.open(":memory:") as cluster:
+            await cluster.create_topic("in")
+            await cluster.share_group("g", ["in"]).schedule("in", b"job", delay=60)
+
+    asyncio.run(main())
+    assert traces.paths() == ["schedule in"]
+
+
+def test_records_that_streamlog_sends_have_no_span(traces, cluster):
+    cluster.sql(
+        "CREATE STREAM numbers (n INT) WITH (kafka_topic='numbers', value_format='json', partitions=1)"
+    )
+    cluster.sql("INSERT INTO numbers VALUES (1)")
+    logger = logging.Logger("application")
+    logger.addHandler(handler := connectors.LogHandler(cluster, "out"))
+    logger.error("a message")
+    handler.close()
+    assert (len(committed(cluster, "numbers")), len(committed(cluster, "out"))) == (1, 1)
+    assert traces.paths() == []
 
 
 def test_failures_are_recorded_and_still_reported(traces, cluster):

@@ -15,6 +15,7 @@ from streamlog.client.groups.resent_copies import copy_headers, record_for
 from streamlog.client.queues.job import ATTEMPTS, Job
 from streamlog.client.scheduling.schedule import Schedule, schedule_of
 from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX, RETRIES_SUFFIX
+from streamlog.client.services.internals import internal_producer
 from streamlog.errors import StreamlogError
 
 if TYPE_CHECKING:
@@ -73,7 +74,7 @@ def enqueue_again(
     """Store copies of unstarted jobs, each given with whether it is a suspect. Return the errors by index."""
     sends, errors = {}, {}
     # librdkafka does not split a batch that is too large for its topic.
-    producer = cluster.producer(_WRITING, batch_size=min(message_bytes_max // 2, BATCH_BYTES_MAX))
+    producer = internal_producer(cluster, _WRITING, batch_size=min(message_bytes_max // 2, BATCH_BYTES_MAX))
     try:
         for index, (job, is_suspect) in enumerate(jobs):
             headers = _headers(group_id, job, job.delivery_count - 1, is_suspect)

@@ -35,6 +35,7 @@ from streamlog.cli.opening import (
     writing,
 )
 from streamlog.cli.terminal import Terminal
+from streamlog.client.services.internals import internal_producer
 from streamlog.client.topics.topic import Topic
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
@@ -221,7 +222,8 @@ def run_produce(arguments: argparse.Namespace, terminal: Terminal) -> int:
         _check_topic(topic, arguments, terminal)
         run = ProduceRun(arguments, terminal, interrupts)
         with terminal.progress("sending", arguments.records, "records") as progress:
-            with cluster.producer(
+            with internal_producer(
+                cluster,
                 acks=arguments.acks,
                 compression=arguments.compression,
                 max_request_size=RECORD_BYTES_MAX,
@@ -483,7 +485,7 @@ class EndToEnd:
         """Run the measurement and return the latencies, excluding the warm-up."""
         task = self._runtime.spawn("streamlog-e2e", self._receive)
         try:
-            with self._cluster.producer(acks=self._arguments.acks, linger_ms=0) as producer:
+            with internal_producer(self._cluster, acks=self._arguments.acks, linger_ms=0) as producer:
                 return self._send_all(producer)
         finally:
             self._stopping = True

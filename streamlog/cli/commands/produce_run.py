@@ -26,6 +26,7 @@ from streamlog.cli.terminal import Terminal, duration, size
 from streamlog.client.producing.expiry import FOREVER_MS, WARNING_NAME, describe_expired, retention_ms_of
 from streamlog.client.producing.outgoing import headers_bytes
 from streamlog.client.producing.producer import backend_of
+from streamlog.client.services.internals import internal_producer
 from streamlog.client.topics.topic import Topic
 from streamlog.errors import RecordTooLargeError, StorageError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.wording import plural
@@ -94,7 +95,7 @@ class Production:
             else dict.fromkeys(("max_request_size", "batch_size"), RECORD_BYTES_MAX)
         )
         options = {"compression": self._arguments.compression, "linger_ms": LINGER_MS, **sizes}
-        with self._cluster.producer(**options) as producer:
+        with internal_producer(self._cluster, **options) as producer:
             backend = backend_of(producer)
             backend.expired.is_expected = lambda *_: True  # `_warn_of_retention` reports them
             self._retention_ms = retention_ms_of(backend.buffer_of(self._topic).topic_config)

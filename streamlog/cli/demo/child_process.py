@@ -19,6 +19,7 @@ import msgspec
 
 import streamlog
 from streamlog.cli.demo.log_lines import read_input
+from streamlog.client.services.internals import internal_producer
 from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import ThreadedRuntime, thread_pool
@@ -171,7 +172,7 @@ class Application:
         """Send the given lines in order, but never more of the input than the current step allows."""
         waiter, pause_ms = self._runtime.waiter(), self._task.pause_ms
         burst_size = len(self._lines) // BURSTS + 1 if pause_ms else BURST_LINES_MAX
-        with self._cluster.producer() as producer:
+        with internal_producer(self._cluster) as producer:
             while numbers and "writer" not in self._stopping:
                 burst = [number for number in numbers[:burst_size] if number < self._limit]
                 for number in burst:

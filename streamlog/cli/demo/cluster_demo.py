@@ -25,6 +25,7 @@ from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.opening import require_new
 from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.brokers import end_faults
+from streamlog.client.services.internals import internal_producer
 from streamlog.cluster.replica_logs import checksums, replica_logs
 from streamlog.errors import PreferredLeaderNotAvailableError, StreamlogError
 from streamlog.errors.wording import plural
@@ -177,8 +178,8 @@ class Demo:
 
     def _produce(self, producer_number: int) -> None:
         waiter, sent, acked_ms = self._runtime.waiter(), 0, self.now_ms
-        with self._cluster.producer(
-            acks="all", request_timeout_ms=1_000, delivery_timeout_ms=30_000
+        with internal_producer(
+            self._cluster, acks="all", request_timeout_ms=1_000, delivery_timeout_ms=30_000
         ) as producer:
             while self._is_producing:
                 burst = [

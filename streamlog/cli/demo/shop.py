@@ -22,6 +22,7 @@ import msgspec
 
 from streamlog import Cluster, Record, Streams, connectors, serde
 from streamlog.client.cluster.brokers import end_faults
+from streamlog.client.services.internals import internal_producer
 from streamlog.errors import StreamlogError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.ui.formatting import timestamp
@@ -126,7 +127,7 @@ class Shop:
         for name, partitions in (("orders", 3), ("paid-orders", 3), ("clicks", 6), ("logs", 3)):
             cluster.create_topic(name, partitions, config=LIMITS)
         cluster.create_topic("customers", 3, cleanup_policy="compact")
-        with cluster.producer(key_serializer="str", value_serializer="json") as producer:
+        with internal_producer(cluster, key_serializer="str", value_serializer="json") as producer:
             for customer in CUSTOMERS:
                 facts = {
                     "name": customer.partition("-")[0].title(),
@@ -141,7 +142,9 @@ class Shop:
         encoder: Any = serde.avro(order_schema(ORDER_FIELDS)) if self._has_schemas else "json"
         orders, clicks = (
             stack.enter_context(
-                cluster.producer(key_serializer="str", value_serializer=serializer, max_block_ms=1_000)
+                internal_producer(
+                    cluster, key_serializer="str", value_serializer=serializer, max_block_ms=1_000
+                )
             )
             for serializer in (encoder, "json")
         )

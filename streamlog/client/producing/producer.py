@@ -75,6 +75,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
     # `_topics` and `_newest` are slots because they are read for every record. The C extension caches the
     # most recently used buffer in `_newest`.
     __slots__ = ("_topics", "_newest", "__dict__", "__weakref__")
+    _is_internal = False
 
     def __init__(
         self,
@@ -346,10 +347,11 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         for item in items:
             if isinstance(item, tuple):
                 key, value = item
-                futures.append(self.send(topic, value, key))
+                futures.append(_send(self, topic, value, key))
             else:
                 futures.append(
-                    self.send(
+                    _send(
+                        self,
                         topic,
                         item.value,
                         item.key,
@@ -505,6 +507,17 @@ def backend_of(producer: Producer) -> ProducerBackend:
 def record_serializer_of(producer: Producer) -> RecordSerializer:
     """Return a producer's serializer."""
     return producer._serializer
+
+
+def mark_internal(producer: Producer) -> Producer:
+    """Mark and return a producer that only streamlog calls. Tracing ignores it."""
+    producer._is_internal = True
+    return producer
+
+
+def is_internal(producer: object) -> bool:
+    """Return whether `mark_internal` has marked a producer."""
+    return isinstance(producer, Producer) and producer._is_internal
 
 
 def place_alone(

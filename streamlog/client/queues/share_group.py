@@ -495,3 +495,7 @@ def write_dead_letters(cluster: Cluster, group_id: str) -> None:
         engine.write_waiting_letters()
     finally:
         engine.close()
+
+
+schedule_untraced: Final[Callable[..., str]] = ShareGroup.schedule
+"""The method as it is without tracing, which must see each job once."""

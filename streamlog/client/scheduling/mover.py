@@ -19,7 +19,7 @@ from streamlog.client.scheduling.election import Election
 from streamlog.client.scheduling.index import CANCELLED, Checkpoint, Index, find_topic
 from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX, wall_us
 from streamlog.client.scheduling.transfer import LOGGER, OvertakenError, Transfer
-from streamlog.client.services.internals import backend_of
+from streamlog.client.services.internals import backend_of, internal_producer
 from streamlog.client.transactions.transaction import FATAL
 from streamlog.errors.kept_errors import fresh_copy
 from streamlog.runtime import INFO, WARNING, Logger, Service
@@ -207,7 +207,8 @@ class Mover:
 
 def fencing_producer(cluster: Cluster, name: str) -> Producer:
     """Take a schedule's transactional id, which ends the open transaction of its previous holder."""
-    return cluster.producer(
+    return internal_producer(
+        cluster,
         transactional_id=name,
         transaction_timeout_ms=TRANSACTION_MS,
         max_request_size=REQUEST_BYTES_MAX,

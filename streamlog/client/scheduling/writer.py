@@ -19,7 +19,7 @@ from streamlog.client.scheduling.recurrence import Recurrence, microseconds_of
 from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX, Job
 from streamlog.client.serde import to_bytes
 from streamlog.client.services.derived_topics import COMPACTED, MESSAGE_BYTES, DerivedTopics
-from streamlog.client.services.internals import backend_of
+from streamlog.client.services.internals import backend_of, internal_producer
 from streamlog.errors import InvalidTopicError
 
 if TYPE_CHECKING:
@@ -96,6 +96,6 @@ class Writer:
         for known, producer in self._producers.copy():
             if known == options:
                 return producer
-        producer = self._cluster.producer(**options)
+        producer = internal_producer(self._cluster, **options)
         self._producers.append((options, producer))
         return producer

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
-from streamlog.client.services.internals import backend_of
+from streamlog.client.services.internals import backend_of, internal_producer
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC, SHARE_STATE_TOPIC
 from streamlog.errors import StreamlogError
 from streamlog.errors.redacting import without_passwords
@@ -117,8 +117,8 @@ def write_values(
     """Write records to the topic, which is created if necessary."""
     if FLOW_TOPIC not in backend_of(cluster).topics:
         DerivedTopics(cluster).create(FLOW_TOPIC, 1, COMPACTED)
-    with cluster.producer(
-        max_block_ms=timeout_ms, request_timeout_ms=timeout_ms, delivery_timeout_ms=2 * timeout_ms
+    with internal_producer(
+        cluster, max_block_ms=timeout_ms, request_timeout_ms=timeout_ms, delivery_timeout_ms=2 * timeout_ms
     ) as producer:
         for sent in [producer.send(FLOW_TOPIC, value, key=key) for key, value in values.items()]:
             sent.result()

@@ -169,6 +169,13 @@ def component_of(cluster: Cluster, key: object, create: Callable[[Cluster], Comp
     return component
 
 
+def internal_producer(cluster: Cluster, *config: Any, **options: Any) -> Producer:
+    """Create a producer like `cluster.producer`, for the records that streamlog itself sends."""
+    from streamlog.client.producing.producer import mark_internal
+
+    return mark_internal(cluster.producer(*config, **options))
+
+
 def make_producer(
     cluster: Cluster, config: Mapping[str, Any] | None, options: dict[str, Any], loop: CallersLoop
 ) -> Producer:
@@ -187,7 +194,7 @@ def processing_producer(
     name, own_name = options.get("transactional_id"), cluster._backend.own_name
     if name is not None and own_name:
         options["transactional_id"] = f"{name}-{own_name}"
-    return cluster.producer(config, **options)
+    return internal_producer(cluster, config, **options)
 
 
 def process_run(cluster: Cluster, *arguments: Any) -> ProcessRun:

@@ -30,7 +30,7 @@ from streamlog.client.services.derived_topics import (
     readable_config,
 )
 from streamlog.client.services.flow_registry import Component, note_handler, publish
-from streamlog.client.services.internals import backend_of, is_embedded, runtime_of
+from streamlog.client.services.internals import backend_of, internal_producer, is_embedded, runtime_of
 from streamlog.errors import OffsetOutOfRangeError
 from streamlog.errors.redacting import without_passwords
 from streamlog.errors.tracebacks import shortened, stored_traceback
@@ -250,7 +250,7 @@ class DeadLetters(LetterTopic):
         letters = [self.letter(record, error, worker, LETTER_BYTES_MAX) for record, error in failed]
         with self._lock:
             if self._producer is None:
-                self._producer = self._cluster.producer(max_request_size=LETTER_BYTES_MAX)
+                self._producer = internal_producer(self._cluster, max_request_size=LETTER_BYTES_MAX)
             producer = self._producer
         sends = [
             producer.send(

@@ -15,7 +15,13 @@ from streamlog.client.record_serdes import (
     RecordSerializer,
 )
 from streamlog.client.services.appender import Appender
-from streamlog.client.services.internals import backend_of, check_open, component_of, is_shared
+from streamlog.client.services.internals import (
+    backend_of,
+    check_open,
+    component_of,
+    internal_producer,
+    is_shared,
+)
 from streamlog.client.services.record_sizes import any_size, check_fits, explained
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.client.topics.topic_reading import TopicReading
@@ -72,7 +78,7 @@ class _Writer:
 
     def _producer(self) -> Producer:
         if not self._created:
-            producer = self._cluster.producer(linger_ms=0, **any_size(self._cluster))
+            producer = internal_producer(self._cluster, linger_ms=0, **any_size(self._cluster))
             self._created.append(producer)
             if producer is not self._created[0]:  # another thread was faster
                 producer.close()

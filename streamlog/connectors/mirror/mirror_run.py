@@ -30,7 +30,7 @@ from streamlog.client.declarations.descriptions import copy_description, descrip
 from streamlog.client.producing.expiry import retention_ms_of
 from streamlog.client.producing.producer import backend_of
 from streamlog.client.services.internals import backend_of as cluster_backend_of
-from streamlog.client.services.internals import images_of, runtime_of
+from streamlog.client.services.internals import images_of, internal_producer, runtime_of
 from streamlog.connectors.mirror.mirror_copies import Copies, encode_runs
 from streamlog.connectors.mirror.mirror_groups import GroupOffsets
 from streamlog.connectors.mirror.mirror_keyless import BlockedPartitions, cause_of
@@ -327,7 +327,8 @@ class Mirror:
 
     def _restart_clients(self) -> None:
         self._close_clients()
-        self._producer = producer = self._target.producer(
+        self._producer = producer = internal_producer(
+            self._target,
             transactional_id=self._positions.topic,
             compression="zstd",
             linger_ms=20,

@@ -25,7 +25,7 @@ import msgspec
 
 from streamlog.client.listings import describe_listed
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
-from streamlog.client.services.internals import runtime_of
+from streamlog.client.services.internals import internal_producer, runtime_of
 from streamlog.connectors.running.connector import IS_STOPPING
 from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.runtime import WARNING, Logger
@@ -84,7 +84,7 @@ def paused_connectors(cluster: Cluster) -> set[str]:
 def keep_paused(cluster: Cluster, name: str, is_paused: bool) -> None:
     """Store or clear a connector's paused state, so that it applies to later runs."""
     _make_topic(cluster)
-    with cluster.producer() as producer:
+    with internal_producer(cluster) as producer:
         producer.send(TOPIC, b'"PAUSED"' if is_paused else None, key=msgspec.json.encode([name])).result()
 
 
@@ -103,7 +103,10 @@ def copy_position(cluster: Cluster, other: str, name: str) -> None:
     if other in paused_connectors(cluster):
         keep_paused(cluster, name, True)
     if fields:
-        with cluster.producer(transactional_id=f"connect-{name}") as producer, producer.transaction():
+        with (
+            internal_producer(cluster, transactional_id=f"connect-{name}") as producer,
+            producer.transaction(),
+        ):
             producer.send_many(TOPIC, list(fields.items()))
     offsets = cluster.consumer_group(f"connect-{other}").offsets()
     if offsets:

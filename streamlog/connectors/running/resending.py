@@ -35,7 +35,7 @@ from streamlog.client.handles import Handle, name_of
 from streamlog.client.queues.share_group import DEFAULTS as QUEUE_DEFAULTS
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics, readable_config
 from streamlog.client.services.flow_registry import components
-from streamlog.client.services.internals import admin_of, is_remote, runtime_of
+from streamlog.client.services.internals import admin_of, internal_producer, is_remote, runtime_of
 from streamlog.client.services.letters import (
     ERROR_HEADER,
     ORIGINAL_DELETED,
@@ -145,8 +145,11 @@ def _complete(run: _Run, cluster: Cluster, topic: str, selected: list[Record] | 
     runtime = runtime_of(cluster)
     while True:
         try:
-            with cluster.producer(
-                transactional_id=_group(topic), max_request_size=LETTER_BYTES_MAX, compression_type="gzip"
+            with internal_producer(
+                cluster,
+                transactional_id=_group(topic),
+                max_request_size=LETTER_BYTES_MAX,
+                compression_type="gzip",
             ) as producer:
                 run.send_all(producer) if selected is None else run.send_selected(producer, selected)
             pitfalls.log_totals()

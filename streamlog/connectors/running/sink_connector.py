@@ -28,6 +28,7 @@ from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
 from streamlog.client.handles import Handle, name_of
+from streamlog.client.services.internals import internal_producer
 from streamlog.client.services.offset_history import OffsetHistory
 from streamlog.client.services.sql_exports import SqlExport, sql_export
 from streamlog.client.services.timelines import Timelines
@@ -183,7 +184,9 @@ class SinkConnector(Connector):
                 self._conversion.start(self.topics)
             letters = None
             if self._options.errors_deadletterqueue_topic_name is not None:
-                letters = stack.enter_context(self.cluster.producer(max_request_size=LETTER_BYTES_MAX))
+                letters = stack.enter_context(
+                    internal_producer(self.cluster, max_request_size=LETTER_BYTES_MAX)
+                )
             self._consumer = stack.enter_context(
                 self._group().consumer(
                     enable_auto_commit=False,

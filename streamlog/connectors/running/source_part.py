@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.producing.failures import rejection_of
-from streamlog.client.services.internals import is_remote
+from streamlog.client.services.internals import internal_producer, is_remote
 from streamlog.client.topics.topic_records import TopicRecords
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination, create_topic
 from streamlog.connectors.running.positions import TOPIC, Position, Positions, wait_until_stable
@@ -74,7 +74,7 @@ class SourcePart:
         if self._reporter is not None:
             allowed = int(cluster.topic(topic).config.get("max.message.bytes", 0))
             options["max_request_size"] = min(max(allowed, REQUEST_BYTES_MIN), REQUEST_BYTES_MAX)
-        self._producer = cluster.producer(transactional_id=PREFIX + name, **options)
+        self._producer = internal_producer(cluster, transactional_id=PREFIX + name, **options)
 
     def start(self) -> None:
         """Read the stored position and pass it to the source."""

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.client.rows import Rows
+from streamlog.client.services.internals import internal_producer
 from streamlog.client.services.record_sizes import any_size, check_fits, explaining_sizes
 from streamlog.errors import SerializationError
 from streamlog.sql import syntax
@@ -116,7 +117,10 @@ def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: 
         check_fits(context.cluster, target.topic, len(key or b"") + len(data or b""))
         records.append((key, data, timestamp))
     note_utc_times(context.cluster, target.topic, utc_columns)
-    with explaining_sizes(context.cluster), context.cluster.producer(**any_size(context.cluster)) as producer:
+    with (
+        explaining_sizes(context.cluster),
+        internal_producer(context.cluster, **any_size(context.cluster)) as producer,
+    ):
         for key, data, timestamp in records:
             producer.send(target.topic, data, key=key, timestamp=timestamp)
     return Inserted(len(records))

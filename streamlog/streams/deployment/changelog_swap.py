@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streamlog.client.services.derived_topics import DerivedTopics
-from streamlog.client.services.internals import backend_of
+from streamlog.client.services.internals import backend_of, internal_producer
 from streamlog.client.services.record_sizes import any_size
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.lifecycle import commit_offsets
@@ -59,7 +59,7 @@ def _copy(cluster: Cluster, source: str, target: str) -> None:
     if target in cluster.topics:
         cluster.delete_topic(target)
     DerivedTopics(cluster, [source]).create(target, len(topic), topic.config_overrides)
-    with cluster.producer(**any_size(cluster)) as producer:
+    with internal_producer(cluster, **any_size(cluster)) as producer:
         for part in read_committed(cluster, source, {}, ("key", "value", "timestamp")):
             producer.send_columns(
                 target, part.values or [], part.keys, timestamps=part.timestamps, partition=part.partition

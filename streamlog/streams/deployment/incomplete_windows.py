@@ -12,7 +12,7 @@ from operator import sub
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from streamlog import pitfalls
-from streamlog.client.services.internals import backend_of, runtime_of
+from streamlog.client.services.internals import backend_of, internal_producer, runtime_of
 from streamlog.client.services.record_sizes import any_size, size_limit
 from streamlog.columns import Columns
 from streamlog.streams.deployment.changes import StoreChange, has_other_windows, tumbling_windows
@@ -217,7 +217,7 @@ def keep_old_windows(
         return
     old, new = read_changelog(cluster, source), read_changelog(cluster, target)
     limit = size_limit(cluster, target) or 2 * FRAGMENT_BYTES_MAX
-    with cluster.producer(**any_size(cluster)) as producer:
+    with internal_producer(cluster, **any_size(cluster)) as producer:
         for partition in sorted(old.keys() | new.keys()):
             rebuilt, splitter = new.get(partition, ({}, LargeValues()))
             kept = old[partition][0] if partition in old else {}

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any
 
 from streamlog import pitfalls
+from streamlog.client.services.internals import internal_producer
 from streamlog.client.services.record_sizes import any_size
 from streamlog.record import Record
 from streamlog.streams.deployment.changes import has_windows
@@ -140,7 +141,7 @@ class Publication:
                 self._report(
                     repr(topic), "the rows that no longer have a result cannot be deleted by their keys"
                 )
-            with cluster.producer(**any_size(cluster)) as producer:
+            with internal_producer(cluster, **any_size(cluster)) as producer:
                 for record in records:
                     producer.send(
                         topic, record.value, record.key, headers=record.headers, timestamp=record.timestamp

@@ -21,7 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.client.services.derived_topics import DerivedTopics
-from streamlog.client.services.internals import backend_of, runtime_of
+from streamlog.client.services.internals import backend_of, internal_producer, runtime_of
 from streamlog.client.services.record_sizes import any_size, size_limit
 from streamlog.errors import ProducerFencedError
 from streamlog.record import OffsetAndMetadata, TopicPartition
@@ -95,7 +95,7 @@ def upgrading(
     options = {"transaction_timeout_ms": TIMEOUT_MS, **any_size(cluster)}
     with (
         cluster.consumer(group_id=application, enable_auto_commit=False) as consumer,
-        cluster.producer(transactional_id=f"{application}-upgrade", **options) as producer,
+        internal_producer(cluster, transactional_id=f"{application}-upgrade", **options) as producer,
         producer.transaction() as transaction,
     ):
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}

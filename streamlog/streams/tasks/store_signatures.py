@@ -13,6 +13,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
+from streamlog.client.services.internals import internal_producer
 from streamlog.errors import ClosedError, TopologyChangedError
 from streamlog.streams.rows.topology import THEN, changelog_topic, stores_topic
 
@@ -84,7 +85,7 @@ def note_meanings(
     topic = stores_topic(application)
     if topic not in cluster.topics:
         DerivedTopics(cluster, inputs).create(topic, 1, COMPACTED)
-    with cluster.producer() as producer:
+    with internal_producer(cluster) as producer:
         for name, text in meanings.items():
             producer.send(topic, None if text is None else text.encode(), key=name.encode())
         producer.flush()

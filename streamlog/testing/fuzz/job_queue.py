@@ -9,6 +9,8 @@ from __future__ import annotations
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.client.queues.share_group import schedule_untraced
+from streamlog.client.services.internals import internal_producer
 from streamlog.errors import InvalidRecordStateError, StreamlogError
 from streamlog.testing.queue_checkers import JobsFinishOnce, ScheduledOnce
 from streamlog.testing.records import read_records
@@ -75,7 +77,7 @@ class JobQueue:
 
     def _produce(self, rng: random.Random) -> None:
         workload = self._workload
-        producer = workload.cluster.producer()
+        producer = internal_producer(workload.cluster)
         while not workload.faults_ended:
             for _ in range(rng.choice((1, 1, 2, 8))):
                 job = self._new_job(rng, b"sent")
@@ -93,7 +95,9 @@ class JobQueue:
     def _schedule_job(self, job: bytes, delay_ms: int) -> None:
         due_ms = self._simulation.clock.wall_ms() + delay_ms
         self._schedule.on_scheduling(job, due_ms)
-        self._group.schedule(JOBS, job, job, at=datetime.fromtimestamp(due_ms / 1_000, timezone.utc))
+        schedule_untraced(
+            self._group, JOBS, job, job, at=datetime.fromtimestamp(due_ms / 1_000, timezone.utc)
+        )
         self._schedule.on_scheduled(job)
         self._counts["scheduled jobs"] += 1
 

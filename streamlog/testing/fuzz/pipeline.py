@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.backends.local.transaction_manager import hold_offsets
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.client.services.internals import abandon
+from streamlog.client.services.internals import abandon, internal_producer
 from streamlog.errors import (
     CommitFailedError,
     InvalidProducerEpochError,
@@ -97,7 +97,8 @@ class Pipeline:
             name = rng.randrange(WORKERS) if rng.random() < TAKEOVER_PROBABILITY else number
             producer = workload._attempt(
                 f"take pipeline-{name}",
-                self._cluster.producer,
+                internal_producer,
+                self._cluster,
                 transactional_id=f"pipeline-{name}",
                 transaction_timeout_ms=timeout_ms,
                 request_timeout_ms=workload.options.request_timeout_ms,

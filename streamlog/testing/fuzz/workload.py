@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 import streamlog
+from streamlog.client.services.internals import internal_producer
 from streamlog.errors import StreamlogError
 from streamlog.testing.checkers import ImageInvariants
 from streamlog.testing.checks import Checks
@@ -221,7 +222,8 @@ class Workload:
         options, simulation = self.options, self.simulation
         sent = 0
         last: dict[int, int] = {}
-        with self.cluster.producer(
+        with internal_producer(
+            self.cluster,
             acks=acks,
             linger_ms=rng.choice((0, 5, 50)),
             request_timeout_ms=options.request_timeout_ms,

@@ -11,6 +11,7 @@ from flask import Blueprint, Response, request
 from werkzeug.exceptions import BadRequest, NotFound
 
 from streamlog import Cluster, Record
+from streamlog.client.services.internals import internal_producer
 from streamlog.errors import OffsetOutOfRangeError, StreamlogError
 from streamlog.ui.browsing import values
 from streamlog.ui.browsing.descriptions import recent_description
@@ -276,7 +277,10 @@ def produce(name: str) -> str:
     ]
     headers = [header for header in headers if header[0] not in replaced]
     timeouts = {"max_block_ms": SEND_MS, "request_timeout_ms": SEND_MS // 2, "delivery_timeout_ms": SEND_MS}
-    with changing(name) as cluster, cluster.producer(timeouts, client_id="streamlog-ui") as producer:
+    with (
+        changing(name) as cluster,
+        internal_producer(cluster, timeouts, client_id="streamlog-ui") as producer,
+    ):
         sent = producer.send(name, value, key=key, partition=number, headers=headers).result()
     position = f"{sent.partition}@{sent.offset}"
     return confirmed(f"Sent {name}-{position}.", url(f"/topics/{name}/messages", record=position))

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from streamlog.client.retrying import TRANSIENT_ERRORS
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
-from streamlog.client.services.internals import backend_of, runtime_of
+from streamlog.client.services.internals import backend_of, internal_producer, runtime_of
 from streamlog.client.services.sql_exports import CATALOGUE
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.runtime import new_lock
@@ -124,7 +124,7 @@ class CatalogueLog:
     def _append(self, key: str, value: bytes | None, base: Snapshot) -> tuple[int, Snapshot]:
         """Append a conditional write, and return its offset and a snapshot that includes it."""
         DerivedTopics(self._cluster).ensure(TOPIC, 1, COMPACTED)
-        with self._cluster.producer(acks="all") as producer:
+        with internal_producer(self._cluster, acks="all") as producer:
             headers = [(BASE, str(base.end).encode())]
             offset = producer.send(TOPIC, value, key=key.encode(), headers=headers).result().offset
         while (snapshot := self.read()).end <= offset:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.client.services.internals import internal_producer
 from streamlog.client.services.record_sizes import any_size
 from streamlog.sql import syntax
 from streamlog.sql.parsing.sql_text import written
@@ -75,7 +76,7 @@ def rename_fields(cluster: Cluster, topic: str, old_names: Mapping[str, str]) ->
     for part in read_committed(cluster, topic, {}, ("key", "value", "timestamp")):
         keys = ((part.partition, key) for key in part.keys or ())
         rows.update(zip(keys, zip(part.values or (), part.timestamps or (), strict=True), strict=True))
-    with cluster.producer(**any_size(cluster)) as producer:
+    with internal_producer(cluster, **any_size(cluster)) as producer:
         for (partition, key), (value, timestamp) in rows.items():
             try:
                 fields = msgspec.json.decode(value or b"{}", type=dict[str, msgspec.Raw])

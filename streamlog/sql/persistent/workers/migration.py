@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from streamlog.client.services.internals import internal_producer
 from streamlog.client.services.record_sizes import any_size
 from streamlog.sql.columns.plan import WINDOW_COLUMNS
 from streamlog.sql.persistent.planner import query_of
@@ -54,7 +55,9 @@ def migrate(cluster: Cluster, catalogue: Catalogue, planner: Planner, entry: Cat
         for record in consumer:
             latest[record.partition, record.key] = record.value
     with (
-        cluster.producer(transactional_id=f"{entry.name}-migration", **any_size(cluster)) as producer,
+        internal_producer(
+            cluster, transactional_id=f"{entry.name}-migration", **any_size(cluster)
+        ) as producer,
         producer.transaction(),
     ):
         for (partition, key), value in latest.items():

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from streamlog.backends.local.opening import open_cluster
 from streamlog.client.rows import ResultWarning, Row, Rows
+from streamlog.client.services.internals import internal_producer
 from streamlog.client.services.record_sizes import RECORD_BYTES_MAX, any_size
 from streamlog.client.services.staleness import CHECK_SECONDS, AddedPartitions, reject_recreated_topics
 from streamlog.columns import FIELDS
@@ -326,7 +327,7 @@ class TopicCopier:
         ]
         for topic in topics:
             target.create_topic(topic, partitions=len(source.topic(topic)), config=OUTPUT)
-        self._producer = target.producer(**any_size(target))
+        self._producer = internal_producer(target, **any_size(target))
         self._offsets: dict[tuple[str, int], list[Sequence[int]]] = {}
         """The original offsets of the copies that have not been deleted."""
 
