@@ -15,7 +15,7 @@ without_relative_links = runpy.run_path(str(ROOT / "hatch_build.py"))["without_r
     ("markdown", "expected"),
     [
         ("See [the guide](docs/guide.md#closing).", "See the guide (`docs/guide.md`)."),
-        ("[`open`](docs/a.md) and [limits](#limits)", "`open` (`docs/a.md`) and limits"),
+        ("[`open`](docs/sql.md) and [limits](#limits)", "`open` (`docs/sql.md`) and limits"),
         ("![A picture](docs/images/console.png)", ""),
         ("[semver](https://semver.org/#summary)", "[semver](https://semver.org/#summary)"),
         ("`a[0](b)`\n```python\nc[0](d)\n```", "`a[0](b)`\n```python\nc[0](d)\n```"),
