@@ -20,3 +20,9 @@ def test_package_version_matches_pyproject() -> None:
 
 def test_version_has_a_valid_format() -> None:
     assert re.fullmatch(r"\d+\.\d+(\.\d+)?([ab]|rc|\.dev|\.post)?\d*", VERSION)
+
+
+def test_changelog_begins_with_this_version() -> None:
+    changelog = (Path(__file__).parent.parent / "CHANGELOG.md").read_text()
+    newest = re.findall(r"^## (\S+)", changelog, re.M)[0]
+    assert newest == ("Unreleased" if ".dev" in VERSION else VERSION)

@@ -108,13 +108,12 @@ def ask(
     """
     from streamlog.cluster.sharing import frames
     from streamlog.cluster.sharing.sockets import SocketTransport
-    from streamlog.version import VERSION
 
     path, runtime = os.fspath(location), ThreadedRuntime()
     transport, deadline_ms = SocketTransport(runtime), runtime.clock.monotonic_ms() + ms_max
     while True:
         left_ms = max(0, deadline_ms - runtime.clock.monotonic_ms())
-        frame = frames.Ask(frames.PROTOCOL, VERSION, request, plugin, left_ms)
+        frame = frames.Ask(frames.PROTOCOL, frames.COMPATIBLE_VERSION, request, plugin, left_ms)
         data, answers = frames.encode(frame, frames.FIRST_FRAME_BYTES_MAX), None
         connection = transport.connect(path)
         if connection is not None:

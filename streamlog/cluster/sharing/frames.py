@@ -22,6 +22,8 @@ from streamlog.core.share.share_state import ShareSettings
 from streamlog.errors import InvalidRequestError, StreamlogError, UnknownServerError
 
 PROTOCOL: Final = 3
+COMPATIBLE_VERSION: Final = "0.1.0"
+"""The oldest release that can share a directory with this one. `Hello` and `Ask` carry it as their version."""
 FRAME_BYTES_MAX: Final = 1 << 30
 FIRST_FRAME_BYTES_MAX: Final = 1 << 20
 """The limit for a connection that has not been admitted as a guest."""

@@ -46,7 +46,6 @@ from streamlog.runtime.hooks import forks
 from streamlog.runtime.hooks.allocator import raise_mmap_threshold
 from streamlog.storage.lmdb_errors import forked
 from streamlog.storage.ownership import read_owner
-from streamlog.version import VERSION
 
 if TYPE_CHECKING:
     from streamlog.broker.turns.pending import Pending
@@ -168,7 +167,7 @@ class Guest(GuestReader):
         self._greeted_with = self._priority()
         self.presence.record_priority(self._greeted_with)
         visitor = frames.Visitor(self.incarnation, os.getpid(), self.terms, wanted, self._greeted_with)
-        return frames.Hello(frames.PROTOCOL, VERSION, frames.encode_value(visitor))
+        return frames.Hello(frames.PROTOCOL, frames.COMPATIBLE_VERSION, frames.encode_value(visitor))
 
     def greet_again(self) -> None:
         """Reconnect, so that the host learns that this process's priority has risen."""

@@ -61,8 +61,8 @@ def without_remembered(terms: Terms) -> Terms:
 
 
 def check_version(location: str, pid: int | None, protocol: int, version: str) -> None:
-    """Raise UnsupportedVersionError unless another process runs the same version as this one."""
-    if (protocol, version) != (frames.PROTOCOL, VERSION):
+    """Raise UnsupportedVersionError unless another process runs a version that is compatible with this one."""
+    if (protocol, version) != (frames.PROTOCOL, frames.COMPATIBLE_VERSION):
         raise UnsupportedVersionError(
             f"{location} is shared by process {pid}, which runs streamlog {VERSION} (protocol "
             f"{frames.PROTOCOL}), so it cannot be used with streamlog {version} (protocol {protocol}); "

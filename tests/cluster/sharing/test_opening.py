@@ -23,7 +23,7 @@ from streamlog.backends.local.opening import (
 )
 from streamlog.backends.local.roles import Priority
 from streamlog.client.services.internals import backend_of
-from streamlog.cluster.sharing import frames, guest, sockets
+from streamlog.cluster.sharing import frames, sockets
 from streamlog.errors import ClusterLockedError, ConfigError, CorruptStoreError, UnsupportedVersionError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.platform import posix_sockets
@@ -114,12 +114,27 @@ def test_liveness_of_a_guest_does_not_depend_on_its_pid(directory):
     streamlog.open(directory.path).close()
 
 
-def test_other_version_is_rejected_with_both_versions(directory, monkeypatch):
+@pytest.mark.parametrize(("protocol", "version"), [(99, "0.1.0"), (3, "9.9.9")])
+def test_other_version_is_rejected_with_both_versions(directory, monkeypatch, protocol, version):
     directory.remote()
-    monkeypatch.setattr(frames, "PROTOCOL", 99)
-    monkeypatch.setattr(guest, "VERSION", "9.9.9")
-    with pytest.raises(UnsupportedVersionError, match=rf"{VERSION} \(protocol 3\).*9\.9\.9 \(protocol 99\)"):
+    monkeypatch.setattr(frames, "PROTOCOL", protocol)
+    monkeypatch.setattr(frames, "COMPATIBLE_VERSION", version)
+    both = rf"{VERSION} \(protocol 3\).*{version} \(protocol {protocol}\)"
+    with pytest.raises(UnsupportedVersionError, match=both):
         directory.owner()
+
+
+def test_owner_admits_the_greeting_that_release_0_1_sends_and_requires(directory, monkeypatch):
+    directory.remote()
+    hello, greetings = frames.Hello, []
+
+    def record(protocol, version, visitor):
+        greetings.append((protocol, version))
+        return hello(protocol, version, visitor)
+
+    monkeypatch.setattr(frames, "Hello", record)
+    directory.owner().create_topic("t")
+    assert set(greetings) == {(3, "0.1.0")}
 
 
 def test_failed_takeover_reports_its_cause_and_releases_the_lock(directory, monkeypatch):
