@@ -372,11 +372,6 @@ def is_own_thread() -> bool:
     return threading.current_thread().name.startswith("streamlog-")
 
 
-def main_thread_frame() -> FrameType | None:
-    """Return the frame that the main thread is executing."""
-    return current_frames().get(threading.main_thread().ident or 0)
-
-
 def may_be_interrupt(error: BaseException) -> bool:
     """Return whether an exception may come from a signal handler, and so must propagate to the caller.
 

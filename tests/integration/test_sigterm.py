@@ -418,6 +418,7 @@ with opened() as cluster:
 
 def test_run_outside_the_main_thread_warns_and_finishes_on_ctrl_c(folder):
     program = f"""{TWO_RUNS}
+signals.unguarded_runs.STARTUP_MS_MAX = 0
 with opened() as cluster:
     threading.Thread(target=queue, args=["other"]).start()
     say("finished")

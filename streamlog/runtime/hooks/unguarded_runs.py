@@ -1,7 +1,7 @@
 """Warn about a run in another thread that SIGTERM would cut off, because only the main thread can handle signals.
 
 A program usually starts its threads before its main thread enters a run or installs a handler. The warning
-therefore waits until the main thread is blocked in something else, or has had enough time.
+therefore waits for `STARTUP_MS_MAX`, and is dropped if the run ends or is guarded by then.
 """
 
 from __future__ import annotations
@@ -12,11 +12,10 @@ from functools import partial
 from importlib import import_module
 from typing import Final
 
-from streamlog.runtime import ThreadWaiter, main_thread_frame, platform, start_bare_thread
+from streamlog.runtime import ThreadWaiter, platform, start_bare_thread
 
 CHECK_MS: Final = 100
 STARTUP_MS_MAX: Final = 5_000
-BLOCKED_CHECKS: Final = 3
 PITFALLS: Final = "streamlog.pitfalls"
 """It builds on this package, so it is imported by name."""
 
@@ -29,26 +28,10 @@ def watch(is_unguarded: Callable[[], bool]) -> None:
 
 
 def _watch(is_unguarded: Callable[[], bool]) -> None:
-    positions = []
     for _ in range(STARTUP_MS_MAX // CHECK_MS):
         ThreadWaiter().wait(CHECK_MS)
         if not is_unguarded():
             return
-        positions.append(position := _main_position())
-        if position and positions[-BLOCKED_CHECKS:] == [position] * BLOCKED_CHECKS:
-            break
     pitfalls = import_module(PITFALLS)
     message = "SIGTERM would cut off the current records of a run, because the main thread is not in one"
     pitfalls.warn("run-outside-main-thread", "this process", message, count=0)
-
-
-def _main_position() -> list[object]:
-    """Return the main thread's stack, or nothing during an import or a call of streamlog, which may be startup."""
-    position: list[object] = []
-    frame = main_thread_frame()
-    while frame is not None:
-        if frame.f_globals.get("__name__", "").startswith(("streamlog.", "importlib.", "_frozen_importlib")):
-            return []
-        position.append((frame.f_code, frame.f_lasti))
-        frame = frame.f_back
-    return position
