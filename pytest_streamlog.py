@@ -4,7 +4,7 @@
 
 pytest loads this module in every run, even in projects that do not use streamlog, so it does not import
 streamlog until a test requests a fixture. The fixtures are implemented in `streamlog.testing.fixtures`, and
-docs/testing.md explains how to use them.
+docs/testing.md explains how to use them. For the same reason, it must load under any version of pytest.
 """
 
 from __future__ import annotations
@@ -32,14 +32,16 @@ MARKER = (
 )
 BENCHMARK = "pipeline benchmark"
 WARNINGS = "streamlog warnings"
-HAS_FAILED = pytest.StashKey[bool]()
+StashKey: type[pytest.StashKey[Any]] = getattr(pytest, "StashKey", object)
+"""New in pytest 7; see the end of this module."""
+HAS_FAILED: pytest.StashKey[bool] = StashKey()
 SHARED_FIXTURES = ("streamlog_module", "streamlog_session")
 """The fixtures of shared clusters, with the narrowest scope first."""
-SHARED = pytest.StashKey["dict[str, tuple[SharedCluster, set[str]]]"]()
+SHARED: pytest.StashKey[dict[str, tuple[SharedCluster, set[str]]]] = StashKey()
 """The open cluster of each of those fixtures, and the names of the fixtures that are known to use it."""
-DIRECTORY: pytest.StashKey[DirectoryRuntime] = pytest.StashKey()
+DIRECTORY: pytest.StashKey[DirectoryRuntime] = StashKey()
 """The runtime of a test's `streamlog_path`."""
-EXPORTED = pytest.StashKey["SharedCluster"]()
+EXPORTED: pytest.StashKey[SharedCluster] = StashKey()
 """The session's cluster, if `streamlog_env` has started it."""
 
 
@@ -448,13 +450,16 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[Any]) -> No
             names.append("benchmark")
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+@pytest.hookimpl(hookwrapper=True)  # `wrapper=True` needs pluggy 1.1
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Add the named warnings to a report, and the cluster's state and the seed if the test has failed."""
-    report = yield
+    outcome = yield
+    if outcome.excinfo is not None:
+        return
+    report = outcome.get_result()
     _add_warnings(report, item.config.option.streamlog_strict)
     if report.when != "call" or not report.failed:
-        return report
+        return
     shared = _shared_of(item)
     cluster = getattr(item, "funcargs", {}).get("streamlog_cluster") if shared is None else shared.cluster
     if cluster is None and DIRECTORY in item.stash:
@@ -465,7 +470,6 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
         item.stash[HAS_FAILED] = True
         seed = f"--streamlog-seed={item.config.option.streamlog_seed}"
         report.sections.append(("streamlog", f"{describe_state(cluster)}\n{seed}"))
-    return report
 
 
 def _add_warnings(report: pytest.TestReport, is_strict: bool) -> None:
@@ -524,3 +528,10 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
         terminalreporter.section("streamlog and Kafka")
         for line in lines:
             terminalreporter.write_line(line)
+
+
+if not hasattr(pytest, "StashKey"):
+    # The hooks and fixtures need pytest 7. Without them, an older one still runs all other tests.
+    for _name in list(globals()):
+        if _name.startswith(("pytest_", "streamlog_", "kafka_", "schema_")):
+            del globals()[_name]

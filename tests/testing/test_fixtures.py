@@ -26,6 +26,7 @@ from tests.testing.conftest import Run
 from tests.wire.wire_client import WireClient, batch, fetch, produce
 
 pytest_plugins = ["pytester"]
+FIXTURE = object()
 
 
 def test_each_test_has_a_cluster_of_its_own(run: Run) -> None:
@@ -218,6 +219,26 @@ def test_loading_the_plugin_does_not_import_streamlog(monkeypatch: pytest.Monkey
     runpy.run_path(pytest_streamlog.__file__)
     assert "pytest" in imported
     assert not [name for name in imported if name.startswith("streamlog")]
+
+
+def test_plugin_uses_only_the_hook_options_of_pluggy_1_0(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Debian 12 has it, with pytest 7.2."""
+
+    def hookimpl(hookwrapper=False, optionalhook=False, tryfirst=False, trylast=False, specname=None):
+        return lambda function: function
+
+    monkeypatch.setattr(pytest, "hookimpl", hookimpl)
+    assert "pytest_runtest_makereport" in runpy.run_path(pytest_streamlog.__file__)
+
+
+def test_plugin_has_no_hooks_or_fixtures_before_pytest_7(monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patched:
+        patched.delattr(pytest, "StashKey")
+        patched.setattr(
+            pytest, "fixture", lambda function=None, **_: FIXTURE if function else lambda _: FIXTURE
+        )
+        names = runpy.run_path(pytest_streamlog.__file__)
+    assert not [name for name, value in names.items() if name.startswith("pytest_") or value is FIXTURE]
 
 
 @pytest.mark.long
