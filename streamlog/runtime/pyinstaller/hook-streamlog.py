@@ -1,5 +1,6 @@
 """Bundle the modules that streamlog imports by name, and leave out the extras that the program does not import."""
 
+import sys
 from pathlib import Path
 
 _PACKAGE = Path(__file__).parents[2]
@@ -12,8 +13,9 @@ hiddenimports = [
     for parts in _modules
     if set(parts).isdisjoint(_TOOLS)
 ]
-hiddenimports += ["streamlog._native._speedups", "bz2", "lzma", "tomllib", "tomli", "zoneinfo"]
-warn_on_missing_hiddenimports = False  # the C extension is optional, and each Python has one TOML parser
+hiddenimports += ["streamlog._native._speedups", "bz2", "lzma", "zoneinfo"]
+hiddenimports.append("tomllib" if sys.version_info >= (3, 11) else "tomli")
+warn_on_missing_hiddenimports = False  # the C extension is optional
 
 excludedimports = [
     *("confluent_kafka", "cramjam", "psycopg", "pyarrow", "pydantic", "opentelemetry", "prometheus_client"),

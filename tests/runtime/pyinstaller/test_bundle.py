@@ -42,7 +42,7 @@ with streamlog.open("data", shared=True) as cluster:
     print(*cluster.sql("SELECT city, SUM(total) FROM orders WHERE city LIKE 'U%' GROUP BY city")[0])
 
     jobs = cluster.share_group("jobs", [orders])
-    jobs.schedule(orders, Order("Bonn", 9), cron="0 0 1 6 *", timezone="Europe/Berlin")
+    jobs.schedule(orders, Order("Bonn", 9), id="june", cron="0 0 1 6 *", timezone="Europe/Berlin")
     print(jobs.run(lambda job: None, stop_at_end=True).records)
 
     app = streamlog.Streams(cluster, "cities")
@@ -52,7 +52,7 @@ with streamlog.open("data", shared=True) as cluster:
 
     pathlib.Path("in.csv").write_text("id,city\\n1,Kiel\\n")
     with connectors.Worker(cluster) as worker:
-        worker.source("import", connectors.files("in.csv", complete=True), to="rows")
+        worker.source("import", connectors.files("in.csv", format="csv"), to="rows")
         worker.run(stop_at_end=True)
     with connectors.Worker(cluster) as worker:
         worker.sink("export", connectors.file("out.csv.xz"), "rows")
