@@ -6,21 +6,21 @@ They read with `read_committed` isolation, so records of open and aborted transa
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
 from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
-from streamlog.client.services.internals import backend_of
+from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
 from streamlog.errors import DeserializationError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import closest, plural
 from streamlog.record import Record, TopicPartition
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
-from streamlog.testing.replication import wait_for_followers
+from streamlog.testing.replication import WAIT_MS_MAX, wait_for_followers
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -57,11 +57,19 @@ def read_records(cluster: Cluster, topic: str | Handle) -> list[Record]:
 
     Raises:
         UnknownTopicOrPartitionError: The topic does not exist.
+        LeaderNotAvailableError: A partition has had no leader for ten seconds.
+        OffsetNotAvailableError: For that time, a new leader has had too few in-sync replicas to find its end.
     """
     check_cluster("read_records", cluster)
     wait_for_followers(cluster, [name_of(topic)])
-    with observing(), cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
-        reader.assign(partitions_of(cluster, name_of(topic)))
+    timeout: dict[str, Any] = {} if is_remote(cluster) else {"default_api_timeout_ms": WAIT_MS_MAX}
+    with (
+        observing(),
+        cluster.consumer(isolation_level="read_committed", stop_at_end=True, **timeout) as reader,
+    ):
+        reader.assign(partitions := partitions_of(cluster, name_of(topic)))
+        if timeout:
+            reader.end_offsets(partitions)  # raises if one stays unknown, whereas reading would wait forever
         return deserialized(cluster, topic, in_order(reader))
 
 

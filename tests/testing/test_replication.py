@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 import streamlog
-from streamlog.testing import MovingClock, NotSettledError, assert_records, settle
+from streamlog.errors import LeaderNotAvailableError, OffsetNotAvailableError
+from streamlog.testing import MovingClock, NotSettledError, Simulation, assert_records, read_records, settle
 from streamlog.testing.replication import unreplicated
 
 HOLDS = {
@@ -72,3 +73,48 @@ def test_clock_expires_only_a_paused_broker(steps, number):
 def test_lone_broker_stays_the_controller(streamlog_cluster, streamlog_clock):
     streamlog_clock.advance("1d")
     assert len(streamlog_cluster.declare_topic("orders", value=str, partitions=2)) == 2
+
+
+def leader_below_the_minimum(cluster, table):
+    """Acknowledge a write, and elect a leader that has it but cannot know that it was acknowledged."""
+    leader, first, _ = table[0].replicas
+    cluster.brokers[first].crash()
+    table.write(1, key="a", partition=0)
+    cluster.brokers[leader].crash()
+    return leader
+
+
+def only_a_stale_replica(cluster, table):
+    _, first, second = table[0].replicas
+    leader_below_the_minimum(cluster, table)
+    cluster.brokers[second].crash()
+    cluster.brokers[first].start()
+    return second
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda cluster, table: [record.value for record in read_records(cluster, table)],
+        lambda cluster, table: [record.value for record in table.read()],
+        lambda cluster, table: [table.get("a")],
+    ],
+    ids=["read_records", "read", "get"],
+)
+@pytest.mark.parametrize(
+    ("break_partition", "error", "cause"),
+    [
+        (leader_below_the_minimum, OffsetNotAvailableError, "below min.insync.replicas=2; start another"),
+        (only_a_stale_replica, LeaderNotAvailableError, "leader"),
+    ],
+)
+def test_read_of_an_unavailable_partition_names_the_cause(read, break_partition, error, cause):
+    with streamlog.open(":memory:", brokers=3, runtime=Simulation(seed=1)) as cluster:
+        table = cluster.declare_topic(
+            "t", key=str, value=int, table=True, partitions=2, replication_factor=3, min_insync_replicas=2
+        )
+        missing = break_partition(cluster, table)
+        with pytest.raises(error, match=cause):
+            read(cluster, table)
+        cluster.brokers[missing].start()
+        assert read(cluster, table) == [1]

@@ -97,14 +97,16 @@ def check_end_known(partition: PartitionLog, view: ReplicaState) -> None:
     leadership = partition.leadership
     if leadership is None:
         return
-    from streamlog.core.replica.leadership import is_readable
+    from streamlog.core.replica.leadership import is_readable, is_under_min_isr
 
     if not is_readable(leadership, view):
-        raise OffsetNotAvailableError(
-            f"the new leader of {partition.name} has not determined the high watermark yet",
-            topic=partition.topic,
-            partition=partition.number,
-        )
+        message = f"the new leader of {partition.name} has not determined the high watermark yet"
+        if is_under_min_isr(leadership, minimum := partition.config.min_insync_replicas):
+            message += (
+                f", because the ISR {leadership.isr} is below min.insync.replicas={minimum}; start another of "
+                f"the brokers {leadership.replicas}"
+            )
+        raise OffsetNotAvailableError(message, topic=partition.topic, partition=partition.number)
 
 
 def settled_view_of(partition: PartitionLog) -> ReplicaState:

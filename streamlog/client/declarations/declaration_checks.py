@@ -16,9 +16,10 @@ from msgspec.structs import replace
 from streamlog import pitfalls
 from streamlog.client import serde
 from streamlog.client.declarations.declared_reading import other_member
-from streamlog.client.reading.log_follower import LogFollower
+from streamlog.client.reading.log_follower import LogFollower, stable_ranges
 from streamlog.client.reading.record_decoder import records_in
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
+from streamlog.client.services.internals import backend_of
 from streamlog.client.services.letters import ERROR_HEADER
 from streamlog.errors import DeserializationError, StreamlogError
 from streamlog.files.change_headers import is_change, is_truncation
@@ -170,7 +171,8 @@ def _sample(cluster: Cluster, topic: str) -> tuple[list[Record], bool]:
         if any(partition.leader is None for partition in cluster.topic(topic)):  # a read would wait for one
             return [], False
         with closing(LogFollower(cluster, topic)) as follower:
-            spans = [range(view.log_start_offset, view.last_stable_offset) for view in follower.views()[1]]
+            # The follower would wait for a partition whose end is unknown, which a sample does not need.
+            spans = list(stable_ranges(backend_of(cluster).topic_views(topic)[1]).values())
             # At least two offsets at each end, because the last may be that of a transaction's marker.
             filled = [(number, span) for number, span in enumerate(spans) if span][: SAMPLE_RECORDS // 4]
             count = SAMPLE_RECORDS // 2 // max(len(filled), 1)

@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from streamlog.broker.partitions.reading import aborted_of, corrupt_at
+from streamlog.broker.partitions.reading import aborted_of, check_end_known, corrupt_at
 from streamlog.client.retrying import TRANSIENT_ERRORS, retried
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.internals import backend_of, is_remote
@@ -64,13 +64,21 @@ class LogFollower:
     def views(self) -> tuple[str, Sequence[ReplicaState]]:
         """Return the topic's ID and the current offsets of each partition."""
         try:
-            return self._backend.topic_views(self._topic)
+            return self._current_views()
         except TRANSIENT_ERRORS:  # preparing for retries would add a tenth to each lookup
             return self._views_after_failover()
 
     @retried
     def _views_after_failover(self) -> tuple[str, Sequence[ReplicaState]]:
-        return self._backend.topic_views(self._topic)
+        return self._current_views()
+
+    def _current_views(self) -> tuple[str, Sequence[ReplicaState]]:
+        topic_id, views = self._backend.topic_views(self._topic)
+        for number, view in enumerate(views):
+            # Below `min.insync.replicas`, a new leader's high watermark can stay below acknowledged records.
+            if view.high_watermark < view.log_end_offset and not is_remote(self._cluster):
+                check_end_known(cast("LogBackend", self._backend).partition(self._topic, number), view)
+        return topic_id, views
 
     def pause_ms_max(self) -> int:
         """Return the time between two reads above which compaction may have removed unread tombstones."""
