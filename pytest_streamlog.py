@@ -32,7 +32,7 @@ MARKER = (
 )
 BENCHMARK = "pipeline benchmark"
 WARNINGS = "streamlog warnings"
-StashKey: type[pytest.StashKey[Any]] = getattr(pytest, "StashKey", object)
+StashKey: Any = getattr(pytest, "StashKey", object)
 """New in pytest 7; see the end of this module."""
 HAS_FAILED: pytest.StashKey[bool] = StashKey()
 SHARED_FIXTURES = ("streamlog_module", "streamlog_session")
