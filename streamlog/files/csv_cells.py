@@ -56,6 +56,14 @@ def _quoted(cell: str) -> str:
     return f'"{cell.replace(chr(34), chr(34) * 2)}"' if _QUOTED.search(cell) else cell
 
 
+def escaped_cell(cells: Sequence[str]) -> str | None:
+    """Return a cell that seems to have the prefix of `csv_cell`, if any. A cell in single quotes does not count."""
+    if "'" not in "".join(cells):
+        return None
+    prefixed = (cell for cell in cells if cell.startswith("'") and not cell.endswith("'"))
+    return next((cell for cell in prefixed if csv_cell(cell[1:]) == cell), None)
+
+
 def csv_cell(value: Any, escape_formulas: bool = True) -> str:
     """Return the text of the cell for a value."""
     if value is None:

@@ -33,6 +33,7 @@ from streamlog.files.column_types import (
     TEXT_KINDS,
     converter,
 )
+from streamlog.files.csv_cells import escaped_cell
 from streamlog.files.csv_options import ALL_COLUMNS, CsvOptions
 from streamlog.files.number_cells import is_identifier, parse_number
 from streamlog.values.inference import INTEGERS, LONG, common_kind
@@ -135,6 +136,17 @@ class Inference:
         for index, names in strings.items():
             types[index] = self._header(names)
         return types
+
+    def check_escapes(self, columns: Sequence[Sequence[str]]) -> None:
+        """Warn of cells to which an export has added an apostrophe. They cannot be told from those that had one."""
+        for name, cells in zip(self.columns, columns, strict=True):
+            if name not in self._declared and (cell := escaped_cell(cells)):
+                self._warn(
+                    f"escaped {name}",
+                    f"has {cell!r:.40} in column {name!r}, and the apostrophe that exports add for spreadsheets is "
+                    "kept; export it again with --no-escape-formulas (escape_formulas=False) or as JSON, or use "
+                    f"--types {quote(f'{name}=string')} to confirm",
+                )
 
     def _header(self, strings: set[str]) -> bytes | None:
         specs = {

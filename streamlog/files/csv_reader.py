@@ -231,7 +231,9 @@ class CsvReader:
         # A file that an earlier version began to copy remains untyped, so that its rows agree.
         stored = self._state.get("types") or ["string"] * len(layout.columns)
         columns = dict(zip(layout.columns, map(Column.parse, stored), strict=True))
-        types = Inference(columns, layout.delimiter, self._options, self._warn_once).row_types(cells)
+        inference = Inference(columns, layout.delimiter, self._options, self._warn_once)
+        inference.check_escapes(cells)
+        types = inference.row_types(cells)
         self._state["types"] = [column.stored for column in columns.values()]
         return types
 

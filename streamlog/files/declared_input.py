@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from datetime import datetime
 from decimal import Decimal
 from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.files.column_types import SCHEMA_TYPES, TEXT_KINDS, converter, types_of
+from streamlog.files.json_paths import fields_of
 from streamlog.files.json_records import BadLine
 from streamlog.record import Headers
+from streamlog.values.accepted_types import alternatives, implied_by
 from streamlog.values.described_values import UNDECODABLE, from_text, readable
 from streamlog.values.descriptions import Encoding
 from streamlog.values.fitting import Fitted, RowFitter
@@ -19,6 +25,8 @@ from streamlog.values.keys import value_of
 from streamlog.values.shapes import Misfit, TypeShape, to_json
 
 _decode_exactly: Final = msgspec.json.Decoder(float_hook=Decimal).decode
+_EXPORT_COLUMNS: Final = ("key", "_partition", "_offset", "_timestamp")
+"""The columns that sinks add to the fields of a class."""
 
 
 class DeclaredInput:
@@ -35,7 +43,8 @@ class DeclaredInput:
     ) -> None:
         """Prepare the conversion. `encoding` is the merged `declarations`; see `RowFitter` for the rest."""
         self._topic, self._encoding, self._is_key, self._has_cells = topic, encoding, is_key, has_cells
-        self._fitter = RowFitter(topic, declarations, is_key=is_key, has_cells=has_cells)
+        self._declarations = [one for one in declarations if one]
+        self._fitter = RowFitter(topic, self._declarations, is_key=is_key, has_cells=has_cells)
         self._kinds = {field.name: field.shape.kind for field in encoding.shape.fields}
         self.kind_of = lru_cache(4096)(self._declared_kind)
 
@@ -60,6 +69,46 @@ class DeclaredInput:
         if is_document and fitted.data != data and fitted.data == to_json(value):
             return Fitted(data, fitted.doubt)  # a document that fits keeps its spacing and escapes
         return fitted
+
+    def check_names(self, data: bytes | None, keys: Iterable[str] = (), *, is_header: bool = False) -> None:
+        """Warn if a sample row leaves a field at its default, and has an unused column that may be meant for it.
+
+        Args:
+            data: The row, as JSON.
+            keys: The columns that form the record's key.
+            is_header: Whether these are the columns of a whole file, so that any unused one may have been renamed.
+                Otherwise its name must be the field's, apart from spaces and punctuation.
+        """
+        try:
+            columns, newest = fields_of(data or b""), self._declarations[-1]
+        except (*UNDECODABLE, IndexError):
+            return
+        types = newest.accepted or (implied_by(newest.shape),)
+        record, *others = alternatives(types[0], types)
+        if record.has_validator or any(other.kind != "null" for other in others):
+            return  # a validator may rename columns, and the classes of a union read different ones
+        names = {
+            field.name: {name.upper() for name in (field.name, *field.aliases)} for field in record.fields
+        }
+        used = set(map(str.upper, (*keys, *record.computed, *_EXPORT_COLUMNS))).union(*names.values())
+        unused, present = [name for name in columns if name.upper() not in used], set(map(str.upper, columns))
+        omitted = [
+            one.name for one in record.fields if not one.is_required and present.isdisjoint(names[one.name])
+        ]
+        pairs = [
+            (field, column) for field in omitted for column in unused if _letters(field) == _letters(column)
+        ]
+        if pairs or (is_header and omitted and unused):
+            missed, ignored = zip(*pairs, strict=True) if pairs else (omitted, unused)
+            message = (
+                f"the input has no column for the field {' or '.join(map(repr, missed)):.200}, which keeps its "
+                f"default, and no field reads its column {' or '.join(map(repr, ignored)):.200}"
+            )
+            remedy = (
+                "Give the column the field's name, for CSV with --columns (columns=), and import into a new topic. "
+                "If the column is not needed, leave it out with --exclude (exclude=)"
+            )
+            pitfalls.warn("row-may-not-fit", f"topic {self._topic!r}", message, count=0, remedy=remedy)
 
     def unchecked(self, data: bytes, headers: Headers = ()) -> bytes:
         """Return input in the declared format, whether or not the class can read it. Raises `BadLine`."""
@@ -92,6 +141,9 @@ class DeclaredInput:
             # The file has no type for a column whose cells are all empty, and takes 0 and 1 for integers.
             spec = "boolean" if kind == "boolean" else inferred.get(name) or SCHEMA_TYPES.get(kind)
             row[name] = _typed_cell(cell, spec, kind)
+            if kind == "timestamp" and isinstance(row[name], datetime) and row[name].tzinfo:
+                with suppress(msgspec.ValidationError):  # the column's type has converted the offset to UTC
+                    row[name] = msgspec.convert(cell, datetime)
         return row
 
     def _takes_no_text(self, column: str) -> bool:
@@ -110,6 +162,10 @@ def typed_cells(row: dict[str, Any], specs: Mapping[str, str], shape: TypeShape)
     kinds = {field.name: field.shape.kind for field in shape.fields}
     typed = {name: _typed_cell(cell, specs.get(name), kinds.get(name)) for name, cell in row.items()}
     return _without_empty_cells(typed, shape)
+
+
+def _letters(name: str) -> str:
+    return re.sub(r"[\W_]", "", name).upper()
 
 
 def _typed_cell(cell: Any, spec: str | None, kind: str | None) -> Any:

@@ -161,7 +161,8 @@ def test_cells_are_unchanged_in_the_json() -> None:
     cells.append('long, "and" quoted' * 20_000)
     quoted = [f'"{cell.replace(chr(34), chr(34) * 2)}"' for cell in cells]
     reading = Reading("n,t\n" + "".join(f"1, {cell}\n" for cell in quoted))
-    assert ([row["t"] for row in reading.strings], reading.warnings) == (cells, [])
+    assert [row["t"] for row in reading.strings] == cells
+    assert len(reading.warnings) == 1 and "the apostrophe" in reading.warnings[0]
 
 
 def test_single_column() -> None:

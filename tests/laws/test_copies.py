@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import csv
 import json
+import os
 import re
 import shutil
 from dataclasses import make_dataclass
+from decimal import Decimal
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -319,6 +322,132 @@ def test_correct_imports_get_no_warning(cluster, program, format):
         save(rows)
         pipeline.run()
     assert exported("sqlite", "first") == as_text(expected)
+
+
+Row = make_dataclass("Row", [("id", int), ("n", int)])
+FILE_FORMATS = {name: name for name in ("csv", "json", "parquet")}
+
+
+@cells(
+    format=FILE_FORMATS,
+    key={"int": int, "str": str, "binary": "int64", "decimal": Decimal},
+    name={"same_name": "in", "new_name": "next"},
+    intent={name: name for name in ("unknown", "replace", "append", "table")},
+)
+def test_corrected_file_in_a_declared_topic_replaces_rows_or_warns(
+    cluster, warned, format, key, name, intent
+):
+    def copy(topic, name, rows):
+        save(rows)
+        pipeline.topic = topic
+        pipeline.options["paths"] = shutil.copy(f"in.{format}", f"{name}-export.{format}")
+        pipeline.run()
+
+    options = {"format": format, "key": "id", "append": intent == "append", "replace": intent == "replace"}
+    pipeline, rows = Pipeline(cluster, (connectors.files, options), "sqlite"), SECOND_RUNS["update"][0]
+    cluster.declare_topic("first", key=key, value=Row, table=intent == "table", partitions=2, retention_ms=-1)
+    copy("first", "in", FIRST_ROWS)
+    assert not named(warned)
+    copy("first", name, rows)
+    if warning := {"unknown": "import-repeats-key", "replace": "import-keeps-old-rows"}.get(intent):
+        assert "a new topic that is declared with table=True" in named(warned)[warning]
+        cluster.declare_topic("second", key=key, value=Row, table=True, partitions=2, retention_ms=-1)
+        copy("second", name, rows)
+    expected = as_text(FIRST_ROWS + rows if intent == "append" else rows)
+    assert pipeline.queried() == exported("sqlite", pipeline.topic) == expected
+
+
+@cells(
+    file={name: (f"in.{name}", name) for name in FILE_FORMATS} | {"log": ("in.log", "csv")},
+    history={name: name for name in ("complete", "interrupted", "grown")},
+    where=lambda file, history, **_: history != "grown" or file == "csv",
+)
+def test_deleted_file_is_reported_only_if_it_may_have_had_more_rows(
+    cluster, warned, monkeypatch, file, history
+):
+    monkeypatch.setattr(file_source, "BATCH_FILES_MAX", 1)
+    path, format = file
+    pipeline = Pipeline(cluster, (connectors.files, {"paths": f"{path}*", "format": format}))
+    save(FIRST_ROWS)
+    shutil.copy("in.csv", "in.log")
+    if history == "interrupted":
+        source = connectors.files(**pipeline.options)
+        _, position = next(source(None))
+        os.remove(path)
+        assert list(islice(connectors.files(**pipeline.options)(position), 1))
+    else:
+        pipeline.run()
+        if history == "grown":
+            with open(path, "a") as log:
+                log.write(f"3,30,{FRIDAY}\n")
+            os.utime(path, (1, 1))
+            pipeline.run()
+        os.remove(path)
+        pipeline.run()
+    assert ("log-lines-lost" in named(warned)) == (history != "complete" or path == "in.log")
+
+
+def with_defaults(*names):
+    return make_dataclass("Row", [("id", int), *((name, int, 0) for name in names)])
+
+
+@cells(source=SOURCES)
+def test_column_that_nearly_names_a_field_is_reported(cluster, warned, source):
+    cluster.declare_topic("first", value=with_defaults("n_"), partitions=2, retention_ms=-1)
+    save(FIRST_ROWS)
+    Pipeline(cluster, source).run()
+    assert "no column for the field 'n_'" in named(warned)["row-may-not-fit"]
+
+
+@cells(
+    format=FILE_FORMATS,
+    replace={"added": False, "replaced": True},
+    program={
+        "extra_column": (["n"], {}),
+        "omitted_field": (["n", "rank"], {"exclude": "at"}),
+        "renamed_column": (["amount"], {}),
+    },
+)
+def test_unused_column_is_reported_only_if_a_field_lacks_one(cluster, warned, format, replace, program):
+    fields, options = program
+    pipeline = Pipeline(
+        cluster,
+        (connectors.files, {"paths": f"in.{format}", "format": format, "replace": replace, **options}),
+    )
+    cluster.declare_topic("first", value=with_defaults(*fields), partitions=2, retention_ms=-1)
+    save(FIRST_ROWS)
+    pipeline.run()
+    if fields == ["amount"] and format != "json":  # JSON objects often have some fields and lack others
+        assert "columns=" in named(warned)["row-may-not-fit"]
+        topic = cluster.declare_topic("second", value=with_defaults(*fields), partitions=2, retention_ms=-1)
+        pipeline.topic = "second"
+        pipeline.options |= {"paths": "in.csv", "format": "csv", "columns": ["id", "amount", "at"]}
+        pipeline.run()
+        assert sorted(record.value.amount for record in topic.read()) == [10, 20]
+
+
+@cells(text={"phone": "+49 30 123", "handle": "@bob"}, remedy={"export": False, "confirm": True})
+def test_apostrophe_of_an_export_is_reported_by_the_import(cluster, warned, text, remedy):
+    def round_trip(name, escape_formulas, types=None):
+        with connectors.Worker(cluster) as worker:
+            worker.sink(f"out-{name}", sink_for("csv", name, escape_formulas=escape_formulas), "people")
+            worker.run(stop_at_end=True)
+        pipeline = Pipeline(
+            cluster, (connectors.files, {"paths": f"{name}.csv", "format": "csv", "types": types})
+        )
+        pipeline.topic = name
+        pipeline.run()
+        return pipeline.queried()
+
+    cluster.declare_topic("people", value="json", partitions=2).write({"id": 1, "n": text})
+    assert round_trip("first", True) == [("1", f"'{text}")]
+    message = named(warned)["file-misread"]
+    assert "--no-escape-formulas" in message and "--types n=string" in message
+    Path("first.csv").unlink()
+    if remedy:
+        assert round_trip("second", True, {"n": "string"}) == [("1", f"'{text}")]
+    else:
+        assert round_trip("second", False) == [("1", text)]
 
 
 def declared_totals(cluster):

@@ -104,7 +104,13 @@ def _declared_encoder(
         topic, encoding, [one.value for one in declarations_of(cluster, topic)], has_cells=True
     )
 
+    is_first = True
+
     def convert(data: bytes, row_headers: Headers) -> bytes:
+        nonlocal is_first
+        if is_first:
+            rows.check_names(data)
+            is_first = False
         try:
             data, doubt = rows.fit(data, row_headers)
         except ValueError as error:

@@ -87,7 +87,7 @@ class Log(msgspec.Struct, omit_defaults=True, rename=lambda name: name.removepre
     superseded: int | None = None  # when a later log began with all of it, so that it is only a common header
     finished: tuple[int, ...] = ()  # its rotated file's modification time and size at its end, and the time
     is_copy: bool = False  # its file is a copy, which is never read
-    is_unfinished: bool = False  # its file ended in an incomplete record when it was last read
+    is_unfinished: bool = False  # the last read left an incomplete record, or some rows of an export
     is_gone: bool = False  # the search for its file has ended
     parser: dict[str, Any] = {}  # the state of `CsvRecords` or `PatternRecords`, stored at the top level
 

@@ -334,7 +334,9 @@ class FileSource(Source):
                 pitfalls.warn(
                     "log-lines-lost",
                     f"{path} has disappeared",
-                    f"the incomplete line after byte {size} is lost",
+                    "its unread rows are lost"
+                    if self._options.holds_table(path)
+                    else f"the incomplete line after byte {size} is lost",
                 )
             if not may_have_more:
                 continue
@@ -346,7 +348,7 @@ class FileSource(Source):
                     f"{path} was replaced or truncated after {size} bytes were read",
                     "no rotated file continues them; it is copied from its start, so lines may be missing or repeated",
                 )
-            elif not (number in self._idle or self._options.complete or os.path.lexists(path)):
+            elif not (number in self._idle or self._was_complete(log) or os.path.lexists(path)):
                 pitfalls.warn(
                     "log-lines-lost",
                     f"{path} was deleted or moved away after {size} bytes were read",
@@ -354,6 +356,11 @@ class FileSource(Source):
                 )
         self._missing = missing - lost
         self._idle &= self._missing
+
+    def _was_complete(self, log: Log) -> bool:
+        """Return whether a deleted file is taken to have no unread rows. A file that has grown is a log."""
+        is_export = self._options.holds_table(log.path) and not log.path.endswith(".log")
+        return self._options.complete or (is_export and len(set(log.written)) == 1)
 
     def _report_new_export(self, path: str) -> None:
         if not (self._options.append or (self._repeated_keys and self._repeated_keys.knows_rows)):
@@ -416,7 +423,11 @@ class FileSource(Source):
             self._repeated_keys.start_file(path)
         refine = partial(self._refined, path, log)
         if options.format == "parquet":
-            yield from parquet_segments(file, self._logs, number, refine)
+            for row_segment in parquet_segments(file, self._logs, number, refine):
+                self._note_rows(path, number, row_segment.records)
+                yield row_segment
+            if log.is_unfinished:
+                self._logs.edit(number).is_unfinished = False
             self._reports.clear_file(path)
             self._done[path] = file
             return
@@ -446,6 +457,7 @@ class FileSource(Source):
                     path, "has grown after its last line was read without a newline, so that line is split"
                 )
             is_first = False
+            self._note_rows(path, number, segment.records)
             yield segment._replace(records=without_returns(segment.records)) if options.strip_cr else segment
         self._reports.clear_file(path)
         if bool(reader.remainder.strip()) != log.is_unfinished:
@@ -459,6 +471,18 @@ class FileSource(Source):
         may_wait = split is not lines and options.format != "json"  # the last record may only need more time
         if not reader.remainder or not may_wait or (is_finished if options.format == "csv" else is_quiet):
             self._done[path] = file
+
+    def _note_rows(self, path: str, number: str, records: list[Record]) -> None:
+        """Check the columns of a file's next records, and mark an export as unfinished until its end is reached."""
+        options, destination = self._options, self.destination
+        if options.holds_table(path):
+            self._logs.edit(number).is_unfinished = True
+        if not records or destination is None or destination.is_transformed:
+            return
+        if declared := destination.declared_rows(destination.topic):
+            declared.check_names(
+                records[0].value, options.key, is_header=options.format in ("csv", "parquet")
+            )
 
     def _refined(self, path: str, log: Log, records: list[Record]) -> list[Record]:
         """Return the next records of a file with their keys, and without the excluded columns."""

@@ -2,6 +2,7 @@
 
 The topic's description then says that its keys identify rows, so that queries and exports warn if they include the
 earlier versions. The import itself warns only if the new file lacks some rows, which may have been deleted.
+A topic that is declared without `table=True` reads every version as a row, so there the import always warns.
 If keys repeat within one file, they identify something else than a row, such as a customer.
 """
 
@@ -9,7 +10,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Final
@@ -17,14 +18,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.declarations.descriptions import description_of
+from streamlog.client.declarations.descriptions import declaration_of, description_of
 from streamlog.connectors.files.file_reports import warn_of_new_export
 from streamlog.connectors.running.destination import Destination
 from streamlog.connectors.running.row_descriptions import file_of
-from streamlog.errors import StreamlogError
+from streamlog.errors import SerializationError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.record import Record
-from streamlog.values.descriptions import Description
+from streamlog.values.descriptions import EVENTS, Description
 
 KEYS_MAX: Final = 1_000_000
 """The number of keys whose repetition is noticed."""
@@ -65,9 +66,19 @@ class RepeatedKeys:
             self._are_unique = self._add(stored, {}, may_repeat=self._rows.has_row_keys)
             self._corrected.clear()
         if self._are_unique:
-            self._are_unique = self._add(records, self._versions, may_repeat=False)
+            self._are_unique = self._add(self._as_stored(records), self._versions, may_repeat=False)
             if self._are_unique and self._corrected:
                 self._destination.describe(self._topic, replace(self._rows, has_row_keys=True))
+
+    def _as_stored(self, records: list[Record]) -> Iterator[Record]:
+        """Yield the records with the keys that a declared topic stores for them."""
+        declared = self._destination.declared_rows(self._topic)
+        if declared is None:
+            yield from records
+            return
+        for record in records:
+            with suppress(SerializationError):  # the row will be rejected
+                yield declared.convert(Record(key=record.key, headers=record.headers), has_cells=False)
 
     def _add(
         self, records: Iterable[Record], versions: dict[bytes | None, _Version], may_repeat: bool
@@ -85,16 +96,25 @@ class RepeatedKeys:
         return True
 
     def report(self) -> None:
-        """Warn of the rows that a corrected file had and its successor lacks. Call this once the files are read."""
+        """Warn of the rows of a corrected file that remain current. Call this once the files are read."""
         corrected, self._corrected = self._corrected, {}
-        remaining = Counter(self._files.values() if corrected and self._are_unique else ())
+        if not (corrected and self._are_unique):
+            return
+        remaining, declared = Counter(self._files.values()), declaration_of(self._cluster, self._topic)
         for earlier, path in corrected.items():
-            if not remaining[earlier]:
-                continue
             name, rows = os.fsdecode(path or b""), plural(remaining[earlier], "row")
-            if earlier[0] == path:
+            if declared is not None and declared.kind == EVENTS:
+                message = (
+                    f"{name} repeats keys that were imported before, and the topic keeps both rows of each"
+                )
+                remedy = (
+                    "If the file corrects rows, import it into a new topic that is declared with table=True. "
+                    "If it has only new rows, add --append (append=True)"
+                )
+                pitfalls.warn("import-repeats-key", f"topic {self._topic!r}", message, count=0, remedy=remedy)
+            elif remaining[earlier] and earlier[0] == path:
                 warn_of_new_export(name, f"the topic keeps {rows} that the file no longer has", has_key=True)
-            elif not self._is_declared():
+            elif remaining[earlier] and not self._is_declared():
                 message = f"{name} repeats keys of an earlier file, and lacks {rows} of it; the topic keeps them all"
                 pitfalls.warn("import-repeats-key", f"topic {self._topic!r}", message, count=0)
 

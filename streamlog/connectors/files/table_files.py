@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.declarations.descriptions import description_of
+from streamlog.client.declarations.descriptions import declarations_of, description_of
 from streamlog.client.services.internals import runtime_of
 from streamlog.connectors.files.failed_exports import check_first_rows, check_header, check_items, columns_of
 from streamlog.connectors.files.file_identity import Logs
@@ -38,6 +38,7 @@ from streamlog.files.csv_layout import Layout
 from streamlog.files.documents import is_json
 from streamlog.record import Record
 from streamlog.values.described_values import readable
+from streamlog.values.descriptions import EVENTS
 
 SAMPLE_ROWS: Final = 1_000
 TOMBSTONES_MAX: Final = 10_000
@@ -94,13 +95,14 @@ class TableFiles(FileSource):
         misfits: list[Refusal] = []
         keys: set[bytes] = set()
         with TemporaryFile() as spool:
-            sizes = []
+            sizes, has_updates = [], False
             for file in sorted(listing.files, key=lambda file: file.path):
                 try:
                     for rows in self._file_rows(file, numbers, columns):
                         stored = self._converted(destination, rows, misfits)
                         if changed := list(_changed(stored, earlier, keys)):
                             sizes.append(spool.write(msgspec.msgpack.encode(changed)))
+                            has_updates = has_updates or any(row.key in earlier for row in changed)
                 except (OSError, StreamlogError, ValueError, RecursionError) as error:
                     self._skip(file, error)
                     self._reports.flush()
@@ -117,6 +119,8 @@ class TableFiles(FileSource):
             keys.update(row.key for row in self._converted(destination, rejected_keys, []))
             # The key of a skipped line is unknown, so any missing row may still be in the files.
             deleted = [key for key in earlier if key not in keys] if self.skipped == skipped else []
+            if has_updates or deleted:
+                _check_kind(destination)
             for start in range(0, len(deleted), TOMBSTONES_MAX):
                 yield [
                     Record(key=key, headers=(("__op", b"d"),))
@@ -200,6 +204,18 @@ class TableFiles(FileSource):
                 check_header(Layout(*log.parser["layout"]).columns, self._options, columns)
         if not file.size or (is_empty and self._options.format != "parquet"):
             raise ValueError("is empty, so no rows were replaced")
+
+
+def _check_kind(destination: Destination) -> None:
+    """Warn if the topic is declared to hold events, so that an update or a delete replaces nothing."""
+    if any(one.kind == EVENTS for one in declarations_of(destination.cluster, destination.topic)):
+        message = (
+            "it is declared without table=True, so queries also read the rows that the files have replaced"
+        )
+        remedy = "Import them into a new topic that is declared with table=True"
+        pitfalls.warn(
+            "import-keeps-old-rows", f"topic {destination.topic!r}", message, count=0, remedy=remedy
+        )
 
 
 def _changed(rows: list[Record], earlier: Mapping[bytes, bytes], keys: set[bytes]) -> Iterator[Record]:

@@ -28,6 +28,7 @@ class DeclaredRows:
     Attributes:
         holds_rows: Whether the declared values can have fields, unlike text or bytes.
         kind_of: Returns the kind of the field that a column fills, or `"any"`.
+        check_names: Warns if the columns of a sample row seem to miss a field.
     """
 
     def __init__(
@@ -40,6 +41,7 @@ class DeclaredRows:
         self._cells = DeclaredInput(topic, value, values, has_cells=True)
         self.kind_of = self._cells.kind_of if value.shape.fields else lambda column: "any"
         self._documents = DeclaredInput(topic, value, values)
+        self.check_names = self._documents.check_names
         self._fields, self._decode = value.shape.fields, decoder_of(value)
         self._keeps_types = not self._fields and value.format != "msgpack"
         self._has_plain_keys = self.holds_rows and key.format in ("text", "int64")

@@ -43,6 +43,7 @@ from streamlog.client.services.letters import (
     expires_by_time,
     own_headers,
 )
+from streamlog.connectors.running.destination import Destination
 from streamlog.connectors.running.refusals import ROW_FIELDS
 from streamlog.connectors.running.replaced_rows import row_id
 from streamlog.errors import (
@@ -50,8 +51,11 @@ from streamlog.errors import (
     ConfigError,
     InvalidProducerEpochError,
     ProducerFencedError,
+    SerializationError,
     StreamlogError,
 )
+from streamlog.files.column_types import HEADER
+from streamlog.files.imported_rows import IMPORT_HEADERS
 from streamlog.record import Record, TopicPartition
 
 if TYPE_CHECKING:
@@ -403,6 +407,8 @@ class _Run:
             value=letter.value,
             headers=own_headers(letter),
         )
+        if not origin and (target := self._destination(self._to)):
+            original = target.converted(original, where)
         return self._to_send(original, about, where, was_written=destination is not None)
 
     def _to_send(
@@ -477,6 +483,8 @@ class _Destination:
         self._is_compacted = "compact" in config.get("cleanup.policy", "")
         self._is_event_store = config.get("event.store") == "true"
         self._bytes_max = int(config.get("max.message.bytes", LETTER_BYTES_MAX))
+        # As with a transform, the rows are converted if that is possible, and the topic is not described.
+        self._imports = Destination(cluster, "", topic, "", is_transformed=True)
         self._checked: set[str | None] = set()
         self._stable: _LatestByKey = {}
         self._unstable: _LatestByKey = {}
@@ -543,6 +551,18 @@ class _Destination:
         return (
             partition.log_start_offset <= offset < partition.high_watermark
         )  # compaction removed a tombstone
+
+    def converted(self, record: Record, where: str) -> Record:
+        """Convert a row that an import has rejected, as the import would now. Raise `ConfigError` if it is unfit."""
+        headers = dict(record.headers)
+        declared = None if IMPORT_HEADERS.isdisjoint(headers) else self._imports.declared_rows(self._topic)
+        try:
+            return record if declared is None else declared.convert(record, has_cells=HEADER in headers)
+        except SerializationError as error:
+            raise ConfigError(
+                f"dead letter {where}: {error}. Import a corrected row, and pass skip=True (--skip) to skip this one",
+                option="skip",
+            ) from None
 
     def fitting(self, record: Record, where: str) -> Record:
         """Return a record, or raise `ConfigError` if it is too large for the topic even when compressed."""

@@ -62,7 +62,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "log-lines-lost",
         "A log file was deleted or replaced, and the file source found no rotated file with its last lines.",
-        "Rotate logs by renaming them, and keep rotated files until the source has read them.",
+        "Rotate logs by renaming them, and keep rotated files until the source has read them. For files that are "
+        "finished when they appear, pass `--complete` (`complete=True`).",
         unit="file",
     ),
     Pitfall(
@@ -167,6 +168,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "The keys of imported files were unique until a later file repeated one, probably to correct its row.",
         "If each file is the whole table, import the latest with `--replace`. Otherwise declare the topic in SQL: with "
         "`CREATE TABLE` and a `PRIMARY KEY` for the latest rows, or with `CREATE STREAM` for all of them. If no row "
-        "was deleted, `--append` confirms that.",
+        "was deleted, `--append` confirms that. With `declare_topic`, corrections need `table=True`.",
     ),
 )

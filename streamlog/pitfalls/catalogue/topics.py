@@ -69,7 +69,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "row-may-not-fit",
         "A query or connector wrote a row that the class of a declared topic may be unable to read, or reads "
-        "differently each time.",
+        "differently each time, or an import has a column that seems to be meant for a field with another name.",
         "Supply a column with values of the field's type, or leave such rows out. "
         "If an earlier release declared the topic, declare it again.",
     ),

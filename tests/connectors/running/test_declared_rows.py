@@ -19,6 +19,7 @@ from streamlog.cli import main
 from streamlog.connectors.resetting import clear_fields
 from streamlog.connectors.running.positions import CHECKED
 from streamlog.errors import ConnectorError
+from streamlog.files.parquet_rows import ParquetRows
 from tests.promises.archives import execute
 from tests.support.waiting import until
 
@@ -211,3 +212,41 @@ def test_replace_keeps_the_earlier_version_of_a_rejected_row(cluster, tolerance,
         save(*export)
         copy(cluster, SOURCES["replace"](), errors_tolerance=tolerance)
     assert current(topic) == rows
+
+
+def test_csv_time_keeps_its_offset(cluster):
+    topic = declare(cluster, datetime)
+    Path("in.csv").write_text("id,x\n1,2026-03-01T00:30:00+02:00\n")
+    copy(cluster, SOURCES["csv"]())
+    assert current(topic)[1].isoformat() == "2026-03-01T00:30:00+02:00"
+
+
+def test_produce_reports_a_header_that_misses_a_field(cluster):
+    topic = cluster.declare_topic("t", value=make_dataclass("Item", [("unit_price", int, 0)]))
+    Path("in.csv").write_text("Unit Price\n5\n")
+    command = ["produce", "t", "in.csv", "--format", "csv", "--sync", "off"]
+    assert main([*command, "--columns", "unit_price"]) == 0 and pitfalls.take() == []
+    assert main(command) == 0 and "'Unit Price'" in pitfalls.take()[0]
+    assert [record.value.unit_price for record in topic.read()] == [5, 0]
+
+
+def test_rejected_row_is_resent_only_once_the_class_can_read_it(cluster, capsys):
+    topic = declare(cluster, int)
+    Path("in.csv").write_text("id,x\n1,1\n2,2.5\n")
+    copy(cluster, SOURCES["csv"](), errors_deadletterqueue_topic_name="letters")
+    command = ["connect", "resend", "letters", "--to", "t"]
+    assert main(command) != 0 and "--skip" in capsys.readouterr().err
+    assert current(topic) == {1: 1}
+    topic = declare(cluster, float)
+    assert main(command) == 0
+    assert current(topic) == {1: 1, 2: 2.5}
+
+
+@pytest.mark.parametrize(("name", "rows", "has_index"), [("id", 5, True), (None, 5, False), ("id", 4, False)])
+def test_named_range_index_is_a_column(name, rows, has_index, tmp_path):
+    index = {"kind": "range", "name": name, "start": 10, "stop": 20, "step": 2}
+    table = pyarrow.table({"x": range(rows)}, metadata={"pandas": json.dumps({"index_columns": [index]})})
+    pyarrow.parquet.write_table(table, tmp_path / "in.parquet", row_group_size=2)
+    with (tmp_path / "in.parquet").open("rb") as file:
+        found = [json.loads(row) for batch in ParquetRows(file, "in.parquet").batches(1) for row in batch]
+    assert found == [{"x": x, "id": 10 + 2 * x} if has_index else {"x": x} for x in range(1, rows)]
