@@ -44,6 +44,7 @@ class Lineage(NamedTuple):
         held: Those of `topics` whose results an earlier step holds back until their own time advances. They
             are not skipped when they are idle, because those results would then be late.
         holds_results: Whether an earlier step holds records back, if only until its watermark reaches them.
+        is_rekeyed: Whether `rekey` has changed the keys, so that other tasks can have records with the same ones.
     """
 
     topics: frozenset[str]
@@ -56,6 +57,7 @@ class Lineage(NamedTuple):
     is_driven: bool = False
     held: frozenset[str] = frozenset()
     holds_results: bool = False
+    is_rekeyed: bool = False
 
     @property
     def has_watermark(self) -> bool:
@@ -118,7 +120,9 @@ class Timing:
         self._note_window_zones(nodes)
         self.watched = self.awaited | self.watermarked.intersection(self.moves)
         """The repartition topics whose readers follow the progress of the writers."""
-        self.merged = {plan for plan in plans if self._is_merged(plan)}
+        self.rekeying = set(filter(self._mixes_keys, plans))
+        """The plans whose tasks write the same keys to an output, so that their records must be merged by time."""
+        self.merged = {plan for plan in plans if plan in self.rekeying or self._is_merged(plan)}
         """The plans whose input partitions are merged by time."""
         self.tracked = {plan for plan in plans if self.outputs or plan in self.merged or self._has_time(plan)}
         """The plans that commit their progress in event time together with their offsets."""
@@ -205,6 +209,7 @@ class Timing:
                 is_mixed=lineage.is_mixed or (node.meets and node.holds_results),
                 is_retimed=lineage.is_retimed or node.kind in (PROCESS, EVERY, CLOCK),
                 is_foreign=lineage.is_foreign or node.kind in (EVERY, CLOCK),
+                is_rekeyed=lineage.is_rekeyed or node.kind == "rekey",
             )
 
     def _note_window_zones(self, nodes: Sequence[Node]) -> None:
@@ -254,6 +259,10 @@ class Timing:
         topics = {*plan.sources, *plan.sends.values()}
         return len(plan.sources) > 1 or not topics.isdisjoint(self.ordered | self.watermarked)
 
+    def _mixes_keys(self, plan: Subtopology) -> bool:
+        sinks = (node for node in plan.nodes if node.kind == "to")
+        return plan.partitions > 1 and any(self.lineages[node].is_rekeyed for node in sinks)
+
     def _has_time(self, plan: Subtopology) -> bool:
         return any(
             node.kind in (PROCESS, EVERY, "final") or self._waits_for_idle(node) for node in plan.nodes
@@ -278,6 +287,7 @@ def _combined(lineages: Iterable[Lineage]) -> Lineage:
             first.is_driven or other.is_driven,
             _held(first, topics) | _held(other, topics),
             first.holds_results or other.holds_results,
+            first.is_rekeyed or other.is_rekeyed,
         )
     return first
 

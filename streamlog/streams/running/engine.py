@@ -57,7 +57,7 @@ from streamlog.streams.tasks.checkpoint import Checkpoints, LoggedStore
 from streamlog.streams.tasks.disk_files import Disks, delete_unused_files
 from streamlog.streams.tasks.disk_reuse import DiskCheckpoints
 from streamlog.streams.tasks.intake import TakenRecords
-from streamlog.streams.tasks.output_buffer import combined
+from streamlog.streams.tasks.output_buffer import combined, merged_by_time
 from streamlog.streams.tasks.progress import TimeProgress
 from streamlog.streams.tasks.purge import TopicPurger
 from streamlog.streams.tasks.resent_records import ResentRecords
@@ -652,7 +652,13 @@ class Engine:
         if new := {send.topic for task in self.tasks.values() for send in task.sends} - self._known_topics:
             make_computed_outputs(self.program, self.cluster, self.plans, new)
             self._known_topics |= new
-        for send in combined(send for task in self.tasks.values() for send in task.sends):
+        timing, tasks = self._timing, self.tasks.values()
+        sends = [send for task in tasks if task.plan not in timing.rekeying for send in task.sends]
+        if timing.rekeying:  # the readers of repartition topics do their own sorting
+            sends += merged_by_time(
+                [task.sends for task in tasks if task.plan in timing.rekeying], timing.moves
+            )
+        for send in combined(sends):
             for routed in self._copartitioning.route(send):
                 _write(producer, routed)
         for task in self.tasks.values():

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from collections.abc import Collection, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.streams.rows.batch import running_max
 from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
@@ -28,6 +29,33 @@ def combined(sends: Iterable[OutputRecords]) -> Iterator[OutputRecords]:
         yield _joined(parts)
 
 
+def merged_by_time(
+    tasks: Iterable[list[OutputRecords]], unsorted: Collection[str]
+) -> Iterator[OutputRecords]:
+    """Merge the output of several tasks by time, except in `unsorted` topics. Each task's records keep their order."""
+    parts: dict[str, list[OutputRecords]] = {}
+    times: dict[str, list[int]] = {}
+    for sends in tasks:
+        newest_ms: dict[str, int] = {}
+        for send in sends:
+            if send.topic in unsorted:
+                yield send
+            elif send.values:
+                own = times.setdefault(send.topic, [])
+                own += running_max(_timestamps(send), newest_ms.get(send.topic, -1))
+                newest_ms[send.topic] = own[-1]
+                parts.setdefault(send.topic, []).append(send)
+    for topic, own in times.items():
+        send, order = _joined(parts[topic]), sorted(range(len(own)), key=own.__getitem__)
+        columns: Any = send.keys, send.values, _timestamps(send), send.headers
+        keys, values, timestamps, headers = (some and [some[row] for row in order] for some in columns)
+        yield OutputRecords(topic, keys, values, timestamps, None, headers)
+
+
+def _timestamps(send: OutputRecords) -> list[int]:
+    return [send.timestamps] * len(send.values) if isinstance(send.timestamps, int) else send.timestamps
+
+
 def _joined(parts: list[OutputRecords]) -> OutputRecords:
     if len(parts) == 1:
         return parts[0]
@@ -38,9 +66,7 @@ def _joined(parts: list[OutputRecords]) -> OutputRecords:
     for part in parts:
         keys += part.keys
         values += part.values
-        timestamps += (
-            [part.timestamps] * len(part.values) if isinstance(part.timestamps, int) else part.timestamps
-        )
+        timestamps += _timestamps(part)
         if headers is not None:
             headers += part.headers or [()] * len(part.values)
     return OutputRecords(parts[0].topic, keys, values, timestamps, parts[0].partition, headers)
