@@ -31,6 +31,7 @@ FORMS = {
     "repartitioned": Form(
         "middle i", f"CREATE STREAM middle AS SELECT {COLUMNS} FROM items i PARTITION BY n"
     ),
+    "rekeyed": Form("middle i", f"CREATE STREAM middle AS SELECT {COLUMNS} FROM items i PARTITION BY shop"),
     "aggregated": Form(
         "middle i",
         "CREATE TABLE middle AS SELECT n, shop, MAX(detail) AS detail FROM items GROUP BY n, shop",
@@ -74,6 +75,22 @@ QUESTIONS = {
         "SELECT SUM(i.detail * 2) AS a, i.shop AS b FROM {source} WHERE i.n > 0 GROUP BY i.shop",
         lambda low, middle, high: [(middle * 2 + high * 2, "s")],
     ),
+}
+
+
+# The answers for the numbers 0 to 11 in this order.
+IN_ORDER = {
+    "earliest": ("EARLIEST_BY_OFFSET(i.n)", 0),
+    "latest": ("LATEST_BY_OFFSET(i.n)", 11),
+    "first_three": ("FIRST(i.n, 3)", [0, 1, 2]),
+    "last_three": ("LAST(i.n, 3)", [9, 10, 11]),
+    "without_nulls": ("LAST(NULLIF(i.n, 11))", 10),
+    "with_nulls": ("LAST(NULLIF(i.n, 11), 2, FALSE)", [10, None]),
+    "null": ("LAST(NULLIF(i.n, 11), FALSE)", None),
+    "list": ("COLLECT_LIST(i.n)", list(range(12))),
+    "set": ("COLLECT_SET(i.n % 7, 5)", [0, 1, 2, 3, 4]),
+    "string": ("STRING_AGG(CAST(i.n AS STRING), '')", "01234567891011"),
+    "distinct_string": ("STRING_AGG_DISTINCT(CAST(i.n % 7 AS STRING), '')", "0123456"),
 }
 
 

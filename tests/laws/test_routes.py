@@ -15,7 +15,7 @@ from streamlog import StreamlogError, col, count_distinct, max_, max_by, min_, s
 from streamlog.testing import assert_records
 from tests.laws.cells import cells
 from tests.laws.classes import CLASSES, PYDANTIC_FIELDS, UNIONS, dataclass, dataclass_of, pydantic_model
-from tests.laws.queries import FORMS, QUESTIONS, SELECTIONS, in_sql, literal
+from tests.laws.queries import FORMS, IN_ORDER, QUESTIONS, SELECTIONS, in_sql, literal
 from tests.laws.routes import KEYED_ROUTES, READERS, ROUTES, TABLE_READERS, TABLE_ROUTES
 from tests.laws.samples import (
     AWARE,
@@ -303,6 +303,46 @@ def test_query_gives_pythons_answer(scene, form, question, is_persistent, field)
 def test_answer_is_the_same_with_any_partition_counts(scene, form, partitions, field):
     scene.partitions = partitions
     check_answer(scene, form, QUESTIONS["extremes"], True, field)
+
+
+def fill_in_time_order(scene):
+    """Write twelve items of one shop, a second apart and with different keys."""
+    model, start_ms = dataclass(int), int(datetime.now(UTC).timestamp() - 60) * 1_000
+    scene.declare_source(model.declared, [], int)
+    for n in range(12):
+        scene.source.write(model.item(n, n), key=n, timestamp=start_ms + 1_000 * n)
+    return model
+
+
+@cells(
+    form=only(FORMS, "plain", "join", "nested", "chain", "rekeyed"),
+    aggregate=IN_ORDER,
+    is_persistent=MODES,
+    partitions=PARTITIONS,
+    # A persistent join with a table gives a table, whose rows have no order.
+    where=lambda form, is_persistent, **_: (form, is_persistent) != ("join", "persistent"),
+    sample=20,
+)
+def test_aggregate_takes_the_rows_of_all_partitions_in_time_order(
+    scene, form, aggregate, is_persistent, partitions
+):
+    scene.partitions, (call, expected) = partitions, aggregate
+    fill_in_time_order(scene)
+    if form.setup:
+        scene.run_sql(form.setup)
+    query = f"SELECT i.shop, {call} AS answer FROM {form.source} GROUP BY i.shop"
+    if is_persistent:
+        scene.run_sql(f"CREATE TABLE answers AS {query}")
+        query = "SELECT * FROM answers"
+    assert scene.sql(query) == [("s", expected)]
+
+
+@cells(partitions=PARTITIONS, batch={"small": 5, "large": 1_000})
+def test_rekeyed_records_are_written_in_time_order(scene, partitions, batch):
+    scene.partitions = partitions
+    scene.declare_target(fill_in_time_order(scene).declared)
+    scene.run_app(lambda app: app.stream(scene.source).rekey(col.shop).to(scene.target), commit_records=batch)
+    assert [record.value.n for record in scene.target.read()] == list(range(12))
 
 
 @cells(kind=CLASSES, is_persistent=MODES, field=FRAGILE, where=lambda kind, **_: kind not in UNTYPED)

@@ -25,8 +25,9 @@ from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import TopicPartition
 from streamlog.sql.columns.ranges import END, EVERYTHING, Ranges, intersection, union
 from streamlog.sql.columns.topic_source import TopicSource
-from streamlog.sql.functions.types import SqlType
+from streamlog.sql.functions.types import BIGINT, SqlType
 from streamlog.sql.typedefs import Block
+from streamlog.streams.rows.batch import running_max
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
@@ -40,6 +41,9 @@ _SEEK_GAP: Final = 2_000
 """Ranges of offsets that are closer than this are read as one, because a seek discards the fetched records."""
 _SELECTIVE: Final = 0.15
 """The fraction of matching records up to which it pays to decode the columns of a condition separately."""
+ROW_ORDER: Final = "row order"
+"""A hidden column that sorts rows as a persistent query merges them: by their partition's time, then its number."""
+_ORDERING: Final = ("rowtime", "rowpartition")
 Select = Callable[[Block, int], Sequence[int]]
 """Takes a block and its size, and returns the indexes of the rows to keep."""
 
@@ -50,7 +54,11 @@ class Scan:
     named = None
 
     def __init__(
-        self, topic: TopicSource, history: RowHistory | None, new_fields: NewFields | None = None
+        self,
+        topic: TopicSource,
+        history: RowHistory | None,
+        new_fields: NewFields | None = None,
+        needs_order: bool = False,
     ) -> None:
         """Create a scan of the whole topic.
 
@@ -58,7 +66,14 @@ class Scan:
             topic: The topic and its columns.
             history: Inspects what is read for updates and deletes.
             new_fields: Inspects what is read, if the topic's columns were inferred from a sample.
+            needs_order: Add the column `ROW_ORDER`, if the topic is a stream with several partitions.
         """
+        is_mixed = topic.partitions > 1 and not topic.is_table
+        self._has_order = (
+            needs_order
+            and is_mixed
+            and all(name in topic.columns and name not in topic.shown for name in _ORDERING)
+        )
         self.topic, self._history, self._new_fields = topic, history, new_fields
         self._ranges = dict.fromkeys(("partition", "offset", "timestamp"), EVERYTHING)
         self._condition: tuple[Sequence[str], Select] | None = None
@@ -79,7 +94,7 @@ class Scan:
 
     @property
     def columns(self) -> Mapping[str, SqlType]:
-        return self.topic.columns
+        return {**self.topic.columns, ROW_ORDER: BIGINT} if self._has_order else self.topic.columns
 
     @property
     def shown(self) -> Sequence[str]:
@@ -98,6 +113,8 @@ class Scan:
             self._condition = names, select
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
+        if self._has_order and ROW_ORDER in names:
+            return self._with_order(names)
         new_fields = self._new_fields
         if new_fields is not None and not (new_fields.has_star and set(self.shown) <= set(names)):
             new_fields = None
@@ -110,6 +127,17 @@ class Scan:
                 yield part
 
         return self.topic.blocks(names, read=read)
+
+    def _with_order(self, names: Sequence[str]) -> Iterator[tuple[int, Block]]:
+        partitions, newest_ms = self.topic.partitions, [-1] * self.topic.partitions
+        others = [name for name in dict.fromkeys([*names, *_ORDERING]) if name != ROW_ORDER]
+        for count, block in self.blocks(others):
+            if count:
+                partition = block["rowpartition"][0]
+                times = running_max(block["rowtime"], newest_ms[partition])
+                newest_ms[partition] = times[-1]
+                block[ROW_ORDER] = [time * partitions + partition for time in times]
+                yield count, {name: block[name] for name in names}
 
     def _selected(
         self, fields: set[str], names: Sequence[str], new_fields: NewFields | None

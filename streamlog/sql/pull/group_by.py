@@ -22,6 +22,7 @@ from streamlog.sql.functions.accumulators import DoubleMax, DoubleMin
 from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import fingerprint
+from streamlog.sql.pull.row_order import InRowOrder
 from streamlog.sql.typedefs import Block, Column, SqlValue
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.typedefs import AggregateState, Key, Partial
@@ -114,6 +115,8 @@ def _argument(rows: ExpressionEvaluator, call: AggregateCall, block: Block, coun
         given[0] = [None if isinstance(value, str) else value for value in given[0]]
     if len(given) == 1:
         return given[0]
+    if isinstance(call.aggregate, InRowOrder):  # It can keep NULL.
+        return list(zip(*given, strict=True))
     return [None if None in row else row for row in zip(*given, strict=True)]
 
 

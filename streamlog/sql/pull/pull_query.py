@@ -27,18 +27,19 @@ from streamlog.sql.columns.plan import (
     is_repeatable,
 )
 from streamlog.sql.columns.ranges import Ranges, Seekable, ranges_of
-from streamlog.sql.columns.scan import Scan
+from streamlog.sql.columns.scan import ROW_ORDER, Scan
 from streamlog.sql.columns.sort import GroupKeys, keys_of, ordered
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.columns.window_functions import over, with_common_type
 from streamlog.sql.columns.window_tables import check_time
-from streamlog.sql.functions.types import SqlType
+from streamlog.sql.functions.types import BIGINT, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, conditions_of, parts_of
 from streamlog.sql.persistent.common.explode import exploded
 from streamlog.sql.pull.group_by import grouped
 from streamlog.sql.pull.key_lookup import key_lookup
 from streamlog.sql.pull.materialized_tables import MaterializedTable
+from streamlog.sql.pull.row_order import in_row_order
 from streamlog.sql.pull.top_rows import TopRows
 from streamlog.sql.typedefs import Block, Column, Parameters
 
@@ -87,6 +88,7 @@ class PullQuery:
         table: QueryInput,
         parameters: Parameters,
         time: syntax.Expression,
+        order: syntax.Expression | None = None,
     ) -> None:
         """Plan and validate the query.
 
@@ -96,6 +98,7 @@ class PullQuery:
             table: The table to read.
             parameters: The values of the `?` placeholders.
             time: The expression for a row's timestamp, used to assign windows.
+            order: The expression for a row's `ROW_ORDER`, if the table has one.
 
         Raises:
             SqlError: The query is invalid.
@@ -125,6 +128,10 @@ class PullQuery:
         ]
         self._expressions = [*(column.expression for column in shown), *plan.distinct_on, *plan.order]
         inputs = plan.inputs if query.where is None else plan.inputs[1:]
+        self._order = order
+        if order is not None and plan.is_grouped:
+            plan.calls = [in_row_order(call, order) for call in plan.calls]
+            inputs = [*inputs, order]
         self._used = plan.rows.used([*inputs, *([time] if query.window is not None else [])])
         self._overs: list[syntax.Over] = []
         """The window function calls (OVER), which are computed before the other expressions."""
@@ -152,6 +159,15 @@ class PullQuery:
     def indexed_topic(self) -> TopicSource | None:
         """The query's topic, if its records are found by key and not by a scan."""
         return self._table.topic if isinstance(self._table, Scan) and self._table.is_indexed else None
+
+    def select_order(self) -> None:
+        """Add `ROW_ORDER` to the result columns, unless the query groups or sorts its rows."""
+        query = self._query
+        if self._order is not None and not (self._plan.is_grouped or query.order_by or query.distinct_on):
+            self.names.append(ROW_ORDER)
+            self.types.append(BIGINT)
+            self._expressions.append(self._order)
+            self._used = [*self._used, *self._plan.rows.used([self._order])]
 
     def _prefilter(self, key: syntax.Expression | None, top: TopRows | None) -> None:
         """Let a scan drop the rows that fail WHERE, or whose sort `key` is past the top rows, before decoding all."""

@@ -22,6 +22,7 @@ from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.membership import InSet, InValues, Lookup
 from streamlog.sql.columns.plan import ExpressionEvaluator, QueryInput
 from streamlog.sql.columns.precedence import with_precedence
+from streamlog.sql.columns.ranges import END
 from streamlog.sql.columns.rare_fields import (
     NewFields,
     find_field,
@@ -29,10 +30,10 @@ from streamlog.sql.columns.rare_fields import (
     find_other_spellings,
     find_unknown_column,
 )
-from streamlog.sql.columns.scan import Scan
+from streamlog.sql.columns.scan import ROW_ORDER, Scan
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.columns.window_tables import WindowTable
-from streamlog.sql.functions.aggregates import AGGREGATES
+from streamlog.sql.functions.aggregates import AGGREGATES, IN_ROW_ORDER
 from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS, built_in_name
 from streamlog.sql.functions.types import BOOLEAN, UNKNOWN
 from streamlog.sql.lexer import error_at
@@ -88,6 +89,12 @@ def _depends_on_order(query: syntax.Query) -> bool:
         or (isinstance(part, syntax.Call) and AGGREGATES.get(part.name) not in (None, *unordered))
         for part in parts_of(query)
     )
+
+
+def _needs_row_order(query: syntax.Query) -> bool:
+    """Return whether a statement has an aggregate whose result shows the order of its rows."""
+    calls = (part.name for part in parts_of(query) if isinstance(part, syntax.Call))
+    return any(name in AGGREGATES and AGGREGATES[name].name in IN_ROW_ORDER for name in calls)
 
 
 def _can_vary(node: syntax.Node) -> bool:
@@ -242,13 +249,19 @@ class Statement:
         if query.window is not None and query.window.time is not None:
             time = query.window.time
         table = tables[0][0]
+        order: syntax.Expression | None = None
+        streams = [(name, rows) for name, (rows, is_table) in zip(names, tables, strict=True) if not is_table]
+        if streams and ROW_ORDER in streams[0][1].columns and _needs_row_order(self._query):
+            order = syntax.Name(ROW_ORDER, streams[0][0] if query.joins else None)
         if query.joins:
             sides = [JoinSource(name, table) for name, (table, _) in zip(names, tables, strict=True)]
             keeps_order = _depends_on_order(self._query)
             table = JoinedRows(text, query.joins, sides, parameters, query.where, keeps_order)
+            # An outer join can add rows that have no order. They come last.
+            order = order and syntax.Call("COALESCE", (order, syntax.Literal(END)))
         elif isinstance(table, MaterializedTable):
             table = table.narrowed(query.where, parameters)
-        return PullQuery(text, query, _NoRows(table) if is_empty else table, parameters, time)
+        return PullQuery(text, query, _NoRows(table) if is_empty else table, parameters, time, order)
 
     def _table(self, source: syntax.TableReference) -> tuple[QueryInput, bool]:
         """Return the rows of a source, and whether it is a table with one row per key."""
@@ -278,13 +291,14 @@ class Statement:
             return table, is_table
         check_history_is_read(table, source, self._query)
         history = RowHistory(context.cluster, table, source, self._query)
+        needs_order = _needs_row_order(self._query)
         may_lack_fields = table.inferred_fields or (table.registered and table.registered.may_lack_fields)
         if not table.is_sample or not may_lack_fields:
-            return Scan(table, history), is_table
+            return Scan(table, history, needs_order=needs_order), is_table
         if self._is_dry_run:
             return _NoRows(table, table.inferred_fields), is_table
         self._new_fields.append(NewFields(table, self._query))
-        return Scan(table, history, self._new_fields[-1]), is_table
+        return Scan(table, history, self._new_fields[-1], needs_order), is_table
 
     def _must_share(self, source: syntax.TableReference) -> bool:
         """Return whether a source names a WITH query that is used again, and could then have other rows."""

@@ -37,9 +37,11 @@ class Subquery:
     def __init__(self, first: PullQuery, others: Sequence[tuple[str, PullQuery]]) -> None:
         """Combine `first` with each of `others`, given as the operation and a query with as many columns."""
         self._first, self._others = first, others
+        self.shown: Sequence[str] = list(first.names)
+        if not others:
+            first.select_order()
         types = list(zip(first.types, *(other.types for _, other in others), strict=True))
         self._common = list(map(common, types))
-        self.shown: Sequence[str] = first.names
         self.columns: Mapping[str, SqlType] = {
             name: reduce(either, some) for name, some in zip(first.names, types, strict=True)
         }
@@ -56,7 +58,7 @@ class Subquery:
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
         read = names if self._streams else self.shown
-        positions = [self.shown.index(name) for name in read]
+        positions = [self._first.names.index(name) for name in read]
         chunks: Iterable[Chunk] = self._chunks(self._first, positions)
         for kind, query in self._others:
             other = self._chunks(query, positions)
@@ -95,7 +97,7 @@ class SharedRows:
 
     @cached_property
     def _blocks(self) -> list[tuple[int, Block]]:
-        return list(self._rows.blocks(self.shown))
+        return list(self._rows.blocks(list(self.columns)))
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
         return ((count, {name: list(block[name]) for name in names}) for count, block in self._blocks)

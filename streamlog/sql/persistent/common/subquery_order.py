@@ -2,16 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from streamlog.sql import syntax
-from streamlog.sql.functions.aggregates import AGGREGATES
+from streamlog.sql.functions.aggregates import AGGREGATES, IN_ROW_ORDER
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import own_parts_of, parts_of
-
-_IN_ROW_ORDER: Final = (
-    "COLLECT_LIST", "COLLECT_SET", "STRING_AGG", "STRING_AGG_DISTINCT", "EARLIEST_BY_OFFSET", "LATEST_BY_OFFSET",
-)  # fmt: skip
 
 
 def check_subquery_order(text: str, statement: syntax.Query) -> None:
@@ -33,7 +27,7 @@ def _depends_on_order(call: syntax.Call | syntax.Over) -> bool:
     if call.name not in AGGREGATES:
         return isinstance(call, syntax.Over)
     has_frame = isinstance(call, syntax.Over) and call.rows not in (None, (None, None))
-    return has_frame or AGGREGATES[call.name].name in _IN_ROW_ORDER
+    return has_frame or AGGREGATES[call.name].name in IN_ROW_ORDER
 
 
 def _order_of_input(query: syntax.Query) -> syntax.Order | None:
