@@ -84,6 +84,39 @@ def test_records_without_keys_are_reported(cluster, build, expected):
     assert warned() == expected
 
 
+def coupon_if_any(order):
+    if order["coupon"]:
+        return order["coupon"]
+
+
+@pytest.mark.parametrize(
+    ("build", "warns"),
+    [
+        (lambda orders: orders.group_by(col.coupon).count(), True),
+        (lambda orders: orders.group_by(lambda order: order["coupon"]).count(), True),
+        (lambda orders: orders.group_by(col.coupon).top(1, col.id), True),
+        (lambda orders: orders.to_table().group_by(col.coupon).count(), True),
+        (lambda orders: orders.rekey(col.coupon).map(col.id).group_by_key().count(), True),
+        (lambda orders: orders.rekey(lambda _, order: order["coupon"], with_key=True).to_table(), True),
+        (lambda orders: orders.filter(~col.coupon.is_null()).group_by(col.coupon).count(), False),
+        (lambda orders: orders.rekey(col.coupon).filter(~col.coupon.is_null()).to_table(), False),
+        (lambda orders: orders.group_by(lambda order: order["coupon"] or None).count(), False),
+        (lambda orders: orders.group_by(coupon_if_any).count(), False),
+        (
+            lambda orders: orders.rekey(lambda _, order: order["coupon"] or None, with_key=True).to_table(),
+            False,
+        ),
+        (lambda orders: orders.rekey(col.coupon).join(orders.repartition(2).to_table()), False),
+        (lambda orders: orders.rekey(col.coupon).to("out"), False),
+    ],
+)
+def test_computed_key_of_none_is_reported_unless_it_is_intended(cluster, build, warns):
+    send(cluster, "orders", [{"id": 1, "coupon": "1"}, {"id": 2, "coupon": None}], "id")
+    build((app := Streams(cluster, "shop")).stream("orders", value="json"))
+    app.run(stop_at_end=True)
+    assert warned() == ["records-without-keys"] * warns
+
+
 @pytest.mark.parametrize(("policy", "expected"), [("delete", ["table-topic-expires"]), ("compact", [])])
 def test_global_table_on_an_expiring_topic_is_reported(cluster, policy, expected):
     cluster.create_topic("countries", cleanup_policy=policy)

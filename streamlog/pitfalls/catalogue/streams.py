@@ -79,8 +79,9 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "records-without-keys",
-        "A join or an aggregation by key drops the records of a topic, because they have no keys.",
-        "Choose a key first, as in `rekey(col.id)`.",
+        "A join, an aggregation or `to_table` drops records, because they have no keys.",
+        'Choose a key first, as in `rekey(col.id)`. Give an optional field a default, as in `col.get("id", "none")`, '
+        "or drop those records on purpose with `filter(~col.id.is_null())`.",
     ),
     Pitfall(
         "rows-newer-than-events",

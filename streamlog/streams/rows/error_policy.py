@@ -24,7 +24,10 @@ from streamlog.runtime.limited_log import LimitedLog
 from streamlog.streams.rows.async_calls import resolved
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.event_time import format_time
+from streamlog.streams.rows.expressions import ColumnFunction
+from streamlog.streams.rows.inspection import mentions_none
 from streamlog.streams.rows.output_limits import OutputLimits
+from streamlog.streams.rows.topology import PROCESS, Node, reached
 from streamlog.streams.rows.typedefs import OnError
 
 if TYPE_CHECKING:
@@ -198,6 +201,19 @@ class Faults:
 
     def leave_ungrouped(self, count: int) -> None:
         """Take note of new rows that an aggregation ignores because their group is None."""
+
+    def warn_of_none_keys(self, step: Node, key: object = None) -> None:
+        """Warn that a step drops records, if its function `key` or an earlier `rekey` may have given None by accident."""
+        keys = [key]
+        if not isinstance(key, ColumnFunction):
+            earlier = reached(
+                step.parents,
+                lambda node: () if node.kind in ("rekey", PROCESS) or node.is_table else node.time_parents,
+            )
+            keys = [node.functions[0] for node in earlier if node.kind == "rekey"]
+        if any(isinstance(each, ColumnFunction) and not mentions_none(each.given) for each in keys):
+            message = "it drops the records whose computed key is None"
+            pitfalls.warn("records-without-keys", f"{self.subject}, {step!r}", message, count=0)
 
     def note_lookups(self, join: object, rows: Sequence[object]) -> None:
         """Take note of the row, or None, that each of some lookups has found."""

@@ -50,6 +50,16 @@ def may_change_arguments(function: object) -> bool:
     return bool(has_others) or not names <= _READING - function.__globals__.keys()
 
 
+def mentions_none(function: object) -> bool:
+    """Return whether a function has the constant None, or can end without a result, and so may return it on purpose."""
+    if not isinstance(function, FunctionType):
+        return False
+    if (wrapped := getattr(function, "given", None)) is not None:
+        return mentions_none(wrapped)
+    steps = _instructions(function.__code__)
+    return any(step.opcode in dis.hasconst and step.argval is None for step in steps)
+
+
 def unconverted_fields(function: object, fields: Collection[str], is_condition: bool) -> list[str]:
     """Return the fields that a function names, if it computes, compares or tests and has no way to convert text.
 

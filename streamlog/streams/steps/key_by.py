@@ -176,6 +176,7 @@ def _groups(task: Task, grouping: GroupingRule, rows: RowBatch, node: Node) -> B
         groups = key(rows if len(some) == len(rows) else rows.at(indexes))
     if not grouping.keeps_ungrouped and has_none(groups):
         task.faults.drop(groups.count(None))
+        task.faults.warn_of_none_keys(node, key)
     if len(some) < len(rows):
         groups = list(map(dict(zip(indexes, groups, strict=True)).get, every))
     if not grouping.keeps_windows:

@@ -229,6 +229,7 @@ class LocalAggregate:
         if keys is not rows.shown and has_none(keys):
             there = [key is not None for key in keys]
             self._drop(there.count(False))
+            self._task.faults.warn_of_none_keys(self._node, column)
             keys, results = list(compress(keys, there)), [list(compress(result, there)) for result in results]
             rows = rows.where(there)
         return keys, [*map(results.__getitem__, self._positions), *results[len(self._arguments) :]], rows

@@ -28,6 +28,7 @@ def kept(parent: Node, spec: StoreSpec, kind: str, is_encoded: bool = True) -> N
             if has_none(rows.keys):
                 has_key = [key is not None for key in rows.keys]
                 task.faults.drop(has_key.count(False))
+                task.faults.warn_of_none_keys(node)
                 rows = rows.where(has_key)
             if not len(rows):
                 return rows

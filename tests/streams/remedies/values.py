@@ -92,6 +92,13 @@ corrects(
     {"a": 1},
 )
 corrects(
+    "records-without-keys",
+    [("k", {"id": "a"}), ("k", {"id": None})],
+    lambda app, rows: rows.group_by(col.id).count(),
+    lambda app, rows: rows.group_by(col.get("id", "none")).count(),
+    {"a": 1, "none": 1},
+)
+corrects(
     "table-records-without-keys",
     [(None, {"id": "a"})],
     lambda app, rows: app.table("rows"),

@@ -247,6 +247,9 @@ class QueryFaults(Faults):
     def leave_ungrouped(self, count: int) -> None:
         report_nulls(f"{IGNORED}with NULL in GROUP BY", count, None)
 
+    def warn_of_none_keys(self, step: object, key: object = None) -> None:
+        """Do nothing, because SQL has its own rules and warnings for NULL keys."""
+
     def miss(self, count: int) -> None:
         self._on_commit(QueryStatus(skipped={MISSED: Problem(count, "the result lacks them", None)}))
 
