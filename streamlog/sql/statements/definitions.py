@@ -102,7 +102,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     assert isinstance(made, syntax.CreateAs)
     before = context.catalogue.find(made.name)
     if before is not None and made.if_not_exists:
-        _warn_if_different(before, made)
+        warn_if_different(before, made.text)
         keep_running(context, before)
         return done(f"{made.name} already exists")
     if before is not None and (not made.or_replace or before.create is None):
@@ -240,19 +240,19 @@ def _start(
     return done(". ".join(sentences))
 
 
-def _warn_if_different(entry: CatalogueEntry, made: syntax.CreateAs) -> None:
+def warn_if_different(entry: CatalogueEntry, query: str, remedy: str | None = None) -> None:
     """Warn if IF NOT EXISTS ignores an edit. A `*` is stored as its columns, so they are not compared."""
     if not entry.query:
         message = "it exists without a query, so it gets no new results"
-        pitfalls.warn("query-missing", f"{made.kind.lower()} {entry.name}", message, count=0)
+        pitfalls.warn("query-missing", f"{entry.declared.kind.lower()} {entry.name}", message, count=0)
         return
-    stored, given = query_of(entry), parsed_query(made.text)
+    stored, given = query_of(entry), parsed_query(query)
     if any(_is_star(item.expression) for item in given.select):
         stored, given = replace(stored, select=()), replace(given, select=())
     selected = (part for part in parts_of(given) if isinstance(part, syntax.Selected))
     if not any(_is_star(item.expression) for item in selected) and fingerprint(stored) != fingerprint(given):
         message = f"it keeps its stored query, which differs from this statement: {entry.query:.300}"
-        pitfalls.warn("query-differs", f"query {entry.name}", message, count=0)
+        pitfalls.warn("query-differs", f"query {entry.name}", message, count=0, remedy=remedy)
 
 
 def warn_of_added_columns(context: Context, before: CatalogueEntry | None, after: CatalogueEntry) -> None:

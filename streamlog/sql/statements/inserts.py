@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import product
 from math import isnan
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -42,6 +42,7 @@ from streamlog.sql.statements.definitions import (
     find_written,
     keep_running,
     refuse_loop,
+    warn_if_different,
     warn_of_deleted_input,
     warn_of_repeated_rows,
 )
@@ -50,6 +51,8 @@ from streamlog.sql.typedefs import Column, Parameters, SqlValue
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
+
+_EDIT_REMEDY: Final = "To apply the edit, TERMINATE the query and repeat it, which reads all its input again"
 
 
 class Inserted(Rows):
@@ -184,6 +187,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     query_id = dict(made.options).get("query_id")
     named = context.catalogue.find(query_id) if made.if_not_exists and isinstance(query_id, str) else None
     if named is not None and (named.into or "").upper() == target.name.upper():
+        warn_if_different(named, made.text, _EDIT_REMEDY)
         return _existing(context, named)
     values = list(parameters[part.parameters])
     (query,) = parse(made.text)
