@@ -187,6 +187,17 @@ def table_terminated(shop):
     shop.check_table(totals(shop.remaining))
 
 
+@follows("To apply the edit, TERMINATE")
+def insert_edited(shop):
+    insert = f"INSERT INTO IF NOT EXISTS copy WITH (query_id='fill') {COPY}"
+    start(shop, f"CREATE STREAM copy (id STRING KEY, n INT); {insert}; {insert}", "copy")
+    assert "query-differs" not in warned()
+    shop.sql(edited := f"{insert} WHERE n >= 50")
+    assert "TERMINATE" in shop.warning("query-differs")
+    shop.sql(f"TERMINATE fill; {edited}")
+    check_stream(shop, shop.sales + [sale for sale in shop.sales if sale[1]["n"] >= 50])
+
+
 @follows("[insert-query-repeated]", "To have each row once, TERMINATE", expires=True)
 def insert_repeated(shop):
     script = f"CREATE STREAM IF NOT EXISTS copy (id STRING KEY, n INT); INSERT INTO IF NOT EXISTS copy {COPY}"

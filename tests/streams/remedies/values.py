@@ -97,6 +97,7 @@ corrects(
     lambda app, rows: rows.group_by(col.id).count(),
     lambda app, rows: rows.group_by(col.get("id", "none")).count(),
     {"a": 1, "none": 1},
+    "computed",
 )
 corrects(
     "table-records-without-keys",

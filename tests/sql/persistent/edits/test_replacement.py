@@ -242,19 +242,6 @@ def test_an_edited_function_warns_and_rebuild_corrects_the_table(cluster, caplog
     assert rows(cluster, "SELECT * FROM r") == [("a", 360), ("b", 120)]
 
 
-def test_insert_with_a_query_id_warns_of_a_different_query(cluster, caplog):
-    cluster.sql(
-        "CREATE STREAM numbers (x INT); CREATE STREAM big (x INT); INSERT INTO numbers VALUES (2), (3)"
-    )
-    insert = "INSERT INTO IF NOT EXISTS big WITH (query_id='fill') SELECT * FROM numbers WHERE {}"
-    for condition, warnings in (("x > 2", 0), ("X>2", 0), ("x > 1", 1)):
-        cluster.sql(insert.format(condition))
-        assert caplog.text.count("reads all its input again [query-differs]") == warnings
-    assert rows(cluster, "SELECT x FROM big") == [(3,)]
-    cluster.sql(f"TERMINATE fill; {insert.format('x > 1')}")
-    assert sorted(rows(cluster, "SELECT x FROM big")) == [(2,), (3,), (3,)]
-
-
 def test_if_not_exists_warns_of_a_different_query(cluster, caplog):
     for condition, warnings in (("x > 1", 0), ("X>1", 0), ("x > 2", 1)):
         cluster.sql(f"CREATE STREAM IF NOT EXISTS big AS SELECT * FROM orders WHERE {condition}")
