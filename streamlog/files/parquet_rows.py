@@ -2,14 +2,13 @@
 
 Times are truncated to microseconds, and timestamps with a zone are converted to UTC. Maps become objects.
 Hive's `field=value` directories add the columns that partitioning has removed from the file.
-A named RangeIndex, which pandas stores only as metadata, becomes a column like any other index.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from itertools import takewhile
 from pathlib import PurePath
 from typing import IO, Any, Final
@@ -61,14 +60,11 @@ class ParquetRows:
             schema = self._file.schema_arrow
         if len(set(schema.names)) < len(schema):
             raise UnsupportedOperationError("has several columns with the same name")
-        self._index = _range_index(schema, self._file.metadata.num_rows)
-        specs = {field.name: _spec(_readable(field.type)) for field in schema}
-        self.headers = native_headers(specs | dict.fromkeys(self._index, "integer"))
+        self.headers = native_headers({field.name: _spec(_readable(field.type)) for field in schema})
         self._partition = {name: value for name, value in _partition(path) if name not in schema.names}
 
     def batches(self, start: int = 0) -> Iterator[list[bytes]]:
         """Yield the rows from index `start`."""
-        row = start
         for group in range(self._file.num_row_groups):
             if start >= (count := self._file.metadata.row_group(group).num_rows):
                 start -= count
@@ -76,14 +72,12 @@ class ParquetRows:
             with _reading():
                 for batch in self._file.iter_batches(BATCH_ROWS, [group], use_threads=False):
                     if start < len(batch):
-                        yield self._encoded(batch.slice(start), row)
-                        row += len(batch) - start
+                        yield self._encoded(batch.slice(start))
                     start = max(0, start - len(batch))
 
-    def _encoded(self, batch: Any, row: int) -> list[bytes]:
-        names = [*batch.schema.names, *self._index, *self._partition]
+    def _encoded(self, batch: Any) -> list[bytes]:
+        names = [*batch.schema.names, *self._partition]
         columns = list(map(_values, batch.schema.names, batch.columns))
-        columns += [list(index[row : row + len(batch)]) for index in self._index.values()]
         columns += [[value] * len(batch) for value in self._partition.values()]
         return [ENCODER.encode(dict(zip(names, row, strict=True))) for row in zip(*columns, strict=True)]
 
@@ -95,16 +89,6 @@ def _reading() -> Iterator[None]:
         yield
     except errors as error:
         raise UnsupportedOperationError(f"is not a complete, valid Parquet file ({error})") from error
-
-
-def _range_index(schema: Any, rows: int) -> dict[str, range]:
-    """Return the named RangeIndex of a file. Other tools may keep its metadata after they have removed rows."""
-    with suppress(LookupError, TypeError, ValueError):
-        [index] = schema.pandas_metadata["index_columns"]
-        name, values = index["name"], range(index["start"], index["stop"], index["step"])
-        if isinstance(name, str) and name not in schema.names and len(values) == rows:
-            return {name: values}
-    return {}
 
 
 def _partition(path: str) -> Iterator[tuple[str, str | int | None]]:

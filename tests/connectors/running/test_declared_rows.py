@@ -19,7 +19,6 @@ from streamlog.cli import main
 from streamlog.connectors.resetting import clear_fields
 from streamlog.connectors.running.positions import CHECKED
 from streamlog.errors import ConnectorError
-from streamlog.files.parquet_rows import ParquetRows
 from tests.promises.archives import execute
 from tests.support.waiting import until
 
@@ -240,13 +239,3 @@ def test_rejected_row_is_resent_only_once_the_class_can_read_it(cluster, capsys)
     topic = declare(cluster, float)
     assert main(command) == 0
     assert current(topic) == {1: 1, 2: 2.5}
-
-
-@pytest.mark.parametrize(("name", "rows", "has_index"), [("id", 5, True), (None, 5, False), ("id", 4, False)])
-def test_named_range_index_is_a_column(name, rows, has_index, tmp_path):
-    index = {"kind": "range", "name": name, "start": 10, "stop": 20, "step": 2}
-    table = pyarrow.table({"x": range(rows)}, metadata={"pandas": json.dumps({"index_columns": [index]})})
-    pyarrow.parquet.write_table(table, tmp_path / "in.parquet", row_group_size=2)
-    with (tmp_path / "in.parquet").open("rb") as file:
-        found = [json.loads(row) for batch in ParquetRows(file, "in.parquet").batches(1) for row in batch]
-    assert found == [{"x": x, "id": 10 + 2 * x} if has_index else {"x": x} for x in range(1, rows)]
