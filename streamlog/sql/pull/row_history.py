@@ -58,10 +58,10 @@ class RowHistory:
             self._is_for_rowtime = self._is_described_table and reads_changes_for_rowtime(query)
             self.fields = {"key", "value"} if self._is_for_rowtime else set()
             return
-        if topic.reading is not None and topic.reading.description.is_declared:
-            return
         if topic.first_change is not None:
             self.fields = {"headers"}
+        elif topic.reading is not None and topic.reading.description.is_declared:
+            return
         elif topic.has_keys and (self._is_described_table or _holds_table(cluster, topic.name)):
             self.fields = {"key"}
 
