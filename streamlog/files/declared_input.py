@@ -40,11 +40,14 @@ class DeclaredInput:
         *,
         is_key: bool = False,
         has_cells: bool = False,
+        keeps_uuids: bool = False,
     ) -> None:
         """Prepare the conversion. `encoding` is the merged `declarations`; see `RowFitter` for the rest."""
         self._topic, self._encoding, self._is_key, self._has_cells = topic, encoding, is_key, has_cells
         self._declarations = [one for one in declarations if one]
-        self._fitter = RowFitter(topic, self._declarations, is_key=is_key, has_cells=has_cells)
+        self._fitter = RowFitter(
+            topic, self._declarations, is_key=is_key, has_cells=has_cells, keeps_uuids=keeps_uuids
+        )
         self._kinds = {field.name: field.shape.kind for field in encoding.shape.fields}
         self.kind_of = lru_cache(4096)(self._declared_kind)
 

@@ -20,6 +20,7 @@ from streamlog.values.scalar_fitting import TEXT_CLASSES
 
 ColumnTest = Callable[[list[bytes]], bool]
 
+_UUID: Final = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 _SCALARS: Final[dict[str, Any]] = {
     **TEXT_CLASSES,
     "string": str,
@@ -27,11 +28,12 @@ _SCALARS: Final[dict[str, Any]] = {
     "double": float,
     "boolean": bool,
     "decimal": Annotated[str, msgspec.Meta(pattern=r"\A-?[0-9]+(\.[0-9]+)?\Z")],
+    "uuid": Annotated[str, msgspec.Meta(pattern=rf"\A{_UUID}\Z")],
     "any": Any,
 }
 _KEY_SPELLINGS: Final = {
     "long": rb"0|-?[1-9][0-9]{0,17}",
-    "uuid": rb"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}",
+    "uuid": _UUID.encode(),
 }
 
 

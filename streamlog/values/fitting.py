@@ -13,6 +13,7 @@ from decimal import Decimal
 from math import isfinite
 from operator import is_
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 import msgspec
 
@@ -97,6 +98,7 @@ class RowFitter:
         is_key: bool = False,
         has_cells: bool = False,
         is_sql: bool = False,
+        keeps_uuids: bool = False,
     ) -> None:
         """Prepare the conversion.
 
@@ -106,10 +108,14 @@ class RowFitter:
             is_key: Whether they are keys, which must be spelled exactly as the class spells them.
             has_cells: Whether the fields are the cells of a CSV file, in which an empty one means no value.
             is_sql: Whether naive times are in UTC, and decimals are written as strings.
+            keeps_uuids: Whether a UUID in another spelling is doubtful, instead of being converted to the standard
+                form that SQL compares. A writer whose earlier rows have that spelling must not mix the two.
         """
         self._has_cells = has_cells
         self._subject = f"topic {topic!r} cannot hold this {'key' if is_key else 'value'}"
-        self._declarations = [_Declaration(one, is_key, has_cells, is_sql) for one in encodings if one][::-1]
+        self._declarations = [
+            _Declaration(one, is_key, has_cells, is_sql, keeps_uuids) for one in encodings if one
+        ][::-1]
         self.is_typed = any(one.types[0].kind != "any" for one in self._declarations)
         """Whether any declaration has a type. Otherwise, there is nothing to fit a row to."""
 
@@ -156,8 +162,11 @@ class RowFitter:
 class _Declaration:
     """The conversion to one declaration. Its methods return the same object for a value that fits as it is."""
 
-    def __init__(self, encoding: Encoding, is_key: bool, has_cells: bool, is_sql: bool) -> None:
+    def __init__(
+        self, encoding: Encoding, is_key: bool, has_cells: bool, is_sql: bool, keeps_uuids: bool
+    ) -> None:
         self._encoding, self._is_key, self._has_cells, self._is_sql = encoding, is_key, has_cells, is_sql
+        self._keeps_uuids = keeps_uuids
         self.types = encoding.accepted or (implied_by(encoding.shape),)
         self._is_recorded = bool(encoding.accepted) or encoding.format in ("text", "int64")
         self._is_binary = encoding.format == "msgpack"
@@ -239,7 +248,19 @@ class _Declaration:
                 raise unexpected(_name(accepted), value) from None
         if accepted.limits:
             check_limits(fitted, accepted)
-        return fitted
+        return self._uuid(fitted, doubts) if kind == "uuid" and not accepted.written else fitted
+
+    def _uuid(self, text: str, doubts: list[Misfit]) -> str:
+        """Spell a UUID as its class does, because SQL compares it as a string."""
+        standard = str(msgspec.convert(text, UUID))
+        if standard == text:
+            return text
+        if not self._keeps_uuids:
+            return standard
+        doubts.append(
+            Misfit(f"SQL does not match {text!r} with {standard!r}; import into a new topic to convert it")
+        )
+        return text
 
     def _scalar(self, value: Any, accepted: Accepted) -> Any:
         kind = accepted.kind

@@ -9,6 +9,7 @@ import re
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from typing import Annotated
+from uuid import UUID
 
 import msgspec
 import pydantic
@@ -132,6 +133,24 @@ def test_import_converts_saved_cell(scene, writer, cell, kind):
     scene.declare_target(model.declared)
     writer(scene, [("k", row(cell.given))])
     assert values_of(stored(scene)) == [model.item(cell.expected)]
+
+
+ID = UUID("abcdef01-2345-4678-9abc-def012345678")
+
+
+@cells(
+    writer=WITHOUT_CLASS,
+    text={"hex": ID.hex, "upper": str(ID).upper(), "braces": f"{{{ID}}}"},
+    annotation={"required": UUID, "optional": UUID | None},
+    kind=COMMON_CLASSES,
+    sample=30,
+)
+def test_sql_finds_a_uuid_that_was_written_in_another_spelling(scene, writer, text, annotation, kind):
+    model = kind(annotation)
+    scene.declare_target(model.declared)
+    writer(scene, [("k", row(text))])
+    assert values_of(stored(scene)) == [model.item(ID)]
+    assert len(scene.sql("SELECT n FROM copies WHERE detail = ?", ID)) == 1
 
 
 @cells(writer=IMPORTS, case={"upper": str.upper, "title": str.title}, kind=COMMON_CLASSES)

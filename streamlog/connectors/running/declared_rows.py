@@ -1,7 +1,7 @@
 """Convert the rows of a built-in source, so that the classes of a declared topic can read them.
 
 A row that does not fit is rejected. A connector that began before rows were checked writes it as it always has,
-with a warning, and keeps the spelling of its keys.
+with a warning, and keeps the spelling of its keys and UUIDs.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ class DeclaredRows:
         self.holds_rows = value.format in ("json", "msgpack")
         values = [one.value for one in declarations]
         self._keys = DeclaredInput(topic, key, [one.key for one in declarations], is_key=True)
-        self._cells = DeclaredInput(topic, value, values, has_cells=True)
+        self._cells = DeclaredInput(topic, value, values, has_cells=True, keeps_uuids=not is_checked)
         self.kind_of = self._cells.kind_of if value.shape.fields else lambda column: "any"
-        self._documents = DeclaredInput(topic, value, values)
+        self._documents = DeclaredInput(topic, value, values, keeps_uuids=not is_checked)
         self.check_names = self._documents.check_names
         self._fields, self._decode = value.shape.fields, decoder_of(value)
         self._keeps_types = not self._fields and value.format != "msgpack"

@@ -192,6 +192,25 @@ def test_earlier_connector_keeps_its_rows_and_keys_until_it_is_reset(cluster):
         copy(cluster, SOURCES["json"]())
 
 
+@pytest.mark.parametrize("source", ["csv", "json"])
+def test_earlier_connector_keeps_the_spelling_of_uuids_and_reports_it(cluster, source):
+    uuid, item = UUID(int=255), KINDS["dataclass"](X=UUID)
+    for name in ("t", "new"):
+        cluster.declare_topic(name, key=int, value=item, partitions=2)
+    save((1, str(uuid)))
+    copy(cluster, SOURCES[source]())
+    clear_fields(cluster, "import", "t", [CHECKED])
+    save((1, str(uuid)), (2, uuid.hex))
+    copy(cluster, SOURCES[source]())
+    [message] = pitfalls.take()
+    assert "import into a new topic" in message and message.endswith("[row-may-not-fit]")
+    assert sorted(text for (text,) in cluster.sql("SELECT X FROM t")) == [str(uuid), uuid.hex]
+    with connectors.Worker(cluster) as worker:
+        worker.source("again", SOURCES[source](), to="new")
+        worker.run(stop_at_end=True)
+    assert [text for (text,) in cluster.sql("SELECT X FROM new")] == [str(uuid)] * 2
+
+
 def test_running_source_follows_a_wider_class(cluster):
     declare(cluster, int)
     save((1, 1))
