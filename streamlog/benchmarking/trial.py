@@ -21,7 +21,7 @@ from streamlog.benchmarking.registries import InputSchemas
 from streamlog.benchmarking.threads import Background
 from streamlog.client.services.internals import runtime_of
 from streamlog.client.services.record_sizes import RECORD_BYTES_MAX
-from streamlog.errors import BenchmarkError
+from streamlog.errors import BenchmarkError, InvalidReplicationFactorError
 from streamlog.errors.redacting import describe_error
 from streamlog.errors.wording import plural
 from streamlog.runtime.clock import monotonic_seconds
@@ -129,6 +129,11 @@ class Trials:
         if self._setup is not None:
             try:
                 self._setup(cluster)
+            except InvalidReplicationFactorError as error:
+                raise BenchmarkError(
+                    f"setup failed: {describe_error(error)}. A benchmark has one broker, so declare the topics "
+                    "with replication_factor=min(3, len(cluster.brokers))"
+                ) from error
             except Exception as error:
                 raise BenchmarkError(f"setup failed: {describe_error(error)}") from error
         topic = cluster.create_topic(pipeline.topic, exist_ok=True)

@@ -129,6 +129,18 @@ def test_own_cluster_and_state_are_unchanged(streamlog_cluster, tmp_path, store)
     assert app.run(stop_at_end=True).records == 0 and app.store("n")["x"] == 2
 
 
+def test_setup_of_replicated_topics_gets_a_remedy():
+    def run(factor_of):
+        def setup(cluster):
+            cluster.declare_topic("mails", value=str, partitions=2, replication_factor=factor_of(cluster))
+
+        return received(str, setup=setup)
+
+    with pytest.raises(BenchmarkError, match=r"one broker.*min\(3, len\(cluster.brokers\)\)"):
+        run(lambda cluster: 3)
+    assert run(lambda cluster: min(3, len(cluster.brokers)))
+
+
 def test_setup_fills_a_joined_table():
     def setup(cluster):
         with cluster.producer() as producer:
