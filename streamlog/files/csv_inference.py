@@ -5,8 +5,9 @@ A column is typed only if all of those values fit. Later batches can widen the t
 cell that does not fit is reported, and is a string in its own record.
 
 A column such as `1.234` or `01/02/2024` can be read in two ways. It is settled by, in this order: an option,
-another cell of the column, the other columns of the file, and the convention that goes with the delimiter.
-If none of these applies, the column remains a string and a warning names the option.
+another cell of the column, the other columns of the file, and then earlier files for dates, or the convention that
+goes with the delimiter for numbers. If none of these applies, the column remains a string and a warning names the
+option.
 """
 
 from __future__ import annotations
@@ -36,8 +37,9 @@ from streamlog.files.column_types import (
 from streamlog.files.csv_cells import escaped_cell
 from streamlog.files.csv_options import ALL_COLUMNS, CsvOptions
 from streamlog.files.number_cells import is_identifier, parse_number
+from streamlog.runtime.clock import SystemClock
 from streamlog.values.inference import INTEGERS, LONG, common_kind
-from streamlog.values.times import parse_date, parse_time, parse_timestamp
+from streamlog.values.times import epoch_ms, parse_date, parse_time, parse_timestamp
 
 _SAMPLE_CELLS: Final = 30
 _DECIMAL_DIGITS_MAX: Final = 38
@@ -50,6 +52,9 @@ _SERIAL_DATE: Final = re.compile(r"[2-5][0-9]{4}(?:[.,][0-9]+)?")
 _VERSION_NAME: Final = re.compile(r"(?:(?<![A-Za-z])(?i:ver|version|firmware|revision)|Version)$")
 _IP_ADDRESS: Final = re.compile(r"[0-9]{1,3}(?:\.(?:1[0-9][0-9]|2[0-4][0-9]|25[0-5]|[0-9]{1,2})){3}")
 _DOTTED: Final = re.compile(r"\s*\d\d?\.")
+_FULL_YEAR: Final = re.compile(r"[0-9]{4}")
+_BIRTH_NAME: Final = re.compile(r"birth|geburt|(?<![a-z])(?:born|dob)(?![a-z])", re.IGNORECASE)
+_DECADE_MS: Final = 3_653 * 86_400_000
 _FAMILIES: Final = {**dict.fromkeys(NUMBERS, "number"), **dict.fromkeys(DATES, "date")}
 
 
@@ -188,6 +193,8 @@ class Inference:
                 pairs = list(zip(masks[name], batch[name], strict=True))
                 unfit_masks = {mask for mask, cell in pairs if cell in unfit}
                 misfits[name] = {cell for mask, cell in pairs if mask in unfit_masks}
+            if self.columns[name].kind in DATES and name not in self._declared:
+                self._check_centuries(name, values[name])
         for name, cell in missing.items():
             if cell and self.columns[name] != _STRING:
                 self._warn(f"missing {cell}", f"has {cell!r} in column {name!r}, which is read as null")
@@ -241,6 +248,25 @@ class Inference:
                 break
         return False
 
+    def _check_centuries(self, name: str, cells: list[str]) -> None:
+        """Warn if a two-digit year gives a birth in the future, or a distant date among others of the 1900s."""
+        order = self.columns[name].spelling
+        short = filterfalse(_FULL_YEAR.search, cells)
+        dates = {
+            found.replace(tzinfo=None): cell for cell in short if (found := parse_timestamp(cell, order))
+        }
+        if not dates:
+            return
+        latest = max(dates)
+        ahead_ms = epoch_ms(latest) - SystemClock().wall_ms()
+        if (ahead_ms > 0 and _BIRTH_NAME.search(name)) or (ahead_ms > _DECADE_MS and min(dates).year < 2000):
+            self._warn(
+                f"century {name}",
+                f"has {dates[latest]!r:.40} in column {name!r}, which is read as a date in {latest.year}; export it "
+                "with four-digit years and import that into a new topic, or use "
+                f"--types {quote(f'{name}={self.columns[name].kind}')} to confirm",
+            )
+
     # -- spellings -------------------------------------------------------------------------------------------
 
     def _own_spelling(self, name: str, family: str, cells: list[str]) -> str | None:
@@ -263,6 +289,8 @@ class Inference:
         if len(evidence) == 1:
             return evidence.pop()
         if family == "date":
+            if not evidence and self._options.earlier_order and (order := self._options.earlier_order(name)):
+                return order
             example = next(cell for cell in cells if not parse_timestamp(cell, ""))
             self._warn_of(
                 name,

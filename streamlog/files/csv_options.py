@@ -39,6 +39,8 @@ class CsvOptions(NamedTuple):
     null_values: Sequence[str] | None = None
     declared_kind: Callable[[str], str] | None = None
     """Returns the kind of a column's field in the topic's class, or `"any"`. This is not a user's option."""
+    earlier_order: Callable[[str], str | None] | None = None
+    """Returns the date order that a column had in earlier files, if it is known. Nor is this a user's option."""
 
 
 def csv_options(format: str | None, **given: Any) -> CsvOptions:

@@ -78,7 +78,7 @@ class CsvReader:
         self._exclusion = exclusion
         self._state, self._options, self._warn = state, options, warn
         self._warned: set[str] = set()
-        given = options._replace(encoding=None, declared_kind=None)._asdict()
+        given = options._replace(encoding=None, declared_kind=None, earlier_order=None)._asdict()
         self._stored_options = {name: value for name, value in given.items() if value is not None}
         if "layout" in state and self._stored_options != state.get("options", {}):
             warn(

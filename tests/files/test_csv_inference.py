@@ -248,3 +248,20 @@ def test_foreign_or_malformed_header_loses_nothing() -> None:
         assert column_types(header).convert({"a": "1"}) == {"a": "1"}
     types = types_of([(HEADER, b'{"a":"integer","b":"date","c":"double"}')])
     assert types is not None and types.convert({"a": [1], "b": "soon"}) == {"a": [1], "b": "soon"}
+
+
+@pytest.mark.parametrize(
+    ("name", "cells", "is_reported"),
+    [
+        ("born", ["3/14/68"], True),
+        ("Date of Birth", ["14 Mar 68"], True),
+        ("hired", ["3/14/68 10:00", "4/22/90 11:00"], True),
+        ("born", ["3/14/15", "4/22/90"], False),
+        ("born", ["3/14/2068", "4/22/1990"], False),
+        ("matures", ["3/14/68", "4/22/24"], False),
+        ("ends", [f"3/14/{date.today().year % 100 + 2}", "4/22/99"], False),
+    ],
+)
+def test_two_digit_year_is_reported_only_if_its_century_is_unlikely(name, cells, is_reported) -> None:
+    reading = Reading(f"id,{name}\n" + "".join(f"1,{cell}\n" for cell in cells))
+    assert ["four-digit years" in warning for warning in reading.warnings] == [True] * is_reported

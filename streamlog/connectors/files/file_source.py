@@ -62,6 +62,9 @@ from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConnectorError, StreamlogError
 from streamlog.files import line_ending_warning
 from streamlog.files.binary_files import NUL_WARNING
+from streamlog.files.column_types import DATE_ORDERS, types_of
+from streamlog.files.csv_inference import Column
+from streamlog.files.csv_layout import Layout
 from streamlog.files.csv_options import CsvOptions
 from streamlog.files.csv_reader import Exclusion
 from streamlog.record import Record
@@ -126,7 +129,10 @@ class FileSource(Source):
         self.topic_config = TABLE_TOPIC if options.format else None
         self._paths = paths
         self._hidden = LAKE_HIDDEN if options.format == "parquet" else "."
-        self._options = options._replace(csv=options.csv._replace(declared_kind=self._declared_kind))
+        csv = options.csv._replace(declared_kind=self._declared_kind, earlier_order=self._earlier_order)
+        self._options = options._replace(csv=csv)
+        self._seen_types: set[tuple[str, str]] = set()
+        """The name and type of each column that this source has read."""
         self._clock = SystemClock()
         self._reports = Reports()
         self._excluded = ExcludedFields(
@@ -477,6 +483,8 @@ class FileSource(Source):
         options, destination = self._options, self.destination
         if options.holds_table(path):
             self._logs.edit(number).is_unfinished = True
+        if records and (types := types_of(records[0].headers)):
+            self._seen_types.update(types.specs.items())
         if not records or destination is None or destination.is_transformed:
             return
         if declared := destination.declared_rows(destination.topic):
@@ -496,6 +504,19 @@ class FileSource(Source):
             return "any"
         rows = destination.declared_rows(destination.topic)
         return "any" if rows is None else rows.kind_of(column)
+
+    def _earlier_order(self, column: str) -> str | None:
+        """Return the date order of a column, if the earlier files agree and it cannot change the spelling of keys."""
+        known = self._seen_types.union(self.destination.written_types().items() if self.destination else ())
+        for state in (log.parser for log in self._logs.by_number.values() if "types" in log.parser):
+            known.update(zip(Layout(*state["layout"]).columns, state["types"], strict=True))
+        dates = {
+            (name, order) for name, spec in known if (order := Column.parse(spec).spelling) in DATE_ORDERS
+        }
+        if any(name.casefold() in map(str.casefold, self._options.key) for name, _ in dates):
+            return None
+        orders = {order for name, order in dates if name == column}
+        return orders.pop() if len(orders) == 1 else None
 
     def _splitter(self, file: ListedFile, log: Log, is_finished: bool) -> Split:
         options, warn = self._options, partial(warn_of_content, file.path)

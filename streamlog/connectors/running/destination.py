@@ -29,6 +29,7 @@ from streamlog.connectors.running.declared_rows import DeclaredRows
 from streamlog.connectors.running.positions import stored_positions
 from streamlog.connectors.running.row_descriptions import FILES, could_have_written, file_of
 from streamlog.errors import ConnectorError
+from streamlog.files.column_types import types_of
 from streamlog.values.descriptions import Description, Encoding
 
 if TYPE_CHECKING:
@@ -159,6 +160,12 @@ class Destination:
             with suppress(msgspec.DecodeError, UnicodeError):
                 return set(msgspec.json.decode(record.value, type=dict[str, msgspec.Raw]))
         return set()
+
+    def written_types(self) -> Mapping[str, str]:
+        """Return the column types of the topic's newest row, or none if they may not be those of the source."""
+        record = newest_record(self.cluster, self.topic) if self.is_only_source() else None
+        types = None if record is None else types_of(record.headers)
+        return types.specs if types else {}
 
     def _store(
         self, topic: str, rows: Description, stored: Sequence[Description], deletes_old_keys: bool
