@@ -12,7 +12,9 @@ import os
 import re
 import shutil
 from dataclasses import make_dataclass
+from datetime import date
 from decimal import Decimal
+from functools import partial
 from itertools import islice
 from pathlib import Path
 
@@ -463,6 +465,131 @@ def test_apostrophe_of_an_export_is_reported_by_the_import(cluster, warned, text
         assert round_trip("second", True, {"n": "string"}) == [("1", f"'{text}")]
     else:
         assert round_trip("second", False) == [("1", text)]
+
+
+def import_cells(cluster, path, values, *, topic="first", sink=None, paths=None, **options):
+    """Save the column `n` of a CSV file, and import it. The IDs begin with the name of the file."""
+    rows = (f"{Path(path).stem}{number};{value}\n" for number, value in enumerate(values))
+    Path(path).write_text("id;n\n" + "".join(rows))
+    pipeline = Pipeline(
+        cluster, (connectors.files, {"paths": paths or path, "format": "csv", **options}), sink
+    )
+    pipeline.topic = topic
+    pipeline.run()
+    return pipeline
+
+
+@cells(
+    first={"dmy": ("27/01/2026", date(2026, 2, 3)), "mdy": ("01/27/2026", date(2026, 3, 2))},
+    run={name: name for name in ("same", "next", "after_deletion")},
+    options={"plain": {}, "keyed": {"key": "id"}, "replaced": {"key": "id", "replace": True}},
+    sample=18,
+)
+def test_ambiguous_dates_have_the_order_of_earlier_files(cluster, first, run, options):
+    if run == "same":
+        Path("a.csv").write_text(f"id;n\na0;{first[0]}\n")
+        os.utime("a.csv", (1, 1))
+    else:
+        import_cells(cluster, "a.csv", [first[0]], paths="*.csv", **options)
+    if run == "after_deletion":
+        os.remove("a.csv")
+    assert ("b0", str(first[1])) in import_cells(
+        cluster, "b.csv", ["03/02/2026"], paths="*.csv", **options
+    ).queried()
+
+
+@cells(
+    history={
+        "both_orders": (["27/01/2026", "01/27/2026"], None),
+        "no_order": (["2026-01-27"], None),
+        "key": (["27/01/2026"], "n"),
+    }
+)
+def test_ambiguous_dates_are_reported_if_earlier_files_do_not_decide(cluster, warned, history):
+    earlier, key = history
+    for name, day in zip("ab", earlier, strict=False):
+        import_cells(cluster, f"{name}.csv", [day], paths="*.csv", key=key)
+    assert not named(warned)
+    import_cells(cluster, "c.csv", ["03/02/2026"], paths="*.csv", key=key)
+    assert "ambiguous dates" in named(warned)["file-misread"]
+
+
+@cells(
+    column={
+        "dates": ("02/02/2026", "13/02/2026", {"date_order": "dmy"}, "dates-compared-as-text", "2026-02-13"),
+        "numbers": ("1.234", "2.000,5", {"decimal": ","}, "numbers-ordered-as-text", "2000.5"),
+    },
+    size={"rows": 1, "columns": 200},
+    remedy={"new_topic": False, "confirm": True},
+)
+def test_text_column_of_a_sink_that_gets_typed_cells_is_reported(cluster, warned, column, size, remedy):
+    ambiguous, later, option, warning, expected = column
+    copy = partial(import_cells, cluster, "in.csv", sink="sqlite", key="id", replace=True)
+    copy([ambiguous])
+    assert list(named(warned)) == ["file-misread"]
+    values = [ambiguous, *[later] * size]
+    copy(values, **option)
+    message = named(warned)[warning]
+    assert "a new topic and a new table" in message and "--types n=string" in message
+    if remedy:
+        copy(values, types={"n": "string"}, **option)
+        assert ("in1", later) in exported("sqlite", "first")
+    else:
+        copy(values, topic="second", **option)
+        assert ("in1", expected) in exported("sqlite", "second")
+
+
+@cells(
+    program={
+        "iso_dates": ("soon", "2026-02-13", False),
+        "postal_codes": ("01067", "10115", False),
+        "own_table": ("13/01/2026", "13/02/2026", True),
+    }
+)
+def test_text_column_that_suits_its_cells_gets_no_warning(cluster, program):
+    first, later, has_table = program
+    if has_table:
+        execute("first.sqlite", "CREATE TABLE first (id TEXT PRIMARY KEY, n TEXT)")
+    for cell in first, later:
+        import_cells(cluster, "in.csv", [cell], sink="sqlite", key="id", replace=True, date_order="dmy")
+    assert exported("sqlite", "first") == [("in0", later)]
+
+
+@cells(remedy={"four_digits": False, "confirm": True})
+def test_short_year_in_the_wrong_century_is_reported(cluster, warned, remedy):
+    import_cells(cluster, "in.csv", ["3/14/68", "4/22/90"])
+    message = named(warned)["file-misread"]
+    assert "2068" in message and "four-digit years" in message and "--types n=date" in message
+    first, types, expected = ("3/14/68", {"n": "date"}, 2068) if remedy else ("3/14/1968", None, 1968)
+    pipeline = import_cells(cluster, "new.csv", [first, "4/22/1990"], topic="second", types=types)
+    assert pipeline.queried() == [("new0", f"{expected}-03-14"), ("new1", "1990-04-22")]
+
+
+def test_replacing_file_with_an_unfit_row_names_the_row(cluster, warned):
+    cluster.declare_topic(
+        "first", key=str, value=make_dataclass("Row", [("n", int)]), table=True, partitions=2, retention_ms=-1
+    )
+    import_cells(cluster, "in.csv", [1, "many", 3], key="id", replace=True)
+    assert "the key 'in1', so no rows were replaced" in named(warned)["input-skipped"]
+
+
+def test_deleting_rows_by_a_column_needs_the_key_in_the_import(cluster, warned):
+    def copy(topic, rows, **options):
+        save(rows)
+        with connectors.Worker(cluster) as worker:
+            worker.source(
+                f"to-{topic}", connectors.files("in.csv", format="csv", replace=True, **options), to=topic
+            )
+            worker.run(stop_at_end=True)
+            sink = connectors.sql(f"sqlite:///{topic}.sqlite", key="id")
+            worker.sink(f"from-{topic}", sink, topic, errors_tolerance="all")
+            worker.run(stop_at_end=True)
+        return exported("sqlite", topic)
+
+    assert copy("first", FIRST_ROWS) == copy("first", FIRST_ROWS[1:])
+    assert "with `--key` into a new topic and table" in "".join(warned.take())
+    copy("second", FIRST_ROWS, key="id")
+    assert copy("second", FIRST_ROWS[1:], key="id") == as_text(FIRST_ROWS[1:])
 
 
 def declared_totals(cluster):

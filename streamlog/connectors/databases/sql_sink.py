@@ -52,6 +52,7 @@ from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_checks import (
     ErasedColumns,
     Key,
+    check_text_columns,
     count_other_rows,
     is_empty,
     row_key,
@@ -340,12 +341,15 @@ class SqlSink(Sink):
                 )
                 pitfalls.warn("sink-table-incomplete", f"table {name!r}", message, count=0)
 
-    def _check_erased_columns(self, name: str, records: list[Record]) -> None:
+    def _check_columns(self, name: str, records: list[Record]) -> None:
         def history() -> Iterator[RowEntry]:
             for batch in chain([records], islice(self._written(), _HISTORY_BATCHES_MAX)):
                 yield from self._by_table(batch or []).get(name, ())
 
-        if name in self._targets and not pitfalls.is_ignored("sink-erases-column"):
+        if name not in self._targets:
+            return
+        check_text_columns(self._targets[name], records)
+        if not pitfalls.is_ignored("sink-erases-column"):
             self._erased_columns.check(self._targets[name], map(entry_of, records), history)
 
     def _write_changes(
@@ -382,7 +386,7 @@ class SqlSink(Sink):
                 refused += [(entry.record, error) for entry in entries]
             else:
                 identified = self._table_changes(name, entries)
-                self._check_erased_columns(name, [entry.record for entry in entries])
+                self._check_columns(name, [entry.record for entry in entries])
                 changes += self._identity.without_outdated(identified, moved) if moved else identified.changes
                 refused += identified.refused
                 if (
@@ -505,7 +509,7 @@ class SqlSink(Sink):
         columns = table_columns(target, records, is_by_fields, ignores_keys)
         if columns is None:
             return False
-        self._check_erased_columns(name, records)
+        self._check_columns(name, records)
         try:
             with self._transaction(self._with_tables(positions), defers=False) as connection:
                 RowWriter(self._database, connection).write_columns(target, columns)

@@ -143,7 +143,9 @@ class TableFiles(FileSource):
                 converted.append(declared.convert(row, self.has_cells))
             except SerializationError as error:
                 if destination.misfits is None:
-                    raise
+                    key = (row.key or b"").decode(errors="replace")
+                    problem = f"has an unfit row with the key {key!r}, so no rows were replaced"
+                    raise SerializationError(f"{problem}: {error}") from None
                 misfits.append((row, error))
         return converted
 

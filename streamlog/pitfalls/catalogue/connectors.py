@@ -26,7 +26,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "input-skipped",
         "A source could not read a file, or a line is too large for its topic.",
-        "Repair the file, which is then read again, or raise `max.message.bytes` for such lines.",
+        "Repair the file, which is then read again. If a line is too large, raise `max.message.bytes`.",
     ),
     Pitfall(
         "file-not-read",

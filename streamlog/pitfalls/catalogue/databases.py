@@ -72,7 +72,8 @@ PITFALLS: tuple[Pitfall, ...] = (
         "key-differs-from-fields",
         "Record keys differ from the fields of the key columns, so the fields identify rows and all tombstones are "
         "rejected.",
-        "To delete rows, set `key=` to a unique column that holds the record key.",
+        "To delete rows, set `key=` to a unique column that holds the record key. If the keys are the row numbers "
+        "of files, import those with `--key` into a new topic and table.",
     ),
     Pitfall(
         "key-does-not-fit",
