@@ -463,6 +463,31 @@ def test_aggregate_gives_pythons_answer(scene, field, detail, kind):
     assert typed(scene.run_app(build).store("answer")["s"].values()) == typed([low, high, high, 3])
 
 
+CONDITIONS = {
+    "equal": (lambda value: col.detail == value, 1),
+    "unequal": (lambda value: col.detail != value, 2),
+    "in": (lambda value: col.detail.is_in([value]), 1),
+    "default": (lambda value: col.get("detail", None) == value, 1),
+}
+SPELLINGS = {"object": lambda value: value, "plain": msgspec.to_builtins}
+
+
+@cells(
+    field=only(FIELDS, "str", "uuid", "enum", "int_enum", "plain_enum"),
+    condition=CONDITIONS,
+    spelling=SPELLINGS,
+    options={"class": {}, "json": {"value": "json"}},
+)
+def test_condition_matches_a_value_and_its_plain_form(scene, field, condition, spelling, options):
+    def build(app):
+        items = app.stream(scene.source.name if options else scene.source, **options)
+        items.filter(test(spelling(field.values[1]))).group_by(col.shop).count("answer")
+
+    test, expected = condition
+    scene.fill(dataclass(field.type), field.values)
+    assert scene.run_app(build).store("answer")["s"] == expected
+
+
 def keys_in_function(scene, detail, **options):
     """Group the items by their detail. Return the keys that a function gets, and the store."""
     seen = {}

@@ -7,7 +7,8 @@ An expression is compiled to a list comprehension, once for dicts and once for o
 `ColumnFunction` gives both the same interface.
 
 Expressions follow Python's rules: a missing field or a None operand raises what it would in a function.
-Decimals are not rounded, unless the expression has a division or a power.
+Decimals are not rounded, unless the expression has a division or a power. As in SQL, an enum member equals its
+value and a UUID equals its text, if one of the two is a constant.
 """
 
 from __future__ import annotations
@@ -17,9 +18,11 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from copy import copy
 from decimal import localcontext
+from enum import Enum
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from uuid import UUID
 
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.async_calls import is_async, may_return_awaitable, resolving
@@ -144,6 +147,9 @@ class Expression:
 
     def _comprehension(self, by_item: bool, reads_tags: bool) -> ComputeColumn:
         names: dict[str, object] = {f"c{number}": value for number, value in enumerate(self._constants)}
+        for symbol, name in re.findall(r" (==|!=|in) \{(c\d+)\}\)", self._template):
+            if symbol == "in" or isinstance(names[name], (str, int, Enum, UUID)):
+                names[name] = _ComparedConstant(names, name, is_set=symbol == "in")
         readers = {}
         for number, field in enumerate(self._fields):
             if by_item or not str(field).isidentifier():
@@ -159,6 +165,36 @@ class Expression:
         compiled: Callable[[list[Any]], list[Any]] = eval(f"lambda rows: [{source} for r in rows]", names)
         is_exact = re.search(r"[-+*]", self._template) and not re.search(r"/|\*\*", self._template)
         return partial(_exactly, compiled) if is_exact else compiled
+
+
+def _plain(value: Value) -> Value:
+    """Return the text of a UUID, or the value of an enum member that does not equal it already."""
+    if isinstance(value, Enum) and not isinstance(value, (str, int)) and isinstance(value.value, (str, int)):
+        return value.value
+    return str(value) if isinstance(value, UUID) else value
+
+
+class _ComparedConstant:
+    """A constant after `==`, `!=` or `in`, for which enum members and UUIDs equal their plain forms.
+
+    Once a value shows that the field needs no conversion, the constant itself takes this object's place among
+    the `names` of the compiled loop. Other comparisons therefore cost nothing per record.
+    """
+
+    def __init__(self, names: dict[str, Any], name: str, is_set: bool) -> None:
+        self._restore = partial(names.__setitem__, name, names[name])
+        self._items = names[name] if is_set else (names[name],)
+        self._plain_items = (frozenset if is_set else tuple)(map(_plain, self._items))
+        self._are_plain = {_plain(item) is item for item in self._items if item is not None}
+
+    def __contains__(self, value: Value) -> bool:
+        plain = _plain(value)
+        if value is None or self._are_plain != {plain is value}:
+            return plain in self._plain_items
+        self._restore()
+        return value in self._items
+
+    __eq__ = __contains__
 
 
 def _attribute(owner: Value, name: str) -> Value:
