@@ -45,8 +45,8 @@ class Faults:
     """An application's error policy, its error counters, and the dead letters of the current batch."""
 
     late_remedy = (
-        "Increase grace to include late records, or set late='topic' to keep them. With a longer grace, "
-        "app.reset(store, publish=True) recovers the dropped ones"
+        "Increase grace to include late records, or set late='topic' to keep those of a window. With a longer "
+        "grace, app.reset(store, publish=True) recovers the dropped ones"
     )
     idle_remedy: str | None = None
     future_remedy = (

@@ -450,6 +450,47 @@ def rows_backdated(shop):
     assert start_over(shop, joining()) == totals(shop.sales)
 
 
+@follows("To join records that were only written late", ways="rebuilt global")
+def late_record_finds_a_newer_row(shop, way):
+    def build(app, sales):
+        prices = (app.table if way == "rebuilt" or not shop.messages else app.global_table)(
+            "prices", key="str", value="json"
+        )
+        summing(app, sales.join(prices, lambda sale, price: {"n": sale["n"] * price}))
+
+    shop.cluster.create_topic("prices", partitions=2, cleanup_policy="compact")
+    send(shop.cluster, "prices", [*((key, 1, START) for key in KEYS), ("a", 2, START + DAY)])
+    shop.run(build)
+    assert not warned()
+    send(shop.cluster, "sales", late := [("a", {"n": 1000}, START + 2 * HOUR)])
+    app = shop.run(build)
+    message, expected = shop.warning("rows-newer-than-events"), totals(shop.sales + late)
+    if way == "rebuilt":
+        shop.call(message, r"app\.reset\(.*?\)", app=app, store="totals")
+        shop.check(app, expected)
+    else:
+        assert start_over(shop, build) == expected | {"a": 2 * expected["a"]}
+    assert not warned()
+
+
+@follows("With a longer grace")
+def record_too_late_for_a_join(shop):
+    def joining_payments(grace):
+        def build(app, sales):
+            payments = app.stream("payments", key="str", value="json")
+            summing(app, sales.join(payments, lambda sale, _: sale, within="1m", grace=grace, store="pairs"))
+
+        return build
+
+    send(shop.cluster, "payments", [(key, 1, START + HOUR) for key in KEYS]), shop.run(joining_payments("1m"))
+    assert not warned()
+    send(shop.cluster, "payments", [(key, 1, START) for key in KEYS]), shop.run(joining_payments("1m"))
+    app = shop.app(joining_payments("2h"))
+    shop.call(shop.warning("late-records"), r"app\.reset\(.*?\)", app=app, store="pairs")
+    shop.check(app, totals(shop.sales))
+    assert not warned()
+
+
 @follows("[topics-not-copartitioned]", "Write them with the same partitioner", expires=True)
 def other_partitioner(shop):
     open_shops(shop), shop.run(joining()), shop.age()

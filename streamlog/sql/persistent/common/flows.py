@@ -135,6 +135,8 @@ class JoinSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The columns of the result."""
     is_lookup: bool = False
     """Whether each row of the left stream is joined only with the right table's row at that time."""
+    wants_latest: bool = False
+    """Whether that time is the time of processing, and not the row's event time."""
     span_ms: tuple[int, int] | None = None
     """For two streams, how much earlier and how much later than the left record a matching record can be."""
     grace_ms: int = GRACE_MS

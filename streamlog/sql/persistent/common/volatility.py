@@ -51,6 +51,14 @@ def check_repeatable(
         raise error_at(text, call.at, call.width, message)
 
 
+def is_clock(expression: syntax.Expression) -> bool:
+    """Return whether an expression is a call of NOW or one of its synonyms."""
+    return isinstance(expression, syntax.Call) and SYNONYMS.get(expression.name, expression.name) in (
+        "NOW",
+        "PROCTIME",
+    )
+
+
 def clock_in_condition(statement: syntax.Query) -> syntax.Call | None:
     """Return the first call that reads the clock to compare, group or combine rows, also through a column."""
     for query in parts_of(statement):

@@ -18,6 +18,7 @@ from streamlog.sql.parsing.parser import parse_type
 from streamlog.sql.parsing.tree_transforms import conjunction
 from streamlog.sql.persistent.common.flows import JoinSpec, RowFlow, StepContext
 from streamlog.sql.persistent.common.join_keys import MIRRORED_KINDS, have_equal_keys
+from streamlog.sql.persistent.common.volatility import is_clock
 from streamlog.sql.persistent.nested.joins import join
 from streamlog.sql.persistent.nested.range_search import range_search
 from streamlog.sql.persistent.nested.relations import Join, Scan, names_in
@@ -70,6 +71,7 @@ def joined(
         new_search=None if table is not None else range_search(step, (left, right), rest),
         columns=[name for name in relation.columns if name in names],
         is_lookup=table is not None,
+        wants_latest=clause.source.as_of is not None and is_clock(clause.source.as_of),
         span_ms=times.span_ms,
         grace_ms=grace_ms,
         left_until=times.until(0, grace_ms),

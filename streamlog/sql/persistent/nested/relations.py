@@ -16,11 +16,10 @@ import msgspec
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, AggregateCall, ExpressionEvaluator
 from streamlog.sql.columns.window_tables import BOUNDS
-from streamlog.sql.functions.registry import SYNONYMS
 from streamlog.sql.functions.types import BIGINT, TIMESTAMP, SqlType
 from streamlog.sql.parsing.tree_transforms import changed, columns_in, fingerprint
 from streamlog.sql.persistent.common.inputs import QuerySource
-from streamlog.sql.persistent.common.volatility import volatile_call
+from streamlog.sql.persistent.common.volatility import is_clock, volatile_call
 from streamlog.sql.typedefs import Fingerprint
 
 Columns = Mapping[str, SqlType]
@@ -243,14 +242,6 @@ def substituted(tree: Any, values: Mapping[str, syntax.Expression]) -> Any:
         return msgspec.structs.replace(values[node.name], at=node.at, width=node.width)
 
     return changed(tree, value)
-
-
-def is_clock(expression: syntax.Expression) -> bool:
-    """Return whether an expression is a call of NOW or one of its synonyms."""
-    return isinstance(expression, syntax.Call) and SYNONYMS.get(expression.name, expression.name) in (
-        "NOW",
-        "PROCTIME",
-    )
 
 
 def is_processing_time(relation: Relation, time: syntax.Expression) -> bool:

@@ -22,7 +22,8 @@ from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.persistent.common.explode import ExplodedQuery, regrouped
 from streamlog.sql.persistent.common.flows import RowFlow, StepContext, schema_of, updating
 from streamlog.sql.persistent.common.row_expressions import Compute, RowSchema, StreamExpression, is_true
-from streamlog.sql.persistent.nested.relations import WINDOW, WINDOW_TYPES, is_clock, names_in
+from streamlog.sql.persistent.common.volatility import is_clock
+from streamlog.sql.persistent.nested.relations import WINDOW, WINDOW_TYPES, names_in
 from streamlog.sql.persistent.nested.time_ranges import Range, is_bound, range_of
 from streamlog.sql.typedefs import Column
 from streamlog.streams.rows.batch import RowBatch, has_none

@@ -4,15 +4,21 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog import pitfalls
+from streamlog.config.durations import format_duration
+from streamlog.errors import StreamlogError
+from streamlog.streams.rows.topology import Node, RepartitionNode, topics_of, upstream_of
 from streamlog.streams.rows.typedefs import AnyTable, Value
 from streamlog.streams.steps.sessions import KeyWindows
 from streamlog.streams.tasks.store import WINDOW_MARK
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.rows.batch import RowBatch
     from streamlog.streams.tasks.task import Task
 
@@ -21,6 +27,14 @@ Version = tuple[int, Value, Value, int]
 _position: Final = itemgetter(0)
 SAMPLED_LOOKUPS: Final = 10_000
 SAMPLED_KEYS: Final = 32
+SAMPLED_PER_BATCH: Final = 200
+DISORDER_MS: Final = 300_000
+"""An update that is at most this much newer than a record is put down to ordinary disorder."""
+_LATE_REMEDY: Final = (
+    "To join records that were only written late again, call `app.reset(store, publish=True)` or REBUILD the query, "
+    "before compaction removes the earlier rows. If the latest rows are meant, join a `global_table`, or in SQL "
+    "write FOR SYSTEM_TIME AS OF PROCTIME()"
+)
 
 
 class LookupSample:
@@ -48,6 +62,81 @@ class LookupSample:
         return [self.missed_keys[key] for key, row in zip(keys, rows, strict=True) if row is not None]
 
 
+class LateLookups:
+    """Warns if a record finds a row that replaced the one of its own time, which the store no longer has.
+
+    It checks a sample of the updates and lookups of each batch, and stores nothing. The first version of a row
+    is no update, because tables are often loaded after the time of their events.
+    """
+
+    def __init__(self, table: AsOf, task: Task, join: Node, cluster: Cluster) -> None:
+        self._table, self._task, self._cluster = table, task, cluster
+        self._subject = f"{task.faults.subject}, {join!r}"
+        self._updated_ms: dict[Any, int] = {}
+        """The time of the last known update of some keys, before the current batch."""
+        self._changes: RowBatch | None = None
+        steps = upstream_of(join.parents[1:])
+        topics, is_moved = topics_of(steps), any(isinstance(step, RepartitionNode) for step in steps)
+        self._unread_topic = min(topics) if len(topics) == 1 and not is_moved else None
+        """The input that has the keys of the table, until the first late record has caused it to be read."""
+
+    def check(self, rows: RowBatch | None, changes: RowBatch | None) -> None:
+        """Check some of a batch's lookups, given all its changes."""
+        if changes is not self._changes:
+            if (earlier := self._changes) is not None:
+                columns = earlier.keys, earlier.olds or [], earlier.shown, earlier.timestamps
+                self._note(zip(*(column[-SAMPLED_PER_BATCH:] for column in columns), strict=True))
+            self._changes = changes
+        if not rows:
+            return
+        step, topic = 1 + len(rows) // SAMPLED_PER_BATCH, self._unread_topic
+        if topic is not None and self._table.store.now_ms - min(rows.timestamps[::step]) > DISORDER_MS:
+            self._unread_topic = None
+            self._recall(topic)
+        if not (changes or self._updated_ms):
+            return
+        by_key = self._table.versions_by_key(changes) if changes else {}
+        for index in range(0, len(rows), step):
+            key = rows.keys[index]
+            updated_ms, versions = self._updated_ms.get(key, -1), by_key.get(key, ())
+            if versions and (seen := bisect_right(versions, rows.order[index], key=_position)):
+                _, old, new, timestamp = versions[seen - 1]
+                updated_ms = timestamp if _is_update(old, new) else updated_ms
+            if (late_ms := updated_ms - rows.timestamps[index]) > DISORDER_MS:
+                message = (
+                    f"a record arrived after its row had changed, and was joined with the table as it was "
+                    f"{format_duration(late_ms // 1000 * 1000)} after the record's time"
+                )
+                pitfalls.warn("rows-newer-than-events", self._subject, message, count=0, remedy=_LATE_REMEDY)
+                return
+
+    def _note(self, changes: Iterable[tuple[Any, Value, Value, int]]) -> None:
+        if len(self._updated_ms) > SAMPLED_LOOKUPS:
+            self._updated_ms.clear()
+        self._updated_ms.update((key, time) for key, old, new, time in changes if _is_update(old, new))
+
+    def _recall(self, topic: str) -> None:
+        """Find the updates of earlier runs at the end of the table's input, because the store has only the rows."""
+        latest: dict[Any, Value] = {}
+        updated_ms = {}
+        with suppress(StreamlogError, IndexError):  # a test driver need not have the partition
+            partition = self._cluster.topic(topic)[self._task.partition]
+            first = max(partition.log_start_offset, partition.high_watermark - SAMPLED_LOOKUPS)
+            for record in partition.read(first, SAMPLED_LOOKUPS):
+                is_applied = record.timestamp <= self._table.store.now_ms
+                if is_applied and _is_update(latest.get(record.key), record.value):
+                    updated_ms[record.key] = record.timestamp
+                latest[record.key] = record.value
+        self._updated_ms = updated_ms | self._updated_ms
+
+
+def _is_update(old: Value, new: Value) -> bool:
+    """Return whether a change replaces or deletes a row. Writing the same value again does neither."""
+    with suppress(Exception):  # the values of a custom serde need not be comparable
+        return old is not None and bool(old != new)
+    return False
+
+
 class AsOf:
     """A view of a materialized table for a join.
 
@@ -59,12 +148,13 @@ class AsOf:
         """Open the table's store. `with_timestamps` must be true if `timestamps` will be called."""
         spec = table.node.store
         assert spec is not None
-        self._store, self._windows, self._results = task.store(spec), spec.windows, table.results
+        self.store, self._windows, self._results = task.store(spec), spec.windows, table.results
         self._aggregates = table.program.aggregates.get(spec.name)
+        self.is_aggregated = self._windows is not None or self._aggregates is not None
         self._changes: RowBatch | None = None
         self._versions: dict[Any, list[Version]] = {}
         if with_timestamps and self._windows is None:
-            self._store.keep_timestamps()
+            self.store.keep_timestamps()
 
     def values(
         self, keys: Sequence[bytes | None], order: Sequence[int], changes: RowBatch | None
@@ -72,14 +162,14 @@ class AsOf:
         """Return the value of each key, or None if the table had no such row."""
         found: list[Any]
         if self._windows is None:
-            found = self._store.entries.values_of(keys)
+            found = self.store.entries.values_of(keys)
         else:
             found = [self._committed_window(key)[0] for key in keys]
         if self._results is not None:
             found = self._results(found)
         if not changes or (self._windows is None and changes.order[-1] < order[0]):
             return found
-        by_key = self._versions_by_key(changes)
+        by_key = self.versions_by_key(changes)
         for index, (key, position) in enumerate(zip(keys, order, strict=True)):
             if key in by_key:
                 versions = by_key[key]
@@ -91,19 +181,19 @@ class AsOf:
         self, keys: Sequence[bytes | None], order: Sequence[int], changes: RowBatch | None
     ) -> list[int]:
         """Return the timestamp of each key's row. It is meaningless if the table had no such row."""
-        by_key = self._versions_by_key(changes) if changes else {}
+        by_key = self.versions_by_key(changes) if changes else {}
         found = []
         for key, position in zip(keys, order, strict=True):
             versions = by_key.get(key, ())
             if seen := bisect_right(versions, position, key=_position):
                 found.append(versions[seen - 1][3])
             elif self._windows is None:
-                found.append(self._store.timestamp_of(key))
+                found.append(self.store.timestamp_of(key))
             else:
                 found.append(self._committed_window(key)[1])
         return found
 
-    def _versions_by_key(self, changes: RowBatch) -> dict[Any, list[Version]]:
+    def versions_by_key(self, changes: RowBatch) -> dict[Any, list[Version]]:
         """Index the changes once per batch, although a batch may be joined in many chunks."""
         if changes is not self._changes:
             self._changes, self._versions = changes, {}
@@ -119,12 +209,12 @@ class AsOf:
         if not mark or not start.isdigit():
             return None, -1
         if not isinstance(self._windows, KeyWindows):
-            entries = None if end else self._store.windows.get(int(start))
+            entries = None if end else self.store.windows.get(int(start))
             return (None, -1) if entries is None else (entries.committed.get(key), entries.newest_ms)
         if not end.isdigit():
             return None, -1
         assert self._aggregates is not None
-        kept = self._store.committed_between(key, int(start) - 1, int(end))
+        kept = self.store.committed_between(key, int(start) - 1, int(end))
         return self._windows.starting(kept, self._aggregates, int(start), int(start)).get(
             (int(start), int(end)), (None, -1)
         )

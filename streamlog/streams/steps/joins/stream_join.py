@@ -5,7 +5,7 @@
 
 `join(within=...)` buffers a record for `before + after + grace` of stream time. The record is finally unmatched
 when stream time has passed the end of its join window plus the grace period. SQL joins set these limits for each
-side separately; see `JoinSide`.
+side separately; see `JoinSide`. A record that has expired when it arrives, and finds no match, is reported as late.
 
 A pair has the later of the two timestamps, and the headers of the record that arrived second. An unmatched
 record keeps its own timestamp and headers.
@@ -153,6 +153,7 @@ class StreamJoin:
             pairs.lefts.extend(found.lefts)
             pairs.rights.extend(found.rights)
         added += self._added(batch, records, is_buffered)
+        self._report_expired(batch, pairs)
         if any(side.reach_ms is not None for side in self._sides):
             return self._results(self._with_unmatched(batch, records, is_buffered, pairs))
         # A record that is not buffered must not advance stream time, which could then not be restored.
@@ -256,6 +257,23 @@ class StreamJoin:
                     (batch.keys, records, batch.values, batch.timestamps), is_own
                 )
                 yield number, keys, own, side.lifetime.deadlines(keys, values, timestamps)
+
+    def _report_expired(self, batch: JoinBatch, pairs: JoinedPairs) -> None:
+        """Count the unmatched records that are too old to be retained. Call this before they are observed."""
+        side, times, now_ms = self._sides[0], batch.timestamps, self._buffer.next_now_ms
+        if side.late_ms != FOREVER or FOREVER in side.span_ms or not times:
+            return
+        keep_ms, oldest_ms = _keep_ms(side), min(times)
+        if now_ms - oldest_ms <= keep_ms and (max(times) - oldest_ms <= keep_ms or sorted(times) == times):
+            return
+        count, matched, limit_ms = 0, set(pairs.indexes), self._buffer.limit_ms
+        for index, (key, timestamp) in enumerate(zip(batch.keys, times, strict=True)):
+            if key is not None and timestamp > now_ms:
+                now_ms = max(now_ms, min(timestamp, limit_ms))
+            elif key is not None and now_ms - timestamp > keep_ms and index not in matched:
+                count += 1
+        if count:
+            self._task.faults.drop_late(count, repr(self._node), now_ms, False)
 
     def _count(self, side: JoinSide, keys: list[Any]) -> None:
         faults, keyless = self._task.faults, keys.count(None)

@@ -33,7 +33,7 @@ from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
 from streamlog.streams.rows.typedefs import AnyStream, AnyTable, Value
 from streamlog.streams.steps.evaluation import filled, kept
-from streamlog.streams.steps.joins.as_of import AsOf, LookupSample
+from streamlog.streams.steps.joins.as_of import AsOf, LateLookups, LookupSample
 from streamlog.streams.steps.materialize import materialized
 from streamlog.streams.steps.repartition import settled
 
@@ -152,8 +152,12 @@ def join_table(
     joiner: ValueJoiner,
     value: object,
     condition: ValueJoiner | None = None,
+    wants_latest: bool = False,
 ) -> AnyStream:
-    """Add a `join` or `left_join` of a stream and a table to the topology, as `word` specifies."""
+    """Add a `join` or `left_join` of a stream and a table to the topology, as `word` specifies.
+
+    If `wants_latest` is true, a late record may find a newer row without a warning.
+    """
     needs_table = SIDES[word][1]
     stream, table = settled(stream), materialized(table)
     program = stream.program
@@ -162,8 +166,12 @@ def join_table(
     def open(task: Task) -> Operate:
         as_of = AsOf(table, task)
         sample = task.lookups[node] = LookupSample(as_of)
+        is_checked = not (wants_latest or as_of.is_aggregated)  # an aggregate changes with every record
+        late = LateLookups(as_of, task, node, program.cluster) if is_checked else None
 
         def operate(rows: RowBatch | None, changes: RowBatch | None) -> RowBatch | None:
+            if late is not None:
+                late.check(rows, changes)
             if rows is None or not len(rows):
                 return None
             if has_none(rows.shown):
