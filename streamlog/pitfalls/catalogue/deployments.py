@@ -27,7 +27,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "insert-query-repeated",
-        "The same INSERT ... SELECT already runs, so every row is written once more.",
+        "An INSERT ... SELECT with the same sources and target already runs, so rows can be written twice.",
         "TERMINATE the copy, and write INSERT INTO IF NOT EXISTS. The rows that it has written remain.",
     ),
     Pitfall(

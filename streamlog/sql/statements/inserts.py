@@ -29,11 +29,11 @@ from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.persistent.catalogue.class_records import ClassRecords
 from streamlog.sql.persistent.catalogue.declarations import Declaration
-from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, declared_in
+from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, declared_in, quoted
 from streamlog.sql.persistent.catalogue.options import split_skip_idle
 from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded
-from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, spelled
+from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.statements.declared_targets import declared_target, implicit_target
@@ -219,6 +219,8 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
         if made.if_not_exists:
             return _existing(context, same)
         pitfalls.warn("insert-query-repeated", f"query {name}", f"it is a copy of {same.name}", count=0)
+    elif query_id is None:
+        _warn_if_edited(context, name, target.name, query)
     if (declared := implicit or declared_target(context, text, made, target.topic)) is not None:
         target = replace(target, target_class=declared.target_class(target))
         declared.check(target, dict(zip(target.order, persistent.columns.values(), strict=True)))
@@ -286,6 +288,22 @@ def _same_query(context: Context, into: str, query: str, parameters: list[Any]) 
         ):
             return entry
     return None
+
+
+def _warn_if_edited(context: Context, name: str, into: str, query: syntax.Query) -> None:
+    """Warn if another INSERT query has the target and the sources of a new one, which may be meant to replace it."""
+
+    def sources(query: syntax.Query) -> set[str]:
+        return {source.name.upper() for source in sources_of(query)}
+
+    for entry in context.catalogue.entries().values():
+        if (entry.into or "").upper() == into.upper() and sources(query_of(entry)) == sources(query):
+            message = f"query {entry.name} also fills {into} from the same sources, and both now run"
+            remedy = (
+                f"If this is an edit, TERMINATE {quoted(entry.name)}; the rows that both have written remain. "
+                f"To keep both, add WITH (query_id='{name}') to the statement"
+            )
+            pitfalls.warn("insert-query-repeated", f"query {name}", message, count=0, remedy=remedy)
 
 
 def _existing(context: Context, entry: CatalogueEntry) -> Rows:

@@ -198,6 +198,25 @@ def insert_edited(shop):
     check_stream(shop, shop.sales + [sale for sale in shop.sales if sale[1]["n"] >= 50])
 
 
+@follows("If this is an edit, TERMINATE", ways="edit both")
+def insert_without_an_id_edited(shop, way):
+    insert = "INSERT INTO IF NOT EXISTS copy {} " + COPY
+    other = "CREATE STREAM other (id STRING KEY, n INT); INSERT INTO copy SELECT id, n FROM other"
+    start(shop, f"CREATE STREAM copy (id STRING KEY, n INT); {insert.format('')}; {other}", "copy")
+    assert "insert-query-repeated" not in warned()
+    insert += " WHERE n >= 50"
+    shop.sql(insert.format(""))
+    message, before = shop.warning("insert-query-repeated"), list(shop.sales)
+    if way == "edit":
+        shop.sql(f"{quoted(message, 'TERMINATE [^;]*')}; {insert.format('')}")
+    else:
+        shop.sql(insert.format(quoted(message, r"WITH \(.*?\)")))
+    shop.sell()
+    large = [sale for sale in shop.sales if sale[1]["n"] >= 50]
+    check_stream(shop, (before if way == "edit" else shop.sales) + large)
+    assert "insert-query-repeated" not in warned()
+
+
 @follows("[insert-query-repeated]", "To have each row once, TERMINATE", expires=True)
 def insert_repeated(shop):
     script = f"CREATE STREAM IF NOT EXISTS copy (id STRING KEY, n INT); INSERT INTO IF NOT EXISTS copy {COPY}"
