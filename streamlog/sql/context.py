@@ -156,4 +156,4 @@ class Context:
 
     def catch_up(self, names: Sequence[str]) -> None:
         """Bring the given tables up to date with their sources."""
-        self.catch_up_queries(self.queries_behind(names))
+        self.catch_up_queries(self.planner.feeding(names))

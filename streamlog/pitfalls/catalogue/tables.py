@@ -19,7 +19,8 @@ PITFALLS: Final = (
     ),
     Pitfall(
         "query-reads-current-rows",
-        "A window function such as LAG is partitioned by a table's key, but the query reads one row for each key.",
+        "A window function such as LAG is partitioned by a table's key, or a pull query has FOR SYSTEM_TIME AS OF, "
+        "but the query reads one row for each key.",
         "For the history, write `FROM TOPIC 'topic'`.",
     ),
     Pitfall(

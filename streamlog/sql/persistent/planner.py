@@ -256,10 +256,6 @@ class Planner:
         reading = self._reading(self._topic_of(node.name), use, may_be_table=not node.is_topic)
         return reading is not None and reading.is_table and not reading.description.is_declared
 
-    def reads_as_table(self, entry: CatalogueEntry, node: syntax.TableReference) -> bool:
-        """Return whether a stored query reads a source as a table without its having been declared as one."""
-        return self._has_current_rows(node, _Use(before=entry, is_new=False))
-
     def is_table(self, entry: CatalogueEntry, node: syntax.TableReference) -> bool:
         """Return whether a stored query reads a source as a table, because of a declaration or a description."""
         if (source := self._catalogue.find(node.name)) is not None and source.create is not None:

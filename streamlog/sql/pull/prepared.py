@@ -116,6 +116,6 @@ class PreparedQueries:
             question,
             table,
             end,
-            context.queries_behind([name]),
+            context.planner.feeding([name]),
             {call: FUNCTIONS.get(call) for call in calls},
         )

@@ -72,7 +72,7 @@ class PreparedLookup:
         ):
             self.topic = topic
             if earlier is not None and earlier.name == topic.name:
-                self._plan = statement, question, context.queries_behind([name])
+                self._plan = statement, question, context.planner.feeding([name])
         return result
 
     def _reused(self, parameters: Parameters) -> ColumnarResult | None:

@@ -27,10 +27,13 @@ from streamlog.sql.formats import object_keys
 from streamlog.sql.persistent.catalogue.entries import quoted
 from streamlog.sql.persistent.catalogue.readings import (
     HISTORY_WARNING,
+    added_versions_advice,
+    adds_up_versions,
     asks_for_changes,
     call_without_history,
     reads_changes_for_rowtime,
 )
+from streamlog.sql.persistent.common.volatility import is_clock
 from streamlog.values.descriptions import TABLE
 
 if TYPE_CHECKING:
@@ -44,7 +47,12 @@ class RowHistory:
     """The check of one source of a query."""
 
     def __init__(
-        self, cluster: Cluster, topic: TopicSource, source: syntax.TableReference, query: syntax.Query
+        self,
+        cluster: Cluster,
+        topic: TopicSource,
+        source: syntax.TableReference,
+        query: syntax.Query,
+        is_pull: bool = False,
     ) -> None:
         self._topic = topic
         self._is_described_table = topic.reading is not None and topic.reading.description.kind == TABLE
@@ -52,18 +60,29 @@ class RowHistory:
         """The parts of the records that `inspected` needs. It is empty if there is nothing to check."""
         self._is_for_rowtime = False
         """Whether that pseudo-column has turned a described table into its changes."""
+        self._is_added_up = False
+        """Whether an aggregate gets the changes of a described table, because of a window or another column."""
+        self._ignores_time = is_pull and source.as_of is not None and not is_clock(source.as_of)
+        """Whether the query asks for the rows of an earlier time, which a pull query does not look up."""
+        if self._ignores_time:
+            self.fields = {"key"}
         if topic.has_definition or topic.is_table or source.is_topic or source.as_of is not None:
             return
         if asks_for_changes(query):
             self._is_for_rowtime = self._is_described_table and reads_changes_for_rowtime(query)
             self.fields = {"key", "value"} if self._is_for_rowtime else set()
+            self._watch_aggregates(source, query)
             return
         if topic.first_change is not None:
             self.fields = {"headers"}
         elif topic.reading is not None and topic.reading.description.is_declared:
-            return
+            self._watch_aggregates(source, query)
         elif topic.has_keys and (self._is_described_table or _holds_table(cluster, topic.name)):
             self.fields = {"key"}
+
+    def _watch_aggregates(self, source: syntax.TableReference, query: syntax.Query) -> None:
+        if self._is_described_table and not self.fields and adds_up_versions(source, query):
+            self._is_added_up, self.fields = True, {"key"}
 
     def inspect_all(self, table: str) -> None:
         """Read the topic up to its first update or delete, for the query of a new table."""
@@ -74,7 +93,7 @@ class RowHistory:
 
     def check_joined(self, stream: str) -> None:
         """Warn if a new stream is joined with the changes of a table, each of which would repeat its records."""
-        if self.fields and self._is_described_table and not self._is_for_rowtime:
+        if self.fields and self._is_described_table and not (self._is_for_rowtime or self._is_added_up):
             message = (
                 "the join reads every version of a row, so an update of the table repeats earlier results"
             )
@@ -101,8 +120,19 @@ class RowHistory:
 
     def _warn(self, undo: str, message: str) -> None:
         self.fields, name = set(), self._topic.name
-        subject, remedy = f"topic {name!r}", None
-        if self._is_for_rowtime:
+        warning, subject, remedy = HISTORY_WARNING, f"topic {name!r}", None
+        if self._ignores_time:
+            warning = "query-reads-current-rows"
+            message = (
+                "a pull query ignores FOR SYSTEM_TIME AS OF, and rows of the table were updated or deleted"
+            )
+            remedy = (
+                "For the rows as of each record's time, run the query with CREATE STREAM ... AS or CREATE TABLE "
+                "... AS, and select from that. For the current rows, omit the clause"
+            )
+        elif self._is_added_up:
+            message, remedy = added_versions_advice(name)
+        elif self._is_for_rowtime:
             message = "the query uses rowtime, so it also reads the table's replaced and deleted rows"
             subquery = (
                 f", or write FROM (SELECT *, rowtime FROM TOPIC '{name}' QUALIFY ROW_NUMBER() OVER (PARTITION BY "
@@ -115,7 +145,7 @@ class RowHistory:
                 f"For the current rows, repeat the statement after: {undo}CREATE TABLE {quoted(name)} {declaration}; "
                 f"for the history, write FROM TOPIC '{name}'"
             )
-        warn_by_name(HISTORY_WARNING, subject, message, name, remedy)
+        warn_by_name(warning, subject, message, name, remedy)
 
     def _declaration(self) -> str | None:
         """Return the columns and options of CREATE TABLE, if the topic has a single table with a primary key."""

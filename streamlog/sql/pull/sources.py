@@ -278,7 +278,8 @@ class Statement:
             stored = None
             if not source.is_topic:
                 context.catch_up([source.name])
-                stored = context.stores.table(source.name)
+                # Only the topic shows whether rows have changed, which `RowHistory` checks for AS OF.
+                stored = context.stores.table(source.name) if source.as_of is None else None
             self._sources[key] = (
                 context.planner.table(self._text, source, self._query) if stored is None else (stored, True)
             )
@@ -290,7 +291,7 @@ class Statement:
         if isinstance(table, MaterializedTable):
             return table, is_table
         check_history_is_read(table, source, self._query)
-        history = RowHistory(context.cluster, table, source, self._query)
+        history = RowHistory(context.cluster, table, source, self._query, is_pull=True)
         needs_order = _needs_row_order(self._query)
         may_lack_fields = table.inferred_fields or (table.registered and table.registered.may_lack_fields)
         if not table.is_sample or not may_lack_fields:

@@ -195,7 +195,7 @@ def _check_history(context: Context, text: str, made: syntax.CreateAs, entry: Ca
     """Warn if a new query takes the changes of a table for its rows."""
     joined = [join.source for join in made.query.joins if join.before_ms is None]
     for source in sources_of(made.query):
-        if (made.kind == "TABLE" or source in joined) and not context.planner.reads_as_table(entry, source):
+        if (made.kind == "TABLE" or source in joined) and not context.planner.is_table(entry, source):
             history = RowHistory(context.cluster, context.planner.source(text, source), source, made.query)
             (history.inspect_all if made.kind == "TABLE" else history.check_joined)(made.name)
 

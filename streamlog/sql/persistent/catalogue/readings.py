@@ -15,6 +15,8 @@ _OF_HISTORY: Final = ("HEADERS", "ROWOFFSET", "ROWTIME", "LATEST_BY_OFFSET", "EA
 """The columns and functions which show that a query is meant to read changes."""
 _OF_OTHER_ROWS: Final = ("LAG", "LEAD", "NTH_VALUE", "COUNT", "SUM", "AVG")
 """Window functions that are pointless over one row. Others, such as ROW_NUMBER, may just select the latest version."""
+_ADDING: Final = ("COUNT", "COUNT_IF", "SUM", "AVG")
+"""Aggregates to which each version of a row would contribute."""
 
 
 def asks_for_changes(query: syntax.Query) -> bool:
@@ -33,6 +35,41 @@ def reads_changes_for_rowtime(query: syntax.Query) -> bool:
     )
     return names == {"ROWTIME"} and not (
         picks_versions or _has_windows(parts) or pitfalls.is_ignored(HISTORY_WARNING)
+    )
+
+
+def adds_up_versions(source: syntax.TableReference, query: syntax.Query) -> bool:
+    """Return whether an aggregate such as SUM gets the records of a source, and no subquery picks among them."""
+
+    def passes_records(outer: syntax.TableReference) -> bool:
+        parts = list(parts_of(outer))
+        picks = any(
+            isinstance(part, syntax.Over)
+            or (isinstance(part, syntax.Query) and (part.group_by or part.is_distinct or part.distinct_on))
+            for part in parts
+        )
+        return not picks and any(
+            isinstance(part, syntax.TableReference) and part.at == source.at for part in parts
+        )
+
+    parts = list(parts_of(query))
+    if any(isinstance(part, syntax.Name) and part.name.upper() in ("HEADERS", "ROWOFFSET") for part in parts):
+        return False  # Only records have these.
+    for select in (part for part in parts if isinstance(part, syntax.Query)):
+        calls = (part for item in (*select.select, select.having) if item for part in parts_of(item))
+        is_adding = any(isinstance(call, syntax.Call) and call.name in _ADDING for call in calls)
+        if is_adding and any(map(passes_records, (select.source, *(join.source for join in select.joins)))):
+            return True
+    return False
+
+
+def added_versions_advice(topic: str) -> tuple[str, str]:
+    """Return the message and the remedy for an aggregate that has met several versions of a row."""
+    return (
+        "the query reads the table's changes, so its aggregates also include replaced and deleted rows",
+        f"For the history, write FROM TOPIC '{topic}' in a pull query, or else read a stream from CREATE STREAM "
+        f"changes WITH (kafka_topic='{topic}'). For the current rows, use no window, rowtime, "
+        "LATEST_BY_OFFSET or EARLIEST_BY_OFFSET; GROUP BY can take the DATE_TRUNC of a time column",
     )
 
 

@@ -13,9 +13,11 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final
+from zlib import crc32
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.files.change_headers import warn_of_truncation
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.topic_source import TopicSource
@@ -28,6 +30,11 @@ from streamlog.sql.functions.zone_marks import marking_zones
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.keys import KeyLayout, stored
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
+from streamlog.sql.persistent.catalogue.readings import (
+    HISTORY_WARNING,
+    added_versions_advice,
+    adds_up_versions,
+)
 from streamlog.sql.persistent.common.flows import RowFlow
 from streamlog.sql.persistent.common.json_rows import JsonRows
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
@@ -37,6 +44,7 @@ from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.copies import read_only
 from streamlog.streams.rows.topology import SourceNode, plain_name
 from streamlog.streams.steps.processor import batches
+from streamlog.values.descriptions import TABLE
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -54,6 +62,8 @@ _KEYS: Final = ("STRING", "INTEGER", "BIGINT", "BOOLEAN", "DATE")
 """Types for which equal values serialize to equal keys."""
 _NO_KEY: Final = object()
 _CONVERTED_KEYS_MAX: Final = 10_000
+_SAMPLED_PER_BATCH: Final = 500
+_SAMPLED_KEYS_MAX: Final = 100_000
 
 
 class QuerySource(msgspec.Struct):
@@ -81,6 +91,8 @@ class QuerySource(msgspec.Struct):
     """Whether the keys are rewritten in the PLAIN format, because the topic has other spellings of them."""
     checks_keys: bool = False
     """Whether the keys are compared as bytes, so that another spelling needs a warning."""
+    checks_versions: bool = False
+    """Whether an aggregate adds up the changes of a described table, so that a replaced row needs a warning."""
 
     @property
     def has_current_rows(self) -> bool:
@@ -110,7 +122,12 @@ def side_of(
     """Describe a source of a query. `known` is its declaration, if it has one."""
     name, is_table = node.alias or node.name, known is not None and known.kind == "TABLE"
     if source.reading is not None and not source.has_registered_keys:
-        return _described_side(name, source, source.reading, is_table or source.is_table)
+        side = _described_side(name, source, source.reading, is_table or source.is_table)
+        if source.reading.description.kind == TABLE and not (
+            side.is_table or node.is_topic or source.has_definition
+        ):
+            side.checks_versions = adds_up_versions(node, query)
+        return side
     if known is None or known.columns is None:
         is_table = is_table or source.is_table
         return QuerySource(
@@ -382,6 +399,8 @@ class RowDecoder:
         )
         self._format = source.rows_as(schema.type, fields) if fields and is_simple else None
         self._kinds = {schema.type, type(None)} if side.has_values else {schema.type}
+        self._versions: dict[bytes, tuple[int, int]] = {}
+        """The time and checksum of each sampled key's first record, which may be read again after a failure."""
 
     def __call__(self, batch: Batch) -> list[Any]:
         with marking_zones(self._side.source.semantics.keeps_zones):
@@ -394,6 +413,8 @@ class RowDecoder:
         keys = batch.stored_keys
         if self._side.checks_keys:
             self._check_keys(batch, keys)
+        if self._side.checks_versions:
+            self._check_versions(batch, keys)
         if self._needs_key and has_none(keys):
             return [_NO_KEY if key is None else row for key, row in zip(keys, rows, strict=True)]
         return rows
@@ -408,6 +429,17 @@ class RowDecoder:
                 "spellings differ, DROP the query with DELETE TOPIC and create it again"
             )
             report_nulls(what, len(rows), keys[rows[0]], _position(batch, rows[0]))
+
+    def _check_versions(self, batch: Batch, keys: list[bytes | None]) -> None:
+        if len(self._versions) > _SAMPLED_KEYS_MAX:
+            self._versions.clear()
+        for index, key in enumerate(keys[:_SAMPLED_PER_BATCH]):
+            version = batch.timestamps[index], crc32(batch.records[index] or b"")
+            if key and self._versions.setdefault(key, version) != version:
+                topic = self._side.source.name
+                message, remedy = added_versions_advice(topic)
+                pitfalls.warn(HISTORY_WARNING, f"topic {topic!r}", message, count=0, remedy=remedy)
+                return
 
     def _columns(self, rows: list[Any]) -> Block:
         fields = zip(self._names, self._schema.fields.values(), strict=True)

@@ -115,6 +115,9 @@ class CatchUp:
         """
         done: set[str] = set()
         for entry in entries:
+            if entry.is_paused:
+                self._check_paused(entry)
+                continue
             chain = self._check_chain(entry, done)
             while not self._catch_up(entry.name, chain):
                 pass
@@ -126,6 +129,17 @@ class CatchUp:
             # In this order, counts that are just being published are found in one place or the other.
             if (worker is not None and worker.has_unpublished) or self.statuses.existed(entry.name):
                 warn(self.workers.status_of(entry.name).warnings(entry))
+
+    def _check_paused(self, entry: CatalogueEntry) -> None:
+        """Warn if a paused query has unprocessed input."""
+        with (
+            suppress(AuthorizationError, UnknownTopicOrPartitionError),
+            self.cluster.consumer(
+                isolation_level="read_committed", fetch_max_wait_ms=FETCH_WAIT_MS
+            ) as consumer,
+        ):
+            if Backlog(self._group(entry), consumer).is_behind():
+                warn([ResultWarning(f"the result may be out of date: query {entry.name} is paused", 0)])
 
     def _check_clock(self, entry: CatalogueEntry) -> None:
         """Warn if a table keeps rows that a condition on the current time would no longer select."""
