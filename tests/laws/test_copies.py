@@ -519,24 +519,27 @@ def test_ambiguous_dates_are_reported_if_earlier_files_do_not_decide(cluster, wa
         "dates": ("02/02/2026", "13/02/2026", {"date_order": "dmy"}, "dates-compared-as-text", "2026-02-13"),
         "numbers": ("1.234", "2.000,5", {"decimal": ","}, "numbers-ordered-as-text", "2000.5"),
     },
+    sink={"sqlite": "sqlite", "parquet": "parquet"},
     size={"rows": 1, "columns": 200},
     remedy={"new_topic": False, "confirm": True},
+    sample=16,
 )
-def test_text_column_of_a_sink_that_gets_typed_cells_is_reported(cluster, warned, column, size, remedy):
+def test_text_column_of_a_sink_that_gets_typed_cells_is_reported(cluster, warned, column, sink, size, remedy):
     ambiguous, later, option, warning, expected = column
-    copy = partial(import_cells, cluster, "in.csv", sink="sqlite", key="id", replace=True)
+    copy = partial(import_cells, cluster, "in.csv", sink=sink, key="id", replace=True)
     copy([ambiguous])
     assert list(named(warned)) == ["file-misread"]
     values = [ambiguous, *[later] * size]
     copy(values, **option)
     message = named(warned)[warning]
-    assert "a new topic and a new table" in message and "--types n=string" in message
+    assert "a new topic, and write that to a new table" in message and "--types n=string" in message
     if remedy:
         copy(values, types={"n": "string"}, **option)
-        assert ("in1", later) in exported("sqlite", "first")
+        assert ("in1", later) in exported(sink, "first")
     else:
         copy(values, topic="second", **option)
-        assert ("in1", expected) in exported("sqlite", "second")
+        assert ("in1", expected) in exported(sink, "second")
+    assert named(warned).keys() <= {"export-keeps-history"}
 
 
 @cells(

@@ -52,7 +52,6 @@ from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_checks import (
     ErasedColumns,
     Key,
-    check_text_columns,
     count_other_rows,
     is_empty,
     row_key,
@@ -61,6 +60,7 @@ from streamlog.connectors.databases.table_columns import table_columns
 from streamlog.connectors.databases.table_definitions import TableDefinitions
 from streamlog.connectors.databases.table_names import NameSource, TableName, resolve, split
 from streamlog.connectors.databases.tables import ColumnTypeError, Target, has_marker
+from streamlog.connectors.databases.text_columns import check_text_columns
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.sink import Batches, Sink
 from streamlog.connectors.running.sink_positions import current_positions
@@ -346,11 +346,13 @@ class SqlSink(Sink):
             for batch in chain([records], islice(self._written(), _HISTORY_BATCHES_MAX)):
                 yield from self._by_table(batch or []).get(name, ())
 
-        if name not in self._targets:
-            return
-        check_text_columns(self._targets[name], records)
-        if not pitfalls.is_ignored("sink-erases-column"):
-            self._erased_columns.check(self._targets[name], map(entry_of, records), history)
+        target = self._targets.get(name)
+        if target is not None and target.is_inferred:
+            check_text_columns(
+                target.types.keys() - target.parsed, f"table {target.table.fullname!r}", records
+            )
+        if target is not None and not pitfalls.is_ignored("sink-erases-column"):
+            self._erased_columns.check(target, map(entry_of, records), history)
 
     def _write_changes(
         self, records: list[Record], changes: list[Change], positions: Mapping[str, int], may_wait: bool

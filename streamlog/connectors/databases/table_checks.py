@@ -1,33 +1,24 @@
-"""Compare a table with its records, to find unsuitable columns, and columns and rows that no record accounts for."""
+"""Compare a table with its records, to find the columns and rows that no record accounts for."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import islice
-from shlex import quote
 from typing import Any, Final
 
 from streamlog import pitfalls
 from streamlog.connectors.databases.databases import Database
-from streamlog.connectors.databases.entries import ORIGIN, RowEntry, fields_of
+from streamlog.connectors.databases.entries import ORIGIN, RowEntry
 from streamlog.connectors.databases.row_identity import key_fields
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.connectors.databases.tables import Target
 from streamlog.connectors.running.schema_headers import WINDOW
 from streamlog.errors import ConnectorError
-from streamlog.files.column_types import DATES, types_of
-from streamlog.record import Record
-from streamlog.values.numbers import DECODER
 
 KEYS_MAX: Final = 200
 """The number of keys in one query."""
-_SAMPLE_RECORDS: Final = 30
-_ISO_DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
-_FORMATTED_NUMBERS: Final = ("integer:.", "integer:,", "double:.", "double:,")
-"""Plain digits may be codes, for which text is right, and SQLite has no type for exact decimals."""
 _UNCHECKABLE: Final = (ValueError, ConnectorError)
 """The errors for an invalid key or a missing privilege. If they matter, the write reports them."""
 
@@ -75,28 +66,6 @@ class ErasedColumns:
                 "sink-erases-column", f"column {name!r} of table {target.table.fullname!r}", message, count=0
             )
         known |= filled
-
-
-def check_text_columns(target: Target, records: list[Record]) -> None:
-    """Warn if a column that the sink has created as text gets the cells of CSV dates or numbers as they are written."""
-    for record in records[:: len(records) // _SAMPLE_RECORDS + 1] if target.is_inferred else ():
-        types = types_of(record.headers)
-        if types is None or types.is_native:
-            continue
-        for column, name in target.by_column({name: name for name in types.specs}).items():
-            is_date = types.types[name] in DATES
-            if column in target.parsed or not (is_date or types.specs[name] in _FORMATTED_NUMBERS):
-                continue
-            cell = fields_of(record, DECODER).get(name)
-            if isinstance(cell, str) and not _ISO_DATE.match(cell):
-                pitfalls.warn(
-                    "dates-compared-as-text" if is_date else "numbers-ordered-as-text",
-                    f"column {column!r} of table {target.table.fullname!r}",
-                    f"it is text because of earlier rows, so cells such as {cell!r:.40} are stored as they are written",
-                    count=0,
-                    remedy="Import all files with the present options into a new topic and a new table. To keep "
-                    f"the text, import with --types {quote(f'{name}=string')}",
-                )
 
 
 def row_key(target: Target, entry: RowEntry) -> Key | None:

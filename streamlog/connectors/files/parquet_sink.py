@@ -29,6 +29,7 @@ from streamlog import pitfalls
 from streamlog.config.durations import Duration, in_unit_of
 from streamlog.connectors.databases.column_values import json_text, warn_of_text
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, fields_of, hides_key
+from streamlog.connectors.databases.text_columns import check_text_columns
 from streamlog.connectors.files import parquet_columns
 from streamlog.connectors.files.file_names import CSV_NAME
 from streamlog.connectors.files.lake_sink import FILES, Encoded, LakeSink, WideningError
@@ -190,6 +191,7 @@ class ParquetFormat:
         if refused:
             raise Refused((records[number], error) for number, error in sorted(refused.items()))
         _warn_of_similar_names(kinds, records[0].topic)
+        check_text_columns((name for name in kinds if kinds[name] == STRING), "the Parquet files", records)
         if _has_plain_keys(columns) and kinds.get(_key_column(kinds)) in STRINGS:
             kinds[_key_column(kinds)] = PLAIN_KEY
         table = self._arrow.table({**arrays, **self._origins(records)})
