@@ -251,7 +251,9 @@ def test_paused_writer_with_a_backlog_holds_results_back(stopped, statement, exp
     for _ in range(2):
         found = cluster.sql("SELECT * FROM counts")
         assert not found
-        assert f"holds results back for query {MOBILE}, which is paused" in str(*found.warnings)
+        stale, held = map(str, found.warnings)
+        assert f"out of date: query {MOBILE} is paused" in stale
+        assert f"holds results back for query {MOBILE}, which is paused" in held
     cluster.sql(f"{statement} `{MOBILE}`")
     assert total(cluster) == expected
 
