@@ -101,7 +101,9 @@ class DeclaredInput:
         pairs = [
             (field, column) for field in omitted for column in unused if _letters(field) == _letters(column)
         ]
-        if pairs or (is_header and omitted and unused):
+        # `fit` warns of an omitted field whose default varies, and this warning would take the place of that one.
+        varies = any(one.default_varies for one in record.fields if one.name in omitted)
+        if pairs or (is_header and omitted and unused and not varies):
             missed, ignored = zip(*pairs, strict=True) if pairs else (omitted, unused)
             message = (
                 f"the input has no column for the field {' or '.join(map(repr, missed)):.200}, which keeps its "
