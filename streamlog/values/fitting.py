@@ -258,7 +258,9 @@ class _Declaration:
         if not self._keeps_uuids:
             return standard
         doubts.append(
-            Misfit(f"SQL does not match {text!r} with {standard!r}; import into a new topic to convert it")
+            Misfit(
+                f"SQL does not match {text!r} with {standard!r}; copy the rows to a new topic to convert it"
+            )
         )
         return text
 

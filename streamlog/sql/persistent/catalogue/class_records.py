@@ -49,7 +49,8 @@ class ClassRecords:
     def _load(self) -> None:
         self.declarations = declarations_of(self._cluster, self._topic)
         self._keys = RowFitter(self._topic, [one.key for one in self.declarations], is_key=True, is_sql=True)
-        self._values = RowFitter(self._topic, [one.value for one in self.declarations], is_sql=True)
+        values = [one.value for one in self.declarations]
+        self._values = RowFitter(self._topic, values, is_sql=True, keeps_uuids=not self._is_strict)
         self._floats = [
             name
             for name, type in self._types.items()
