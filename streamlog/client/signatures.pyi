@@ -12,7 +12,6 @@ from typing_extensions import TypeForm, TypeVar, Unpack
 
 from streamlog import aio
 from streamlog.aio.consumer_calls import Handler
-from streamlog.client.topics.topic import Topic, TopicInfo
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.events.event_store import EventStore
 from streamlog.client.groups.consumer_group import ConsumerGroup
@@ -23,6 +22,7 @@ from streamlog.client.queues.share_consumer import ShareConsumer
 from streamlog.client.queues.share_group import ShareGroup
 from streamlog.client.report import Report
 from streamlog.client.serde import Serde
+from streamlog.client.topics.topic import Topic, TopicInfo
 from streamlog.config import keywords
 from streamlog.config.durations import Seconds
 from streamlog.record import Record, RecordLike

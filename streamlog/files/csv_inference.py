@@ -143,7 +143,7 @@ class Inference:
         return types
 
     def check_escapes(self, columns: Sequence[Sequence[str]]) -> None:
-        """Warn of cells to which an export has added an apostrophe. They cannot be told from those that had one."""
+        """Warn of cells to which an export has added an apostrophe. They look like those that had one."""
         for name, cells in zip(self.columns, columns, strict=True):
             if name not in self._declared and (cell := escaped_cell(cells)):
                 self._warn(
