@@ -259,7 +259,7 @@ class _Declaration:
             return standard
         doubts.append(
             Misfit(
-                f"SQL does not match {text!r} with {standard!r}; copy the rows to a new topic to convert it"
+                f"SQL does not match {text!r} with {standard!r}; write the rows into a new topic to convert it"
             )
         )
         return text

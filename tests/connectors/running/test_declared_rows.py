@@ -203,7 +203,7 @@ def test_earlier_connector_keeps_the_spelling_of_uuids_and_reports_it(cluster, s
     save((1, str(uuid)), (2, uuid.hex))
     copy(cluster, SOURCES[source]())
     [message] = pitfalls.take()
-    assert "import into a new topic" in message and message.endswith("[row-may-not-fit]")
+    assert "write the rows into a new topic" in message and message.endswith("[row-may-not-fit]")
     assert sorted(text for (text,) in cluster.sql("SELECT X FROM t")) == [str(uuid), uuid.hex]
     with connectors.Worker(cluster) as worker:
         worker.source("again", SOURCES[source](), to="new")
