@@ -195,6 +195,7 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.values.described_values"] = ["BINARY_FORMATS", "from_text", "readable"]  # likewise
     public["streamlog.client.declarations.descriptions"] = ["description_of"]
     public["streamlog.client.services.internals"] = ["component_of", "runtime_of"]  # to cache descriptions
+    public["streamlog.client.services.internals"] += ["internal_producer"]  # its sends are not traced
     public["streamlog.client.events.reading"] = ["has_key_index", "records_between"]
     public["streamlog.client.services.staleness"] = staleness.__all__  # these accept every kind of cluster
     public["streamlog.client.cluster.queue_reports"] = ["QueueReport", "queue_names", "queue_reports"]
