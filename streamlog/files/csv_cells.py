@@ -2,6 +2,7 @@
 
     value     written as
     =1+1      '=1+1         a string that looks like a formula is prefixed with '
+    -2,50     -2,50         a number is not, even with a decimal comma or a currency sign
     x;=1+1    "x;=1+1"      a cell with ; or a tab is quoted, because they may be read as delimiters
 
 Sources: RFC 4180 (CSV); OWASP, CSV Injection.
@@ -15,6 +16,8 @@ from types import NoneType
 from typing import Any, Final
 
 import msgspec
+
+from streamlog.files.number_cells import parse_number
 
 SPREADSHEETS: Final = (".xlsx", ".xls", ".ods")
 """The extensions of native spreadsheet formats, which are not CSV."""
@@ -61,7 +64,8 @@ def escaped_cell(cells: Sequence[str]) -> str | None:
     if "'" not in "".join(cells):
         return None
     prefixed = (cell for cell in cells if cell.startswith("'") and not cell.endswith("'"))
-    return next((cell for cell in prefixed if csv_cell(cell[1:]) == cell), None)
+    # Earlier releases also added the prefix to negative amounts.
+    return next((cell for cell in prefixed if _looks_like_formula(cell[1:])), None)
 
 
 def csv_cell(value: Any, escape_formulas: bool = True) -> str:
@@ -74,5 +78,15 @@ def csv_cell(value: Any, escape_formulas: bool = True) -> str:
         return msgspec.json.encode(value).decode()
     if not isinstance(value, str):
         return str(value)
-    is_safe = not value.startswith(_FORMULA) or _NUMBER.fullmatch(value)
-    return value if is_safe or not escape_formulas else f"'{value}"
+    is_escaped = escape_formulas and _looks_like_formula(value) and not _is_negative_amount(value)
+    return f"'{value}" if is_escaped else value
+
+
+def _looks_like_formula(cell: str) -> bool:
+    return cell.startswith(_FORMULA) and not _NUMBER.fullmatch(cell)
+
+
+def _is_negative_amount(cell: str) -> bool:
+    """Return whether a cell is a number such as -1,200.00 or -£2.50. With letters, -EUR5 could refer to a cell."""
+    is_negative = cell.startswith("-") and not any(map(str.isalpha, cell))
+    return is_negative and any(parse_number(cell, mark) for mark in ".,")

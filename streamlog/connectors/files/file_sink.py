@@ -16,6 +16,7 @@ import csv
 import os
 from collections.abc import Mapping
 from functools import cached_property
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -23,6 +24,7 @@ import msgspec
 from streamlog import pitfalls
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY
 from streamlog.connectors.files.lake_sink import Encoded, LakeSink
+from streamlog.connectors.files.mixed_spellings import MixedSpellings
 from streamlog.connectors.files.output_file import OutputChangedError, OutputFile
 from streamlog.connectors.files.output_formats import (
     COMPRESSIONS,
@@ -35,7 +37,7 @@ from streamlog.connectors.files.parquet_sink import ParquetFormat
 from streamlog.connectors.files.stores import PLACES, S3, store_at
 from streamlog.connectors.running.refusals import Refused
 from streamlog.connectors.running.schema_headers import key_schema, key_spellings, value_schema
-from streamlog.connectors.running.sink import Sink
+from streamlog.connectors.running.sink import Batches, Sink
 from streamlog.errors import ConfigError
 from streamlog.errors.redacting import without_passwords
 from streamlog.errors.wording import invalid_argument
@@ -159,10 +161,12 @@ class _WholeFiles:
         self.suffix = f".{format.name}{format.compression}"
         self.reads = _reads(format)
         self._format = format
+        self._spellings = MixedSpellings()
 
     def encode(self, records: list[Record], columns: Mapping[str, str]) -> Encoded:
         # The columns come from these records, so none is rejected.
         content = _encoded(self._format, records, "", True)
+        self._spellings.check(records)
         return {"": self._format.compress(content)}, {}
 
 
@@ -178,6 +182,7 @@ class FileSink(Sink):
         self.reads = _reads(named)
         self._output = OutputFile(path)
         self._named, self._earlier = named, earlier
+        self._spellings = MixedSpellings()
         self.include_keys = named.include_keys
 
     def has_key_as_text(self, record: Record) -> bool:
@@ -204,6 +209,10 @@ class FileSink(Sink):
             _warn_of_format(self._output.path, self._format.name)
         return positions
 
+    def check_written_records(self, connector: str, batches: Batches) -> None:
+        for records in islice(batches, 1):  # the start of the file, which an earlier run wrote
+            self._spellings.check(records or [])
+
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
         """Append records, then store the offsets.
 
@@ -218,6 +227,7 @@ class FileSink(Sink):
             content = _encoded(self._format, records, path, start == 0)
             self._output.append(file, start, content, positions, self._format)
         warn_of_exported_history(records)
+        self._spellings.check(records)
 
 
 def _reads(format: OutputFormat) -> str | None:

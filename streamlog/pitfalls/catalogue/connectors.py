@@ -95,6 +95,12 @@ PITFALLS: tuple[Pitfall, ...] = (
         'For the current rows, run `streamlog sql "SELECT * FROM name" --format csv` with the name of the topic.',
     ),
     Pitfall(
+        "export-mixes-spellings",
+        "The file sink writes imported CSV cells as they were spelled, and a column has spellings that contradict "
+        "each other.",
+        'For one spelling, run `streamlog sql "SELECT * FROM name" --format csv` with the name of the topic.',
+    ),
+    Pitfall(
         "export-omits-key",
         "The file sink omits keys that the values do not repeat, such as the grouping columns of a table.",
         "Export to a new file with `--include-keys`. Alternatively, create a SQL table `WITH (key_in_value=true)`, or "
