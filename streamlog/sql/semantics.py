@@ -46,6 +46,7 @@ class Semantics(Struct, frozen=True, eq=False):
     keeps_zones: bool = False  # see `functions.zone_marks`
     typed_group_values: bool = False  # a grouping value that the state holds as a string regains its type
     divides_integers_as_decimals: bool = False  # if their type is DECIMAL, as in COALESCE(price, 1) / 4
+    rounds_near_halves: bool = False  # ROUND takes the DOUBLE 0.11499999999999999 for 0.115
 
 
 VERSION_1: Final = Semantics(1)
@@ -82,7 +83,12 @@ VERSION_8: Final = replace(
 )
 VERSION_9: Final = replace(VERSION_8, version=9, compares_time_strings=True)
 VERSION_10: Final = replace(
-    VERSION_9, version=10, keeps_zones=True, typed_group_values=True, divides_integers_as_decimals=True
+    VERSION_9,
+    version=10,
+    keeps_zones=True,
+    typed_group_values=True,
+    divides_integers_as_decimals=True,
+    rounds_near_halves=True,
 )
 RELEASED: Final = {
     semantics.version: semantics for semantics in (VERSION_1, VERSION_2, VERSION_8, VERSION_9, VERSION_10)

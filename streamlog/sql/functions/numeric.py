@@ -17,6 +17,8 @@ from streamlog.values.numbers import EXACT, PRECISION_MAX
 _BIGINT_DIGITS: Final = 18
 _PLACES_MIN: Final = -400
 """Every number rounds to zero at this many places, so smaller arguments need no larger powers of ten."""
+_HALF_DIGITS_MAX: Final = 13
+"""A DOUBLE has 15 reliable digits. With two to spare, a number that matches a half does not do so by chance."""
 _EARTH_RADIUS: Final = {"KM": 6371, "KI": 6371, "MI": 3959}
 """The radius in each unit, by the first two letters of the unit's name."""
 
@@ -47,6 +49,19 @@ def round_to_double(value: SqlValue, places: int) -> SqlValue:
     """Round a value of a DOUBLE or undeclared column. The result is a float, even for the JSON number 2."""
     result = _round(value, places)
     return float(result) if places and isinstance(result, int) and abs(result) < 2**53 else result
+
+
+def with_near_halves(round: Implementation) -> Implementation:
+    """Make ROUND ignore the binary error of a DOUBLE next to a half, such as 1.15 * 0.1 = 0.11499999999999999."""
+
+    def call(value: SqlValue, *places: SqlValue) -> SqlValue:
+        if isinstance(value, float) and (text := f"{value:.15g}").endswith("5"):
+            _, digits, exponent = Decimal(text).as_tuple()
+            if len(digits) <= _HALF_DIGITS_MAX and (places or (0,)) == (-int(exponent) - 1,):
+                value = float(text)
+        return round(value, *places)
+
+    return call
 
 
 def _to_integral(function: Callable[[SqlValue], int], rounding: str) -> Implementation:

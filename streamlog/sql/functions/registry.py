@@ -251,6 +251,8 @@ def find_function(name: str, arguments: Sequence[SqlType], semantics: Semantics)
     is_imprecise = is_built_in and not semantics.precise_function_types
     if is_rounded and (is_imprecise or not (arguments[0].name == "INTEGER" or arguments[0] == BIGINT)):
         call = _ROUND_TO_DOUBLE
+    if is_built_in and function.name == "ROUND" and semantics.rounds_near_halves:
+        call = numeric.with_near_halves(call)
     if not is_imprecise and BYTES in arguments and (overload := _bytes_overload(function, arguments)):
         return overload
     rule = _IMPRECISE_TYPES.get(function.name, function.type) if is_imprecise else function.type

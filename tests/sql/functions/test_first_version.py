@@ -21,6 +21,7 @@ def cluster():
         ("ABS(price / 7)", "DECIMAL(17, 13)", "1.135714285714285714285714286"),
         ("ROUND(n, 1)", "INTEGER", "3.0"),
         ("ROUND(n, 0)", "INTEGER", "3"),
+        ("ROUND(CAST(1.15 AS DOUBLE) * (n - 2) * 0.1, 2)", "DOUBLE", "0.11"),
     ],
 )
 def test_group_keys_keep_their_spelling(cluster, expression, type, key):
@@ -49,3 +50,19 @@ def test_new_queries_spell_quotients_and_rounded_fields_as_before(cluster):
     assert str(rows(cluster, "SELECT price / 3 FROM t")[0][0]) == "2.65"
     write(cluster, "u", '{"x":1.25}', '{"x":2}')
     assert repr(rows(cluster, "SELECT ROUND(x, 1) FROM u")) == "[(1.3,), (2.0,)]"
+
+
+@pytest.mark.parametrize(
+    ("value", "places", "expected"),
+    [
+        (1.15 * 0.1, ", 2", 0.12),
+        (-0.11500000000000002, ", 2", -0.11),  # a half rounds up
+        (1.005 * 100, "", 101),
+        (0.114999999999, ", 2", 0.11),
+        (1234567890123.446, ", 1", 1234567890123.4),
+        (1.15 * 0.1, ", 17", 1.15 * 0.1),
+        (1.15 * 0.1, ", NULL", None),
+    ],
+)
+def test_new_queries_round_a_double_next_to_a_half_as_that_half(cluster, value, places, expected):
+    assert list(cluster.sql(f"SELECT ROUND(?{places}) FROM t", value)) == [(expected,)]
