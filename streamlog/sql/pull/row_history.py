@@ -121,6 +121,12 @@ class RowHistory:
     def _warn(self, undo: str, message: str) -> None:
         self.fields, name = set(), self._topic.name
         warning, subject, remedy = HISTORY_WARNING, f"topic {name!r}", None
+        # A persistent query, which has an `undo`, cannot read FROM TOPIC.
+        history = (
+            f"read a stream from CREATE STREAM changes WITH (kafka_topic='{name}')"
+            if undo
+            else f"write FROM TOPIC '{name}'"
+        )
         if self._ignores_time:
             warning = "query-reads-current-rows"
             message = (
@@ -138,12 +144,12 @@ class RowHistory:
                 f", or write FROM (SELECT *, rowtime FROM TOPIC '{name}' QUALIFY ROW_NUMBER() OVER (PARTITION BY "
                 "rowkey ORDER BY rowoffset DESC) = 1 AND rowvalue IS NOT NULL)"
             )
-            remedy = f"For the history, write FROM TOPIC '{name}'. For the current rows, omit rowtime"
+            remedy = f"For the history, {history}. For the current rows, omit rowtime"
             remedy += "" if undo else subquery
         elif declaration := self._declaration():
             remedy = (
                 f"For the current rows, repeat the statement after: {undo}CREATE TABLE {quoted(name)} {declaration}; "
-                f"for the history, write FROM TOPIC '{name}'"
+                f"for the history, {history}"
             )
         warn_by_name(warning, subject, message, name, remedy)
 

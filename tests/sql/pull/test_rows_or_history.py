@@ -40,6 +40,12 @@ def test_new_table_is_warned_of_changes(cluster):
         "CREATE TABLE w AS SELECT ward, MAX(rowtime) AS at FROM t GROUP BY ward"
     ).warnings
     assert "omit rowtime" in warning.message
+    (stream,) = re.findall(r"CREATE STREAM .*?\)", warning.message)
+    created = cluster.sql(
+        f"{stream}; CREATE TABLE v AS SELECT ward, MAX(rowtime) AS at FROM changes GROUP BY ward"
+    )
+    assert created.warnings == ()
+    assert {row.ward for row in cluster.sql("SELECT * FROM v")} == {"north", "east", "south"}
 
 
 def test_temporal_join_reads_the_history_on_purpose(cluster):
