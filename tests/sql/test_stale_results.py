@@ -5,6 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from streamlog import pitfalls
+from streamlog.streams.steps.joins.as_of import SAMPLED_LOOKUPS
 from tests.sql.typed_records import memory_cluster
 from tests.streams.scenes import HOUR, START, warned
 
@@ -30,6 +31,7 @@ def write(cluster, name, *records):
     topic = cluster.declare_topic(name, key=str, value=Amount, table=name == "tariffs", partitions=2)
     for n, hours in records:
         topic.write(Amount(n), key="a", timestamp=START + int(hours * HOUR))
+    return topic
 
 
 def column(cluster, statement):
@@ -136,3 +138,33 @@ def test_select_warns_if_a_paused_query_has_input(cluster, where):
     for _ in range(2):
         assert "query sums is paused" in str(*cluster.sql(select).warnings)
     assert not cluster.sql(f"RESUME sums; {select}").warnings
+
+
+@pytest.mark.parametrize(
+    ("join", "matches", "total", "warns"),
+    [
+        ("JOIN tariffs", 20, 20, True),
+        ("JOIN tariffs", 2 * SAMPLED_LOOKUPS + 2, 2 * SAMPLED_LOOKUPS + 2, True),
+        ("JOIN tariffs", 2, 2, False),  # probably a filter
+        ("LEFT JOIN tariffs", 20, 120, False),
+        ("JOIN (SELECT * FROM tariffs)", 20, 120, False),
+    ],
+)
+def test_row_that_arrives_after_its_record_was_dropped(cluster, join, matches, total, warns):
+    charges, tariffs = write(cluster, "charges"), write(cluster, "tariffs")
+    for key in "ad":  # one in each partition
+        tariffs.write(Amount(1), key=key, timestamp=START)
+    with cluster.producer() as producer:
+        for key in "ad" * (matches // 2):
+            producer.send(charges, Amount(1), key=key, timestamp=START + 1)
+    query = f"SELECT e.key, {{}} AS n FROM charges e {join} t ON e.key = t.key"
+    if "SELECT" in join:
+        cluster.sql(f"CREATE TABLE bill AS {query.format('SUM(e.n)')} GROUP BY e.key")
+    else:
+        cluster.sql(f"CREATE STREAM bill AS {query.format('e.n')}")
+    assert sum(column(cluster, "SELECT n FROM bill")) == matches
+    charges.write(Amount(100), key="new", timestamp=START + 2)
+    assert column(cluster, "SELECT n FROM bill") and not warned()
+    tariffs.write(Amount(1), key="new", timestamp=START + 3)
+    assert sum(column(cluster, "SELECT n FROM bill")) == total
+    assert list(warned()) == ["rows-newer-than-events"] * warns

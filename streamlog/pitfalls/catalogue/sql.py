@@ -68,8 +68,10 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "window-bound-in-utc",
-        "Windows that have a time zone are selected by a date, which SQL reads as midnight in UTC.",
-        "Compare the window's bound itself with a string that has the offset, or that ends in Z if you mean UTC.",
+        "Windows that have a time zone are selected by a date, which SQL reads as midnight in UTC. Or the date of "
+        "their bound is taken in UTC.",
+        "Compare the window's bound itself with a string that has the offset, or that ends in Z if you mean UTC. "
+        "Take its date after `CONVERT_TZ`.",
     ),
     Pitfall(
         "star-omits-field",

@@ -85,7 +85,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "rows-newer-than-events",
-        "Many records find no row in a table, because the rows for their keys have later timestamps. Or a "
+        "Records find no row in a table, because the rows for their keys have later timestamps. Or a "
         "late record finds a row that was updated after its time.",
         "Write the rows first, or with the timestamps from which they apply. To match the latest rows, join a "
         "`global_table`, or in SQL create a table that joins `(SELECT * FROM name)`.",

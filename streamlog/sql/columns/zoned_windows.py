@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from datetime import date, time
+from datetime import date, time, timedelta
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.services.flow_registry import latest_values, write_values
@@ -32,7 +32,15 @@ if TYPE_CHECKING:
 
 _BOUND: Final = re.compile("window_?(start|end)", re.IGNORECASE)
 _COMPARISONS: Final = ("=", "!=", "<>", "<", "<=", ">", ">=")
+_DAY_FUNCTIONS: Final = {
+    **dict.fromkeys(("DATE", "YEAR", "QUARTER", "MONTH", "WEEK", "DAY", "DAYOFWEEK", "DAYOFYEAR"), 1),
+    **dict.fromkeys(("DAYNAME", "MONTHNAME", "LAST_DAY"), 1),
+    **dict.fromkeys(("DATE_TRUNC", "EXTRACT", "DATE_PART", "STRFTIME", "FORMAT_DATE"), 2),
+    **dict.fromkeys(("FORMAT_TIMESTAMP", "TIMESTAMPTOSTRING"), 2),
+}
+"""The functions that read the day of a time in UTC, and their numbers of arguments. A further one is a zone."""
 _ZONE_IN_PATTERN: Final = re.compile("[XxZzVO]")
+_ZONE_SHOWN: Final = re.compile("[XxZz]|UTC")
 
 
 def _zoned_windows(query: syntax.Query) -> Iterator[tuple[syntax.Window, str]]:
@@ -104,7 +112,7 @@ def mentions_bounds(text: str) -> bool:
 def check_bounds(
     statement: syntax.Node, parameters: Parameters, calendar_of: Callable[[str], Calendar | None]
 ) -> None:
-    """Warn if the bounds of windows with a time zone are compared with the start or end of a day in UTC.
+    """Warn if the bounds of windows with a time zone are compared with days in UTC, or are converted to them.
 
     Args:
         parameters: The values of the placeholders, in which times still have their zones.
@@ -113,7 +121,8 @@ def check_bounds(
     parts = list(parts_of(statement))
     constants = list(_compared_constants(parts, parameters))
     sources = [part.name for part in parts if isinstance(part, syntax.TableReference) and part.name]
-    if not constants or not sources:
+    reads_day = any(map(_reads_day_of_bound, parts))
+    if not (constants or reads_day) or not sources:
         return
     calendars = [part.calendar for part in parts if isinstance(part, syntax.Window)]
     for calendar in filter(None, [*calendars, *map(calendar_of, sources)]):
@@ -124,6 +133,44 @@ def check_bounds(
                     f"{calendar.zone}. As a local time, it is '{local.isoformat()}'"
                 )
                 warn_by_name("window-bound-in-utc", f"windows of {sources[0]}", message, sources[0])
+        if reads_day and _is_ahead_of_utc(calendar.zone):
+            message = (
+                f"the windows begin at midnight in {calendar.zone}, but the date of a bound is taken in UTC, where "
+                "it is still the day before"
+            )
+            remedy = f"Convert the bound first, as in CONVERT_TZ(FROM_UNIXTIME(windowstart), 'UTC', '{calendar.zone}')"
+            warn_by_name("window-bound-in-utc", f"dates of {sources[0]}", message, sources[0], remedy)
+
+
+def _reads_day_of_bound(part: syntax.Node) -> bool:
+    """Return whether an expression takes the date, or a part of it, from a window bound that is not converted."""
+    if isinstance(part, syntax.Cast):
+        return part.to.name == "DATE" and _is_bound(part.operand)
+    if isinstance(part, syntax.Call) and _DAY_FUNCTIONS.get(part.name) == len(part.arguments):
+        is_instant = any(
+            isinstance(each, syntax.Literal) and _keeps_instant(each.value) for each in part.arguments
+        )
+        return not is_instant and any(map(_is_bound, part.arguments))
+    return False
+
+
+def _keeps_instant(argument: object) -> bool:
+    """Return whether a function's pattern shows the zone, or its unit is `epoch`."""
+    return isinstance(argument, str) and (
+        argument.lower() == "epoch" or _ZONE_SHOWN.search(argument) is not None
+    )
+
+
+def _is_bound(expression: syntax.Node) -> bool:
+    if isinstance(expression, syntax.Call) and expression.name == "FROM_UNIXTIME":
+        return any(map(_is_bound, expression.arguments))
+    return isinstance(expression, syntax.Name) and _BOUND.fullmatch(expression.name) is not None
+
+
+def _is_ahead_of_utc(zone: str) -> bool:
+    """Return whether midnight in a zone precedes midnight in UTC, in winter or in summer."""
+    midnights = filter(None, [as_local(day, zone) for day in (date(2025, 1, 1), date(2025, 7, 1))])
+    return any((midnight.utcoffset() or timedelta()) > timedelta() for midnight in midnights)
 
 
 def _compared_constants(parts: list[syntax.Node], parameters: Parameters) -> Iterator[object]:

@@ -9,9 +9,9 @@ from streamlog import pitfalls
 from streamlog.config.durations import format_duration
 from streamlog.errors.wording import plural
 from streamlog.streams.rows.topology import Node, topics_of, upstream_of
+from streamlog.streams.steps.joins.as_of import LOOKUPS_PER_RARE_MISS, LookupSample
 
 if TYPE_CHECKING:
-    from streamlog.streams.steps.joins.as_of import LookupSample
     from streamlog.streams.tasks.task import Task
 
 LONG_GRACE_MS: Final = 3_600_000
@@ -42,7 +42,9 @@ def _check_lookups(subject: str, node: Node, samples: list[LookupSample]) -> Non
     keys = sum(len(sample.missed_keys) for sample in samples)
     early = [count for sample in samples for count in sample.early_lookups()]
     explains_most = is_suspect and keys and 2 * len(early) >= keys
-    if explains_most or sum(early) >= MANY_MISSES:
+    # An inner join that nearly always finds a row is not meant as a filter, so each record that it drops is lost.
+    loses_records = samples[0].drops_misses and LOOKUPS_PER_RARE_MISS * misses <= lookups
+    if explains_most or sum(early) >= (1 if loses_records else MANY_MISSES):
         misses = misses if explains_most else sum(early)
         tables = ", ".join(map(repr, sorted(topics_of(upstream_of(node.parents[1:])))))
         message = (
@@ -50,7 +52,7 @@ def _check_lookups(subject: str, node: Node, samples: list[LookupSample]) -> Non
             "keys, but those are newer than the records, which see the table as of their own time"
         )
         pitfalls.warn("rows-newer-than-events", f"{subject}, join with {tables}", message, count=0)
-    elif are_many and 2 * misses > lookups:
+    elif loses_records or (are_many and 2 * misses > lookups):
         return  # the rows may still be loaded
     for sample in samples:  # a row that is written from now on did not exist at the time of the lookup
         sample.missed_keys.clear()

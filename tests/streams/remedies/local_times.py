@@ -122,3 +122,32 @@ def month_selected_by_dates(shop):
         "SELECT ? AS at FROM months WHERE windowstart > ?", *[datetime(2024, 10, 1, tzinfo=OSLO)] * 2
     )
     assert repr(row.at) == repr(datetime(2024, 9, 30, 22))
+
+
+@follows("[window-bound-in-utc]")
+def windows_labelled_with_their_dates(shop):
+    charges_of(shop, OSLO)
+    shop.sql(
+        f"CREATE STREAM charges WITH (timestamp='time'); CREATE TABLE months AS {MONTHS.format('charges')};"
+        f"CREATE TABLE west AS {MONTHS.format('charges').replace(OSLO.key, 'America/Lima')}"
+    )
+
+    def first(label, bound, table="months"):
+        rows = shop.sql(f"SELECT {label.format(bound)} AS label FROM {table} ORDER BY windowstart LIMIT 1")
+        _ = rows.warnings
+        return next(iter(rows)).label
+
+    for label, expected in {
+        "DATE({})": date(2024, 10, 1),
+        "CAST({} AS DATE)": date(2024, 10, 1),
+        "EXTRACT(MONTH FROM {})": 10,
+        "MONTHNAME({})": "October",
+        "FORMAT_TIMESTAMP({}, 'yyyy-MM')": "2024-10",
+    }.items():
+        assert first(label, "FROM_UNIXTIME(windowstart)") != expected
+        converted = quoted(shop.warning("window-bound-in-utc"), r"(CONVERT_TZ\(.*'\))")
+        assert first(label, converted) == first(label, "FROM_UNIXTIME(windowstart)", "west") == expected
+        assert not warned()
+    assert first("TIMESTAMPTOSTRING({}, 'yyyy-MM', 'Europe/Oslo')", "windowstart") == "2024-10"
+    assert first("TIMESTAMPTOSTRING({}, 'dd HH:mmXXX')", "windowstart") == "30 22:00Z"
+    assert first("FROM_UNIXTIME({})", "windowstart") == datetime(2024, 9, 30, 22) and not warned()

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog import pitfalls
 from streamlog.config.durations import format_duration
 from streamlog.errors import StreamlogError
+from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.topology import Node, RepartitionNode, topics_of, upstream_of
 from streamlog.streams.rows.typedefs import AnyTable, Value
 from streamlog.streams.steps.sessions import KeyWindows
@@ -28,6 +29,7 @@ _position: Final = itemgetter(0)
 SAMPLED_LOOKUPS: Final = 10_000
 SAMPLED_KEYS: Final = 32
 SAMPLED_PER_BATCH: Final = 200
+LOOKUPS_PER_RARE_MISS: Final = 10
 DISORDER_MS: Final = 300_000
 """An update that is at most this much newer than a record is put down to ordinary disorder."""
 _LATE_REMEDY: Final = (
@@ -40,20 +42,28 @@ _LATE_REMEDY: Final = (
 class LookupSample:
     """The outcome of a task's first lookups in a table, and some of the keys that found no row."""
 
-    def __init__(self, table: AsOf) -> None:
-        self._table = table
+    def __init__(self, table: AsOf, drops_misses: bool) -> None:
+        self._table, self.drops_misses = table, drops_misses
         self.lookups = self.misses = 0
         self.missed_keys: Counter[bytes] = Counter()
         """The number of failed lookups of each sampled key."""
 
     def add(self, keys: Sequence[bytes | None], rows: Sequence[Value]) -> None:
-        """Count lookups, given the row that each one found, until the sample is complete."""
-        if self.lookups < SAMPLED_LOOKUPS:
-            missed = [key for key, row in zip(keys, rows, strict=True) if row is None and key is not None]
-            self.lookups, self.misses = self.lookups + len(keys), self.misses + len(missed)
-            for key in missed:
-                if key in self.missed_keys or len(self.missed_keys) < SAMPLED_KEYS:
-                    self.missed_keys[key] += 1
+        """Count lookups, given the row that each one found, until the sample is complete.
+
+        An inner join that rarely misses is sampled indefinitely, because new keys can appear at any time.
+        """
+        if self.lookups >= SAMPLED_LOOKUPS:
+            if not self.drops_misses or LOOKUPS_PER_RARE_MISS * self.misses > self.lookups:
+                return
+            if not has_none(rows):
+                self.lookups += len(keys)
+                return
+        missed = [key for key, row in zip(keys, rows, strict=True) if row is None and key is not None]
+        self.lookups, self.misses = self.lookups + len(keys), self.misses + len(missed)
+        for key in missed:
+            if key in self.missed_keys or len(self.missed_keys) < SAMPLED_KEYS:
+                self.missed_keys[key] += 1
 
     def early_lookups(self) -> list[int]:
         """Return the number of failed lookups of each missed key that has a row by now."""

@@ -165,8 +165,8 @@ def join_table(
 
     def open(task: Task) -> Operate:
         as_of = AsOf(table, task)
-        sample = task.lookups[node] = LookupSample(as_of)
         is_checked = not (wants_latest or as_of.is_aggregated)  # an aggregate changes with every record
+        sample = task.lookups[node] = LookupSample(as_of, drops_misses=needs_table and is_checked)
         late = LateLookups(as_of, task, node, program.cluster) if is_checked else None
 
         def operate(rows: RowBatch | None, changes: RowBatch | None) -> RowBatch | None:
