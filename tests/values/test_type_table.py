@@ -43,6 +43,11 @@ def test_other_cells(bench, path):
     check(bench, [sample for sample in SAMPLES if sample not in share(path)], path)
 
 
+def test_registered_string_key_with_a_control_character_is_not_reported_as_binary(tmp_path):
+    with bench_in(tmp_path) as bench:
+        check(bench, [sample for sample in SAMPLES if sample.type == "nul_character"], "sqlite")
+
+
 def test_manual_has_each_error_and_warning():
     manual = (Path(__file__).parents[2] / "docs" / "schema-types.md").read_text()
     assert [entry for entry in INEXACT if f"| `{entry.message}` |" not in manual] == []

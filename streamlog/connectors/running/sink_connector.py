@@ -402,7 +402,7 @@ class SinkConnector(Connector):
         for table in self._appended_rows:
             table.on_written(originals)
         if self._written_keys is not None:
-            self._written_keys.on_written(made)
+            self._written_keys.on_written(made, originals)
 
     def _write_with_positions(
         self,

@@ -38,17 +38,18 @@ class WrittenKeys:
         self._cluster, self._sink = cluster, sink
         self._unreported = {topic for topic in topics if topic not in may_omit}
 
-    def on_written(self, records: list[Record]) -> None:
-        """Check a batch that the sink has stored."""
+    def on_written(self, records: list[Record], originals: list[Record]) -> None:
+        """Check a batch that the sink has stored. `originals` has the same records as they were read."""
         for topic in {record.topic for record in records}:
-            sample = islice((record for record in records if record.topic == topic), SAMPLE_RECORDS)
-            for record in sample:
+            pairs = (pair for pair in zip(records, originals, strict=True) if pair[0].topic == topic)
+            for record, original in islice(pairs, SAMPLE_RECORDS):
                 if isinstance(record.key, bytes) and record.value is not None:
-                    self._check(record)
+                    self._check(record, is_decoded=record.key != original.key)
 
-    def _check(self, record: Record) -> None:
+    def _check(self, record: Record, is_decoded: bool) -> None:
         subject = f"topic {record.topic!r}"
-        if _BINARY.search(record.key.decode(errors="surrogateescape")) and self._sink.has_key_as_text(record):
+        is_binary = not is_decoded and _BINARY.search(record.key.decode(errors="surrogateescape"))
+        if is_binary and self._sink.has_key_as_text(record):
             message = f"its keys are binary, such as {record.key[:20]!r}, and the sink stores them as text"
             pitfalls.warn("sink-has-binary-keys", subject, message, count=0)
         if (
