@@ -24,6 +24,7 @@ from streamlog.errors import ClosedError
 from streamlog.streams import Streams
 from tests.laws.cells import cells
 from tests.laws.workers import Reader, TaskReader, Visit, declare
+from tests.support.backend_kinds import skip_without_kafka_queues
 from tests.support.waiting import SECONDS_MAX, until
 
 
@@ -54,8 +55,10 @@ def rest(cluster, reader):
 
 
 @pytest.fixture
-def location(cluster, backend):
+def location(cluster, backend, request):
     """Fill the topic, and return the arguments with which a worker opens the same cluster."""
+    if backend == "kafka" and "queue" in request.node.name:
+        skip_without_kafka_queues()
     fill(cluster)
     options = {} if backend == "kafka" else {"shared": backend == "guest", "sync": "off"}
     return {"url": cluster._backend.directory.location, **options}
