@@ -9,7 +9,7 @@ from pathlib import Path
 from streamlog import Cluster, Record, connectors
 from tests.promises.archives import START_MS, execute
 from tests.promises.behavior import shop
-from tests.promises.behavior.observations import Results, stored
+from tests.promises.behavior.observations import Results, outcome, stored
 from tests.promises.behavior.shop import Deposit, Withdrawal, declare
 from tests.support.extras import HAS_ARROW
 
@@ -61,7 +61,7 @@ def sinks(cluster: Cluster, round_number: int) -> Results:
 
 
 def sources(cluster: Cluster, round_number: int) -> Results:
-    """Import into declared and undeclared topics. An existing connector keeps a row that the class cannot read."""
+    """Import into declared and undeclared topics. Only a connector from 0.1.0 keeps a row that the class cannot read."""
     rows = [
         [(1, "tea", 9.5, "2026-01-05", "a"), (2, "jam", 100.25, "2026-01-06", "b")],
         [(3, "rye", 20.5, "2026-01-07", "a"), (4, "oil", None, "2026-01-08", "b")],
@@ -97,10 +97,14 @@ def sources(cluster: Cluster, round_number: int) -> Results:
         worker.source("function", function, to=declare(cluster, "function", Product, bytes))
         for name, factory in factories.items():
             worker.source(f"plain_{name}", factory(), to=f"plain_{name}")
+        worker.run(stop_at_end=True)
+    for name, factory in factories.items():
+        with connectors.Worker(cluster) as worker:  # A failure would stop the worker's other connectors.
             worker.source(
                 f"declared_{name}", factory(), to=declare(cluster, f"declared_{name}", Product, bytes)
             )
-        worker.run(stop_at_end=True)
+            if (error := outcome(worker.run, stop_at_end=True)) != "accepted":
+                yield f"declared_{name} error", error
     for name in ("function", *(f"{kind}_{name}" for kind in ("plain", "declared") for name in factories)):
         yield f"{name} bytes", [(record.key, record.value) for record in stored(cluster, name)]
         yield f"{name} in SQL", list(cluster.sql(f'SELECT * FROM "{name}"'))
