@@ -131,7 +131,10 @@ def _owners_brokers(cluster: Any) -> Any:
 
 def _backend_attribute(shared: SharedDirectory, name: str) -> Any:
     brokers = vars(shared).get("owners_brokers")
-    if brokers is not None and sys._getframe(1).f_code.co_filename.startswith(TEST_CODE):
+    is_test = sys._getframe(1).f_code.co_filename.startswith(TEST_CODE)
+    if (
+        is_test and brokers is not None and hasattr(brokers, name)
+    ):  # The test tools also use a guest's `call`.
         return getattr(brokers, name)
     return _guests_attribute(shared, name)
 
