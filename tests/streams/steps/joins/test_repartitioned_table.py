@@ -24,7 +24,9 @@ def test_old_events_join_a_repartitioned_table(moves_events, keys, commit_record
         for number in range(60):
             sale = {"time": 1_600_000_000_000 + number}
             sales.write(sale, key=str(59 - number % keys), timestamp=loaded_ms + 1_000)
-        if not moves_events:  # only these events keep the time at which they were written
+        # Repartitioned events lose the time at which they were written. A guest also repartitions an input
+        # whose single key does not reveal its partitioner.
+        if not moves_events and (keys > 1 or cluster.is_owner):
             shops.write("after the events", key="59")
         app = Streams(cluster, "report", commit_records=commit_records)
         events = app.stream(sales, timestamp=col.time)
