@@ -57,7 +57,8 @@ def mentions_none(function: object) -> bool:
     if (wrapped := getattr(function, "given", None)) is not None:
         return mentions_none(wrapped)
     steps = _instructions(function.__code__)
-    return any(step.opcode in dis.hasconst and step.argval is None for step in steps)
+    # Python 3.15 loads None with LOAD_COMMON_CONSTANT, which is not in `dis.hasconst`.
+    return any("_CONST" in step.opname and step.argrepr == "None" for step in steps)
 
 
 def unconverted_fields(function: object, fields: Collection[str], is_condition: bool) -> list[str]:
