@@ -63,6 +63,11 @@ def test_csv_output_escapes_spreadsheet_formulas(logs: Any) -> None:
     assert result.text == '\'=2+2,column_2,column_3,column_4\n"a;=1+1",2026-01-05 10:00:01.5,,true\n'
 
 
+def test_csv_output_keeps_negative_amounts(logs: Any) -> None:
+    result = logs("sql", "SELECT '-2,50' AS amount, '-2,50+1' AS formula", "--format", "csv")
+    assert list(csv.reader(io.StringIO(result.text)))[1:] == [["-2,50", "'-2,50+1"]]
+
+
 def test_oversized_and_deeply_nested_statements_are_rejected(logs: Any, tmp_path: Path) -> None:
     (tmp_path / "large.sql").write_text("SELECT 1;" + " " * 1_000_000)
     logs("sql", str(tmp_path / "large.sql")).failed(1, "the limit is 500,000")
