@@ -48,7 +48,7 @@ def _check_lookups(subject: str, node: Node, samples: list[LookupSample]) -> Non
         misses = misses if explains_most else sum(early)
         tables = ", ".join(map(repr, sorted(topics_of(upstream_of(node.parents[1:])))))
         message = (
-            f"{misses:,} of the first {plural(lookups, 'record')} found no row. The table has rows for their "
+            f"{misses:,} of {plural(lookups, 'sampled record')} found no row. The table has rows for their "
             "keys, but those are newer than the records, which see the table as of their own time"
         )
         pitfalls.warn("rows-newer-than-events", f"{subject}, join with {tables}", message, count=0)

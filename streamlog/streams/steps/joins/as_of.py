@@ -40,7 +40,7 @@ _LATE_REMEDY: Final = (
 
 
 class LookupSample:
-    """The outcome of a task's first lookups in a table, and some of the keys that found no row."""
+    """The outcome of a sample of a task's lookups in a table, and some of the keys that found no row."""
 
     def __init__(self, table: AsOf, drops_misses: bool) -> None:
         self._table, self.drops_misses = table, drops_misses
