@@ -7,9 +7,7 @@ numbers. So a factory is called only if its code refers to nothing but data and 
 from __future__ import annotations
 
 import builtins
-import dis
 from collections import deque
-from collections.abc import Iterator
 from contextlib import suppress
 from copy import copy, deepcopy
 from datetime import date, time, timedelta, tzinfo
@@ -18,12 +16,13 @@ from enum import Enum
 from functools import partial
 from inspect import getattr_static
 from pathlib import PurePath
-from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from types import FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Final, get_origin
 from uuid import UUID
 
 import msgspec
 
+from streamlog.values.bytecode import instructions_of
 from streamlog.values.foreign_types import encode_hook, is_pydantic
 from streamlog.values.instances import has_fields
 
@@ -66,7 +65,7 @@ def _is_pure(used: Any, attributes: frozenset[str], seen: dict[object, object]) 
     cls: Any = used if isinstance(used, type) else type(used)
     parts: list[Any]
     if isinstance(used, FunctionType):
-        steps = list(_instructions(used.__code__))
+        steps = list(instructions_of(used.__code__))
         attributes = frozenset(step.argval for step in steps if step.opname in ("LOAD_ATTR", "LOAD_METHOD"))
         if attributes & _IMPURE_METHODS or any(step.opname in _EFFECTS for step in steps):
             return False
@@ -104,14 +103,6 @@ def _is_pure(used: Any, attributes: frozenset[str], seen: dict[object, object]) 
     else:
         return getattr(used, "__name__", "") == "copy" and isinstance(used.__self__, _COLLECTIONS)
     return all(_is_pure(part, attributes, seen) for part in parts)
-
-
-def _instructions(code: CodeType) -> Iterator[dis.Instruction]:
-    """Yield the instructions of a function, including those of its comprehensions."""
-    yield from dis.get_instructions(code)
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _instructions(constant)
 
 
 def _factories_of(cls: Any) -> list[Any]:

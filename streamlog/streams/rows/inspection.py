@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import builtins
 import dis
-from collections.abc import Collection, Iterator
-from types import CodeType, FunctionType
+from collections.abc import Collection
+from types import FunctionType
 from typing import Final
+
+from streamlog.values.bytecode import instructions_of
 
 _ARITHMETIC: Final = frozenset({"abs", "max", "min", "round", "sorted", "sum"})
 _READING: Final = _ARITHMETIC | {
@@ -16,14 +18,6 @@ _READING: Final = _ARITHMETIC | {
 """The built-in functions and methods that do not change their arguments."""
 _CHANGING: Final = ("STORE_SUBSCR", "STORE_ATTR", "STORE_SLICE", "DELETE_SUBSCR", "DELETE_ATTR")
 _BOOLEAN_WORDS: Final = frozenset({"true", "false", "yes", "no"})
-
-
-def _instructions(code: CodeType) -> Iterator[dis.Instruction]:
-    """Yield the instructions of some code, and of the lambdas and comprehensions in it."""
-    for instruction in dis.get_instructions(code):
-        yield instruction
-        if isinstance(instruction.argval, CodeType):
-            yield from _instructions(instruction.argval)
 
 
 def _is_operator(step: dis.Instruction) -> bool:
@@ -40,7 +34,7 @@ def may_change_arguments(function: object) -> bool:
     """Return False only if a function certainly leaves its arguments as they are."""
     if not isinstance(function, FunctionType):
         return not any(function is getattr(builtins, name, None) for name in _READING)
-    steps = list(_instructions(function.__code__))
+    steps = list(instructions_of(function.__code__))
     if any(step.opname in _CHANGING or _is_in_place(step) for step in steps):
         return True
     if not any(step.opname.startswith("CALL") and "INTRINSIC" not in step.opname for step in steps):
@@ -56,7 +50,7 @@ def mentions_none(function: object) -> bool:
         return False
     if (wrapped := getattr(function, "given", None)) is not None:
         return mentions_none(wrapped)
-    steps = _instructions(function.__code__)
+    steps = instructions_of(function.__code__)
     # Python 3.15 loads None with LOAD_COMMON_CONSTANT, which is not in `dis.hasconst`.
     return any("_CONST" in step.opname and step.argrepr == "None" for step in steps)
 
@@ -70,7 +64,7 @@ def unconverted_fields(function: object, fields: Collection[str], is_condition: 
         function = getattr(function, "given", None)
     if not isinstance(function, FunctionType):
         return []
-    steps = list(_instructions(function.__code__))
+    steps = list(instructions_of(function.__code__))
     names = {step.argval for step in steps if step.opname == "LOAD_GLOBAL"}
     outer = [function.__globals__.get(name, getattr(builtins, name, None)) for name in names - _ARITHMETIC]
     strings = {step.argval for step in steps if step.opname == "LOAD_CONST" and isinstance(step.argval, str)}
