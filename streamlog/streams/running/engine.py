@@ -661,11 +661,13 @@ class Engine:
         for send in combined(sends):
             for routed in self._copartitioning.route(send):
                 _write(producer, routed)
+        # A store without a stream time gives its changes the timestamp 0, which librdkafka cannot send.
+        earliest_ms = backend_of(producer).timestamp_ms_min
         for task in self.tasks.values():
             for fold in task.folds.values():
                 if fold.spec.source_topic is None:
                     for send in written(fold.changes(self.cluster), fold.place.topic, task.partition):
-                        fold.wrote(_write(producer, send))
+                        fold.wrote(_write(producer, send.not_before(earliest_ms) if earliest_ms else send))
         for letter in self.faults.letters:
             producer.send(
                 letter.topic, letter.value, key=letter.key, headers=letter.headers, timestamp=letter.timestamp

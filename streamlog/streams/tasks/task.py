@@ -63,6 +63,14 @@ class OutputRecords(NamedTuple):
     partition: int | None = None
     headers: Sequence[Headers] | None = None
 
+    def not_before(self, earliest_ms: int) -> OutputRecords:
+        """Return the records with each earlier timestamp replaced by this one."""
+        if isinstance(self.timestamps, int):
+            return self._replace(timestamps=max(self.timestamps, earliest_ms))
+        if min(self.timestamps) >= earliest_ms:
+            return self
+        return self._replace(timestamps=[max(time, earliest_ms) for time in self.timestamps])
+
 
 def written(
     changes: Sequence[ChangelogRecords], topic: str, partition: int | None = None
