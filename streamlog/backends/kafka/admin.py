@@ -74,6 +74,10 @@ class Admin:
             client = self._client = self._new_client()
         return client
 
+    def close(self) -> None:
+        """Destroy the client now. Its threads would otherwise keep reconnecting until a full garbage collection."""
+        self._client = None
+
     def _new_client(self) -> AdminClient:
         # Whatever the connection's options say, refreshing a topic's metadata must not create the topic.
         return self._connection.create_client(AdminClient, {}, {"allow.auto.create.topics": False})
@@ -115,6 +119,8 @@ class Admin:
             # from one of that client's own threads, which librdkafka does not allow.
             for attempt in attempts:
                 attempt.client = None
+            if self._connection.closed:  # by another thread, during the request
+                self.close()
 
     def _first_response(
         self,

@@ -129,7 +129,11 @@ def connect_kafka(
     ignored = pitfalls.checked_names(ignore_warnings)
     forks.notice()
     connection = Connection(servers, parsed, max(1, request_ms))
-    connection.connect(timeout_ms)
+    try:
+        connection.connect(timeout_ms)
+    except BaseException:
+        connection.close()
+        raise
     cluster = KafkaCluster(connection)
     pitfalls.ignore(cluster, ignored)
     warn_of_ignored_options(cluster, url, {**(config or {}), **options})

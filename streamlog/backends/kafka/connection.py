@@ -188,6 +188,7 @@ class Connection:
 
         def check_authentication(client: Any) -> None:
             client.poll(0)  # sets `last_error`
+            del client  # the error's traceback must not keep it alive
             error = self.translated(KafkaError(KafkaError._TIMED_OUT), context)
             if isinstance(error, AuthenticationError):
                 raise error
@@ -326,6 +327,8 @@ class Connection:
     def close(self) -> None:
         self.closed = True
         self.reader.close()
+        for client in (self.admin, self.changes, self.coordinator):
+            self.close_client(client)
 
     def describe_cluster(self) -> Any:
         """Return the brokers and the controller, as confluent-kafka's `DescribeClusterResult`."""

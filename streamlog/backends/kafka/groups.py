@@ -91,6 +91,9 @@ class Coordinator:
         # A separate admin client, so that it can be dropped to cancel a coordinator lookup.
         self._admin = Admin(connection)
 
+    def close(self) -> None:
+        self._admin.close()
+
     def _request(self, group_id: str, request: Callable[[AdminClient], Any], context: str) -> Any:
         """Send a request that is safe to repeat to the group's coordinator and return the result."""
         return self._admin.ask(lambda client: request(client)[group_id], context, group_id=group_id)
