@@ -45,16 +45,21 @@ def empty(cluster: Cluster, keeps_topics: bool, keeps_state: bool) -> None:
             )
         _delete_groups(cluster, in_use)
         for name in dict.fromkeys(in_use):
-            kept = [*_cancel_delayed_jobs(cluster, name), *_filled_stores(cluster, name)]
-            if kept and not keeps_state:
-                message = f"it is still running, and keeps {', '.join(kept)}"
-                pitfalls.warn("reset-keeps-state", f"group {name!r}", message, count=0)
+            _reset_running_group(cluster, name, keeps_state)
         wait_for_followers(cluster, cluster.topics)  # only readable records can be deleted
         _empty_topics(cluster, keeps_topics)
         if not keeps_topics and FLOW_TOPIC in brokers_of(cluster).topics:
             cluster.delete_topic(FLOW_TOPIC)
         if not keeps_topics and SCHEMAS_TOPIC in cluster.topics:
             _delete_subjects(cluster)
+
+
+def _reset_running_group(cluster: Cluster, group: str, keeps_state: bool) -> None:
+    """Cancel the group's delayed jobs. Warn of the state that remains, unless that is intended."""
+    kept = [*_cancel_delayed_jobs(cluster, group), *_filled_stores(cluster, group)]
+    if kept and not keeps_state:
+        message = f"it is still running, and keeps {', '.join(kept)}"
+        pitfalls.warn("reset-keeps-state", f"group {group!r}", message, count=0)
 
 
 def _cancel_delayed_jobs(cluster: Cluster, group: str) -> list[str]:

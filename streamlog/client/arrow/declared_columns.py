@@ -57,7 +57,7 @@ class DeclaredColumn:
             with suppress(*self._errors):
                 if len(column) > 1 and (fields := self._fields(column)):
                     self._shape = _with_fitted_fields(self._shape, [cells for _, cells in fields])
-                    if keeps_arrays and all(array is not None for array, _ in fields):
+                    if keeps_arrays and _have_arrays(fields):
                         self._kept[id(column)] = column, fields
                     return
             with suppress(*UNDECODABLE):
@@ -160,6 +160,10 @@ def _fitted(shape: TypeShape, values: list[Any]) -> TypeShape:
             shape, precision=max(before, (shape.precision or 0) - (shape.scale or 0)) + scale, scale=scale
         )
     return _with_fitted_fields(shape, [[value.get(field.name) for value in values] for field in shape.fields])
+
+
+def _have_arrays(fields: _Fields) -> bool:
+    return all(array is not None for array, _ in fields)
 
 
 def _with_fitted_fields(shape: TypeShape, columns: list[list[Any]]) -> TypeShape:

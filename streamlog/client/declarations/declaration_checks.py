@@ -166,27 +166,31 @@ def _fields(changes: Iterable[Change], kind: str) -> str:
 def _sample(cluster: Cluster, topic: str) -> tuple[list[Record], bool]:
     """Return records from both ends of the partitions, except dead letters, and whether there are no others."""
     records: list[Record] = []
-    size = 0
     try:
         if any(partition.leader is None for partition in cluster.topic(topic)):  # a read would wait for one
             return [], False
         with closing(LogFollower(cluster, topic)) as follower:
             # The follower would wait for a partition whose end is unknown, which a sample does not need.
             spans = list(stable_ranges(backend_of(cluster).topic_views(topic)[1]).values())
-            # At least two offsets at each end, because the last may be that of a transaction's marker.
-            filled = [(number, span) for number, span in enumerate(spans) if span][: SAMPLE_RECORDS // 4]
-            count = SAMPLE_RECORDS // 2 // max(len(filled), 1)
-            oldest = follower.read({number: span[:count] for number, span in filled})
-            newest = follower.read({number: span[count:][-count:] for number, span in filled})
-            for part in chain(oldest, newest):
-                records += filter(_is_ordinary, records_in(part))
-                size += sum(len(value or b"") for value in part.values or ())
-                if size > SAMPLE_BYTES:
-                    return records, False
-            return records, sum(len(span[: 2 * count]) for _, span in filled) == sum(map(len, spans))
+            return records, _read_ends(follower, spans, records)
     except StreamlogError as error:  # a writer may lack the permission to read
         Logger("streamlog.topics").log(INFO, "the records of topic %r were not checked: %s", topic, error)
     return records, False
+
+
+def _read_ends(follower: LogFollower, spans: list[range], records: list[Record]) -> bool:
+    """Add the records at both ends of each partition's span to `records`. Return whether there are no others."""
+    # At least two offsets at each end, because the last may be that of a transaction's marker.
+    filled = [(number, span) for number, span in enumerate(spans) if span][: SAMPLE_RECORDS // 4]
+    count, size = SAMPLE_RECORDS // 2 // max(len(filled), 1), 0
+    oldest = follower.read({number: span[:count] for number, span in filled})
+    newest = follower.read({number: span[count:][-count:] for number, span in filled})
+    for part in chain(oldest, newest):
+        records += filter(_is_ordinary, records_in(part))
+        size += sum(len(value or b"") for value in part.values or ())
+        if size > SAMPLE_BYTES:
+            return False
+    return sum(len(span[: 2 * count]) for _, span in filled) == sum(map(len, spans))
 
 
 def _is_ordinary(record: Record) -> bool:

@@ -9,7 +9,6 @@ an import, before the declaration       as if it had been imported afterwards
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, get_args, get_origin
 
@@ -165,8 +164,11 @@ def _own_tags(codec: serde.TypedSerde[Any], encoding: Encoding) -> dict[str, lis
     if len(classes) != 1 or not has_fields(classes[0]):
         return {}
     tags = {TAG: [classes[0].__name__]}
-    with suppress(NameError):
-        for field in fields_of_class(classes[0]):
-            if get_origin(field.annotation) is Literal:
-                tags[field.name] = [str(getattr(tag, "value", tag)) for tag in get_args(field.annotation)]
+    try:
+        fields = fields_of_class(classes[0])
+    except NameError:
+        return tags
+    for field in fields:
+        if get_origin(field.annotation) is Literal:
+            tags[field.name] = [str(getattr(tag, "value", tag)) for tag in get_args(field.annotation)]
     return tags

@@ -11,7 +11,7 @@ Invariants:
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -168,13 +168,16 @@ class TableReplica:
 
     def _read(self, rows: StoredRows, ranges: dict[int, range]) -> int | None:
         """Apply some records, and return their number. Return None if the rows exceed the memory limit."""
-        count = 0
         with closing(self._follower.read(ranges)) as parts:
-            for part in parts:
-                count += len(part)
-                self._add(rows, part)
-                if rows.size_bytes > self._limit_bytes:
-                    return None
+            return self._add_within_limit(rows, parts)
+
+    def _add_within_limit(self, rows: StoredRows, parts: Iterable[Columns]) -> int | None:
+        count = 0
+        for part in parts:
+            count += len(part)
+            self._add(rows, part)
+            if rows.size_bytes > self._limit_bytes:
+                return None
         return count
 
     def _add(self, rows: StoredRows, part: Columns) -> None:
