@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog import pitfalls
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.producing.producer import backend_of as producer_backend_of
 from streamlog.client.services.internals import backend_of, processing_producer, runtime_of
 from streamlog.client.services.record_sizes import any_size, explaining_sizes
 from streamlog.errors import (
@@ -662,7 +663,7 @@ class Engine:
             for routed in self._copartitioning.route(send):
                 _write(producer, routed)
         # A store without a stream time gives its changes the timestamp 0, which librdkafka cannot send.
-        earliest_ms = backend_of(producer).timestamp_ms_min
+        earliest_ms = producer_backend_of(producer).timestamp_ms_min
         for task in self.tasks.values():
             for fold in task.folds.values():
                 if fold.spec.source_topic is None:
