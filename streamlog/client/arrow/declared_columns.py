@@ -163,6 +163,7 @@ def _fitted(shape: TypeShape, values: list[Any]) -> TypeShape:
 
 
 def _have_arrays(fields: _Fields) -> bool:
+    # A separate function, so that an interrupt in the loop cannot bypass the caller's `with` on Python 3.14.
     return all(array is not None for array, _ in fields)
 
 
