@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
 
 import streamlog
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import AuthenticationError
 from tests.support.waiting import until
 
@@ -38,6 +40,21 @@ def test_close_ends_the_threads():
         # The kernel can list a thread for a moment after it has been joined.
         until(lambda: librdkafka_threads() <= earlier, "librdkafka's threads are still running", seconds=10)
         assert cluster.closed
+
+
+def test_close_during_a_request_ends_the_threads():
+    earlier = librdkafka_threads()
+    with streamlog.open(":memory:") as owner, owner.listen() as listener:
+        cluster = streamlog.connect(f"kafka://{listener.bootstrap_servers}")
+
+        def request(client):
+            cluster.close()  # as another thread could, before the response arrives
+            response = Future()
+            response.set_result(7)
+            return response
+
+        assert backend_of(cluster).admin.ask(request, "no response") == 7
+        until(lambda: librdkafka_threads() <= earlier, "librdkafka's threads are still running", seconds=10)
 
 
 def test_failed_connect_ends_the_threads():
