@@ -22,6 +22,7 @@ from streamlog.client.services.internals import runs_of
 from streamlog.connectors import Worker, sql
 from streamlog.errors import ClosedError
 from streamlog.streams import Streams
+from streamlog.streams.running.run_state import claimant
 from tests.laws.cells import cells
 from tests.laws.workers import Reader, TaskReader, Visit, declare
 from tests.support.backend_kinds import skip_without_kafka_queues
@@ -167,6 +168,9 @@ def test_a_task_skips_nothing(cluster, location, patience, warned, reader, endin
                 await asyncio.gather(task, return_exceptions=True)
 
     asyncio.run(main())
+    if (reader, ending, moment) == ("stream", "cancel", "stuck"):
+        # `asyncio.run` cancels the task a second time, after which nothing waits for the application's thread.
+        until(lambda: claimant("desk", cluster) is None, "the abandoned application is still running")
     check(finished, rest(cluster, reader), is_exact=commits_each(reader, ending, moment))
     warned.take()
 
