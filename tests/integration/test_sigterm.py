@@ -362,10 +362,18 @@ def test_worker_of_a_pool_finishes_its_record_when_the_pool_terminates(folder):
 
 
 TWO_RUNS = """
+signalled = threading.Event()
+
+def is_signalled():
+    # A loop that has ended is no longer listed, but the other may have more records in its batch.
+    if signals._process.is_terminating or any(loop.interrupted_by for loop in list(signals._process.loops)):
+        signalled.set()
+    return signalled.is_set()
+
 def until_stopped(number):
     loop = signals._enclosing.get()
     say("started")
-    while not (signals._process.is_terminating or any(other.interrupted_by for other in list(signals._process.loops))):
+    while not is_signalled():
         time.sleep(0.01)
     while loop.is_in_other_thread and "finished" not in open("out").read():
         time.sleep(0.01)
