@@ -329,12 +329,13 @@ def test_record_whose_commit_fails_is_written_once(cluster, producer, is_late):
 def write_with_short_memory():
     """Fail each allocation of a write in turn.
 
-    This needs its own process, because otherwise another thread's allocation could fail instead.
+    This needs its own process and no producer thread, because another thread's allocation could fail instead.
+    That can crash CPython 3.12 and 3.13, which release a code object twice if they cannot allocate its function.
     """
     import _testcapi
 
     opened = streamlog.open(":memory:", sync="off", config={"flush_ms": 1_000_000})  # as in the fixture
-    with opened as cluster, cluster.producer() as producer:
+    with opened as cluster, producer_without_thread(cluster) as producer:
         cluster.create_topic("t", partitions=2)
         for _ in range(3):  # by the third send, no other work is pending
             producer.send("t", b"v", partition=0).result()
@@ -561,7 +562,7 @@ def send_lists_with_short_memory():
     import _testcapi
 
     opened = streamlog.open(":memory:", sync="off", config={"flush_ms": 1_000_000})
-    with opened as cluster, cluster.producer() as producer:
+    with opened as cluster, producer_without_thread(cluster) as producer:
         cluster.create_topic("t")
         for _ in range(3):
             producer.send("t", b"v").result()
