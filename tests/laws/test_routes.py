@@ -488,6 +488,25 @@ def test_condition_matches_a_value_and_its_plain_form(scene, field, condition, s
     assert scene.run_app(build).store("answer")["s"] == expected
 
 
+@cells(
+    field=only(FIELDS, "uuid", "enum", "int_enum", "plain_enum"),
+    condition=CONDITIONS,
+    spelling=SPELLINGS,
+    step={"object_first": 1, "plain_first": -1},
+)
+def test_condition_matches_in_a_field_with_both_forms(scene, field, condition, spelling, step):
+    def in_both_forms(item):
+        return [{"shop": item.shop, "detail": spell(item.detail)} for spell in SPELLINGS.values()][::step]
+
+    def build(app):
+        items = app.stream(scene.source).flat_map(in_both_forms)
+        items.filter(test(spelling(field.values[1]))).group_by(col.shop).count("answer")
+
+    test, expected = condition
+    scene.fill(dataclass(field.type), field.values)
+    assert scene.run_app(build).store("answer")["s"] == 2 * expected
+
+
 def keys_in_function(scene, detail, **options):
     """Group the items by their detail. Return the keys that a function gets, and the store."""
     seen = {}

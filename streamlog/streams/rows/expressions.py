@@ -18,14 +18,13 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from copy import copy
 from decimal import localcontext
-from enum import Enum
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
-from uuid import UUID
 
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.async_calls import is_async, may_return_awaitable, resolving
+from streamlog.streams.rows.comparisons import with_plain_forms
 from streamlog.streams.rows.copies import copied, is_read_only
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.typedefs import ComputeColumn, Value
@@ -147,9 +146,6 @@ class Expression:
 
     def _comprehension(self, by_item: bool, reads_tags: bool) -> ComputeColumn:
         names: dict[str, object] = {f"c{number}": value for number, value in enumerate(self._constants)}
-        for symbol, name in re.findall(r" (==|!=|in) \{(c\d+)\}\)", self._template):
-            if symbol == "in" or isinstance(names[name], (str, int, Enum, UUID)):
-                names[name] = _ComparedConstant(names, name, is_set=symbol == "in")
         readers = {}
         for number, field in enumerate(self._fields):
             if by_item or not str(field).isidentifier():
@@ -158,43 +154,13 @@ class Expression:
             else:
                 readers[f"f{number}"] = f".{field}"
         constants = {f"c{number}": f"c{number}" for number in range(len(self._constants))}
-        source = self._template.format(r="r", **readers, **constants)
+        source = with_plain_forms(self._template.format(r="r", **readers, **constants), names)
         if reads_tags:
             names["attribute"] = _attribute
             source = f"({ast.unparse(_AttributeCalls().visit(ast.parse(source)))})"
         compiled: Callable[[list[Any]], list[Any]] = eval(f"lambda rows: [{source} for r in rows]", names)
         is_exact = re.search(r"[-+*]", self._template) and not re.search(r"/|\*\*", self._template)
         return partial(_exactly, compiled) if is_exact else compiled
-
-
-def _plain(value: Value) -> Value:
-    """Return the text of a UUID, or the value of an enum member that does not equal it already."""
-    if isinstance(value, Enum) and not isinstance(value, (str, int)) and isinstance(value.value, (str, int)):
-        return value.value
-    return str(value) if isinstance(value, UUID) else value
-
-
-class _ComparedConstant:
-    """A constant after `==`, `!=` or `in`, for which enum members and UUIDs equal their plain forms.
-
-    Once a value shows that the field needs no conversion, the constant itself takes this object's place among
-    the `names` of the compiled loop. Other comparisons therefore cost nothing per record.
-    """
-
-    def __init__(self, names: dict[str, Any], name: str, is_set: bool) -> None:
-        self._restore = partial(names.__setitem__, name, names[name])
-        self._items = names[name] if is_set else (names[name],)
-        self._plain_items = (frozenset if is_set else tuple)(map(_plain, self._items))
-        self._are_plain = {_plain(item) is item for item in self._items if item is not None}
-
-    def __contains__(self, value: Value) -> bool:
-        plain = _plain(value)
-        if value is None or self._are_plain != {plain is value}:
-            return plain in self._plain_items
-        self._restore()
-        return value in self._items
-
-    __eq__ = __contains__
 
 
 def _attribute(owner: Value, name: str) -> Value:
