@@ -33,7 +33,7 @@ def with_plain_forms(source: str, names: dict[str, object]) -> str:
 
 
 class _OperandByType(dict[type, object]):
-    """What to compare each type of value with: the constant itself if possible, or its slower `_PlainForms`."""
+    """The operand for each type of value: the constant itself if possible, or its slower `_PlainForms`."""
 
     def __init__(self, constant: Value, is_set: bool) -> None:
         items = [item for item in constant if item is not None] if is_set else [constant]
