@@ -246,9 +246,21 @@ def _install(loop: _Loop, numbers: tuple[int, ...]) -> None:
 
 
 def _is_of_asyncio_run(handler: Any) -> bool:
-    """Return whether a handler is that of an `asyncio.run` which has not ended. Python 3.10 has none."""
-    is_of_runner = getattr(getattr(handler, "func", None), "__module__", "") == "asyncio.runners"
-    return is_of_runner and "main_task" in handler.keywords and not handler.keywords["main_task"].done()
+    """Return whether a handler is that of an `asyncio.run` which has yet to remove it. Python 3.10 has none.
+
+    After an error such as SystemExit, `asyncio.run` removes its handler first and then cancels the tasks. If one of
+    them put the handler back, it would stay forever. Only the stack tells this phase from another cancellation.
+    """
+    if getattr(getattr(handler, "func", None), "__module__", "") != "asyncio.runners":
+        return False
+    from traceback import walk_stack
+
+    return any(
+        value is handler
+        for frame, _ in walk_stack(sys._getframe())
+        if frame.f_globals.get("__name__") == "asyncio.runners"
+        for value in frame.f_locals.values()
+    )
 
 
 def _is_killed_by_sigterm() -> bool:

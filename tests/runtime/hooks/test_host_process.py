@@ -115,6 +115,54 @@ def test_closing_the_last_cluster_restores_everything(run):
     """)
 
 
+ASYNC_RUNS = {
+    "group": "cluster.consumer_group('g', [numbers]).run(handle)",
+    "queue": "cluster.share_group('g', [numbers]).run(handle)",
+    "process": "cluster.process(cluster.consumer_group('g', [numbers]), handle)",
+}
+
+
+@pytest.mark.parametrize("call", ASYNC_RUNS.values(), ids=ASYNC_RUNS)
+@pytest.mark.parametrize(
+    ("ending", "error"),
+    [
+        ("loop.call_soon(sys.exit)", "SystemExit"),
+        ("loop.call_soon(signal.default_int_handler, signal.SIGINT, None)", "KeyboardInterrupt"),
+        ("loop.stop()", "RuntimeError"),
+        ("sys.exit()", "SystemExit"),
+        ("signal.raise_signal(signal.SIGINT)", "KeyboardInterrupt"),
+        ("task.cancel()", "asyncio.CancelledError"),
+    ],
+    ids=["exit in a callback", "interrupt in a callback", "stopped loop", "exit", "Ctrl-C", "cancellation"],
+)
+def test_signals_are_restored_however_asyncio_run_ends(run, call, ending, error):
+    output = run(f"""
+        import asyncio, logging, streamlog.aio
+        logging.disable()
+
+        async def main():
+            loop, task, during = asyncio.get_running_loop(), asyncio.current_task(), state()
+
+            async def handle(record):
+                {ending}
+
+            async with streamlog.aio.open("data", sync="off") as cluster:
+                numbers = await cluster.declare_topic("numbers", value=int, partitions=2)
+                await numbers.write(1)
+                try:
+                    await {call}
+                finally:
+                    if {error} is asyncio.CancelledError:  # `asyncio.run` still needs its own handler
+                        assert state()["signals"] == during["signals"]
+
+        try:
+            asyncio.run(main())
+        except {error}:
+            print("changed" if "signals" in changed() else "restored")
+    """)
+    assert output == "restored\n"
+
+
 @pytest.mark.parametrize("method", ["fork", "spawn"])
 def test_pool_worker_is_restored_and_flushes_after_a_new_open(run, tmp_path, method):
     run(f"""
