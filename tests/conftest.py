@@ -123,6 +123,18 @@ def forget_abandoned_transactions() -> None:
         queue._context_entries.set(())
 
 
+@pytest.fixture(autouse=True)
+def check_signal_handlers() -> Generator[None]:
+    """Fail a test that leaves a handler behind. Otherwise a later test's signal would end its worker."""
+    before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    yield
+    left = {}
+    for number, handler in before.items():
+        if signal.getsignal(number) is not handler:
+            left[number.name] = signal.signal(number, handler)
+    assert not left, "the test has not restored a signal handler"
+
+
 @pytest.fixture
 def without_gc() -> Generator[None]:
     """Disable the garbage collector, for a test whose signal handler raises at an arbitrary point.
