@@ -90,10 +90,15 @@ VERSION_10: Final = replace(
     divides_integers_as_decimals=True,
     rounds_near_halves=True,
 )
+VERSION_11: Final = replace(
+    VERSION_10,
+    version=11,
+)
 RELEASED: Final = {
-    semantics.version: semantics for semantics in (VERSION_1, VERSION_2, VERSION_8, VERSION_9, VERSION_10)
+    semantics.version: semantics
+    for semantics in (VERSION_1, VERSION_2, VERSION_8, VERSION_9, VERSION_10, VERSION_11)
 }
-SEMANTICS: Final = VERSION_10
+SEMANTICS: Final = VERSION_11
 """The rules for new definitions, and for queries that are not stored."""
 _outdated: Final[ContextVar[list[str] | None]] = ContextVar("streamlog.sql.outdated", default=None)
 
