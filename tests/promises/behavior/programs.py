@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 
 from tests.promises.archives import extract, pack, scratch_directory
-from tests.promises.behavior import applications, clients, copies, queries
+from tests.promises.behavior import applications, clients, copies, loose_values, queries
 from tests.promises.behavior.observations import Observations, Program, observe
 
 # Plain `pytest` runs only the first program.
@@ -25,6 +25,8 @@ PROGRAMS: dict[str, Program] = {
     "stream-joins": applications.stream_joins,
     "sinks": copies.sinks,
     "sources": copies.sources,
+    "loose-values-in-sql": loose_values.in_sql,
+    "loose-values-in-sinks": loose_values.in_sinks,
 }
 ROUNDS = {"new": 0, "stored": 1}
 """The round that runs on a new directory, and the one that runs on the directory that a release has stored."""
