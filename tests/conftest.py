@@ -53,9 +53,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--cases-max", type=int, metavar="N", help="run only the first N cases of each parametrized test"
     )
     parser.addoption(
-        "--all-cases", action="append", default=[], metavar="FOLDER", help="exempt a folder from --cases-max"
-    )
-    parser.addoption(
         "--through-guest",
         action="store_true",
         help="make the clusters that tests open guests of a shared directory (see tests/support/through_guest.py)",
@@ -164,11 +161,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         return
     seen: Counter[str] = Counter()
     few, others = [], []
-    exempt = tuple(f"{folder.rstrip('/')}/" for folder in config.option.all_cases)
     for item in items:
         test = item.nodeid.partition("[")[0]
         seen[test] += 1
-        (few if seen[test] <= cases_max or test.startswith(exempt) else others).append(item)
+        (few if seen[test] <= cases_max else others).append(item)
     items[:] = few
     config.hook.pytest_deselected(items=others)
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.selection import changes, durations
+from tests.selection import changes, durations, rotation
 
 OMITTED = pytest.StashKey[set[str]]()
 
@@ -28,7 +28,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--shard", metavar="I/N", help="run the Ith of N parts of equal duration, counting from 1"
     )
     parser.addoption(
-        "--record-durations", action="store_true", help=f"write each file's duration to {durations.FILE}"
+        "--rotation", type=int, metavar="N", help="run every cheap case, and the Nth choice of expensive ones"
+    )
+    parser.addoption(
+        "--record-durations", action="store_true", help=f"write {durations.FILE} and {rotation.FILE}"
     )
     parser.addoption("--record-passed", metavar="FILE", help="write the IDs of the tests that pass to FILE")
     parser.addoption("--deselect-from", metavar="FILE", help="deselect the tests whose IDs are in FILE")
@@ -82,11 +85,21 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return True if file in config.stash[OMITTED] else None  # False would overrule `--ignore`
 
 
+@pytest.hookimpl(trylast=True)  # runs after selection by marker
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    omitted: set[str] = set()
+    if config.option.rotation is not None:
+        recorded = rotation.load(config.rootpath)
+        # Storm tests are slow by design, and the recorded run does not include them.
+        expensive = [
+            item.nodeid for item in items if item.nodeid in recorded or item.get_closest_marker("storm")
+        ]
+        omitted.update(rotation.omitted_cases(expensive, config.option.rotation))
     if config.option.deselect_from:
-        listed = set(Path(config.option.deselect_from).read_text(encoding="utf-8").splitlines())
-        config.hook.pytest_deselected(items=[item for item in items if item.nodeid in listed])
-        items[:] = [item for item in items if item.nodeid not in listed]
+        omitted.update(Path(config.option.deselect_from).read_text(encoding="utf-8").splitlines())
+    if omitted:
+        config.hook.pytest_deselected(items=[item for item in items if item.nodeid in omitted])
+        items[:] = [item for item in items if item.nodeid not in omitted]
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
@@ -102,10 +115,12 @@ class Recorder:
 
     def __init__(self) -> None:
         self._seconds: dict[str, float] = defaultdict(float)
+        self._case_seconds: dict[str, float] = defaultdict(float)
         self._passed: list[str] = []
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         self._seconds[report.nodeid.partition("::")[0]] += report.duration
+        self._case_seconds[report.nodeid] += report.duration
         if report.when == "call" and report.passed:
             self._passed.append(report.nodeid)
 
@@ -113,5 +128,6 @@ class Recorder:
         option = session.config.option
         if option.record_durations and exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED):
             durations.save(session.config.rootpath, self._seconds)
+            rotation.save(session.config.rootpath, self._case_seconds)
         if option.record_passed:
             Path(option.record_passed).write_text("\n".join(self._passed), encoding="utf-8")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.selection import changes, durations, plugin
+from tests.selection import changes, durations, plugin, rotation
 
 SOURCE = """
 import pytest
@@ -62,6 +62,17 @@ def test_durations_are_recorded_only_for_the_whole_suite(project):
     run_pytest(project, "--record-durations")
     recorded = json.loads((project / durations.FILE).read_text())
     assert list(recorded) == ["tests/test_fast.py", "tests/test_new.py", "tests/test_slow.py"]
+    assert rotation.load(project) == set()
+
+
+def test_rotation_runs_the_last_cheap_case_and_a_part_of_the_expensive_ones(project):
+    (project / "tests/selection/test_many.py").write_text(
+        "import pytest\n@pytest.mark.parametrize('n', range(20))\ndef test_many(n): assert n < 19"
+    )
+    rotation.save(
+        project, {f"tests/selection/test_many.py::test_many[{n}]": 5 if n < 6 else 0.01 for n in range(20)}
+    )
+    assert " 1 failed, 18 passed, 3 skipped, 4 deselected in " in run_pytest(project, "--rotation=7")
 
 
 def test_changes_include_commits_edits_and_new_files(project, monkeypatch):
