@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from re import Pattern
 from typing import TYPE_CHECKING, Any, Generic, NoReturn
 
 from streamlog.aio.consumer_calls import ConsumerCalls, Handler
 from streamlog.aio.missing_await import NeedsAsyncFor, NeedsAsyncWith
+from streamlog.aio.poll_methods import notes_caller
 from streamlog.aio.waiting import Workers
 from streamlog.client.consuming.commits import checked_offsets
 from streamlog.client.consuming.consumer import Consumer as BlockingConsumer
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
     from streamlog.columns import Columns
     from streamlog.config.durations import Seconds
+    from streamlog.runtime.hooks.pollers import Poller
 
 
 class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]):
@@ -75,6 +77,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
 
     # -- reading ---------------------------------------------------------------------------------------------
 
+    @notes_caller
     async def poll(
         self, timeout: Seconds = 1.0, max_records: int | None = None, **others: NoReturn
     ) -> list[Record[K_co, V_co]]:
@@ -100,6 +103,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
         wait_ms = milliseconds("poll", timeout, 1000)
         return await self._calls.poll(wait_ms, lambda consumer, left: consumer.poll(left, max_records))
 
+    @notes_caller
     async def poll_columns(
         self,
         timeout: Seconds = 1.0,
@@ -134,17 +138,21 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Record[K_co, V_co]:
+    def __anext__(self) -> Coroutine[Any, Any, Record[K_co, V_co]]:
         """Return the next record, waiting if necessary.
 
         With `stop_at_end=True`, iteration stops at the end offset that each partition had when it was first
         assigned.
         """
+        return self._next(self._calls.note_caller())  # `notes_caller` is too slow for each record
+
+    async def _next(self, caller: Poller | None) -> Record[K_co, V_co]:
         record = self._calls.next_decoded()
         if record is None:
             record = await self._calls.next()
             if record is None:
                 raise StopAsyncIteration
+        self._calls.attribute_to(caller)
         return record
 
     # -- assignment ------------------------------------------------------------------------------------------

@@ -30,7 +30,7 @@ from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.errors import ClosedError, IllegalStateError
 from streamlog.record import OffsetAndMetadata, Record, TopicPartition
 from streamlog.runtime.clock import monotonic_seconds
-from streamlog.runtime.hooks.pollers import current_poller
+from streamlog.runtime.hooks.pollers import Poller, WrappedPoller, current_poller
 
 ResultT = TypeVar("ResultT")
 ConsumerT = TypeVar("ConsumerT")
@@ -232,6 +232,26 @@ class ConsumerCalls(SerialCalls[Consumer]):
         if found and self.blocking is not None:
             engine_of(self.blocking).poller = current_poller()
         return found
+
+    def note_caller(self) -> Poller | None:
+        """Return the poller of the task that is starting a poll, or None outside a task."""
+        try:
+            task = asyncio.current_task()
+        except RuntimeError:  # as in `asyncio.run_coroutine_threadsafe(consumer.poll(), loop)`
+            return None
+        if task is None:
+            return None
+        previous = None if self.blocking is None else engine_of(self.blocking).poller
+        if previous is not None and previous.source is task:
+            return previous
+        return current_poller()
+
+    def attribute_to(self, caller: Poller | None) -> None:
+        """Note that the records which the current task has just received are meant for `caller`."""
+        assert self.blocking is not None
+        engine = engine_of(self.blocking)
+        if engine.poller is not caller and engine.poller is not None and caller is not None:
+            engine.poller = WrappedPoller(caller, engine.poller)
 
     def next_decoded(self) -> Record | None:
         """Return an already decoded record, or None if there is none or a full attempt is due."""

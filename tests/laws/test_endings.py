@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 import signal
 import sqlite3
@@ -12,6 +13,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -295,6 +297,67 @@ def test_a_task_commits_by_closing(cluster, location, closed, is_gathered):
 
     asyncio.run(main())
     assert len(rest(cluster, "loop")) == 8
+
+
+POLLS = {
+    "poll": lambda consumer: consumer.poll(SECONDS_MAX, 1),
+    "poll_columns": lambda consumer: consumer.poll_columns(SECONDS_MAX, 1),
+    "anext": anext,
+}
+WRAPPERS = {
+    "none": lambda poll: poll,
+    "wait_for": lambda poll: asyncio.wait_for(poll, SECONDS_MAX),
+    "shield": asyncio.shield,
+    "task": asyncio.create_task,
+    "gather": asyncio.gather,
+}
+
+
+@cells(poll=POLLS, wrap=WRAPPERS, ending=axis("cancelled failed busy returned closes"), sample=75)
+def test_a_wrapped_poll_is_committed_only_if_its_caller_has_finished(cluster, location, poll, wrap, ending):
+    polled = asyncio.Event()
+
+    async def work(consumer):
+        await wrap(poll(consumer))
+        await wrap(poll(consumer))  # its record is already decoded
+        polled.set()
+        if ending == "failed":
+            raise ValueError("no answer")
+        if ending == "closes":
+            await consumer.close()
+        elif ending != "returned":
+            await asyncio.Event().wait()
+
+    async def main():
+        async with streamlog.aio.connect(**location) as own:
+            group = own.consumer_group("desk", [await declare(own)])
+            consumer = group.consumer(auto_commit_interval_ms=600_000)
+            task = asyncio.create_task(work(consumer))
+            await asyncio.wait_for(polled.wait(), SECONDS_MAX)
+            if ending == "cancelled":
+                task.cancel()
+            if ending != "busy":
+                await asyncio.gather(task, return_exceptions=True)
+            await consumer.close()
+
+    asyncio.run(main())
+    assert len(rest(cluster, "loop")) == (8 if ending in ("returned", "closes") else 10)
+
+
+@pytest.mark.parametrize("name", ["poll", "poll_columns"])
+def test_a_poll_is_a_coroutine_function(name):
+    async def main():
+        async with streamlog.aio.open(":memory:") as own:
+            method = getattr(own.consumer(), name)
+            assert inspect.iscoroutinefunction(method)
+            assert next(iter(inspect.signature(method).parameters)) == "timeout"
+        for make_mock in (mock.create_autospec, mock.Mock):
+            mocked = getattr(make_mock(streamlog.aio.Consumer), name)
+            await mocked()
+            mocked.assert_awaited_once_with()
+
+    assert inspect.iscoroutinefunction(getattr(streamlog.aio.Consumer, name))
+    asyncio.run(main())
 
 
 def test_a_cancelled_close_leaves_the_group(cluster, location):

@@ -97,6 +97,17 @@ class _FuturePoller(Poller):
         self.source = None
 
 
+class WrappedPoller(Poller):
+    """A task that has called `poll`, and the task in which a wrapper such as `asyncio.shield` has run it."""
+
+    def __init__(self, caller: Poller, wrapper: Poller) -> None:
+        super().__init__()
+        self._tasks = (caller, wrapper)
+
+    def has_finished(self, *, is_explicit: bool) -> bool:
+        return all(task.has_finished(is_explicit=is_explicit) for task in self._tasks)
+
+
 _last_poll: Final[ContextVar[tuple[Poller, int] | None]] = ContextVar("streamlog.last_poll", default=None)
 _this_thread: Final = threading.local()
 
