@@ -42,9 +42,7 @@ class BatchWorker(GroupWorker):
         batch: list[Record | None] = list(records)
         for index, polled in enumerate(records):
             if polled.headers and (copy := record_for(self.group_id, polled)) is not polled:
-                batch[index] = (
-                    copy if copy is not None and await self._is_committed(polled, records) else None
-                )
+                batch[index] = copy if copy is not None and await self._takes_copy(polled, records) else None
         await self._handle_part(batch, times_ns, 1)
 
     async def _handle_part(self, part: list[Record | None], times_ns: list[int], attempt: int) -> None:
@@ -84,11 +82,7 @@ class BatchWorker(GroupWorker):
         return None
 
     def _all_unmodified(self, records: list[Record]) -> list[Record]:
-        stored = {(raw.topic, raw.partition, raw.offset): raw for raw in engine_of(self.consumer).last_stored}
-        return [
-            self._unmodified(record, stored.get((record.topic, record.partition, record.offset), record))
-            for record in records
-        ]
+        return [self._unmodified(record, self.stored(record)) for record in records]
 
     async def _wait_to_retry(self, records: list[Record], error: Exception, delay_ms: int) -> None:
         self._run.log.warn(

@@ -20,10 +20,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.client.cancellation import check_cancelled
 from streamlog.format import resent_headers
 from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.columns import Columns
     from streamlog.record import Headers, Record
@@ -33,6 +36,8 @@ TIMESTAMP: Final = resent_headers.TIMESTAMP
 GROUP: Final = resent_headers.GROUP
 TOPIC: Final = resent_headers.TOPIC
 FAILURE: Final = resent_headers.FAILURE
+
+Content = tuple[int, bytes | None, bytes | None]
 
 
 class Failure(NamedTuple):
@@ -85,6 +90,43 @@ def records_for(group_id: str, records: list[Record]) -> list[Record]:
 def original_of(record: Record) -> Record:
     """Return a copy with the timestamp and headers of its original, and any other record unchanged."""
     return record_for(None, record) or record
+
+
+def content_of(stored: Record) -> Content:
+    """Return the timestamp, key and value, which a copy shares with its original."""
+    return original_of(stored).timestamp, stored.key, stored.value
+
+
+def original_offsets(reader: Consumer, tp: TopicPartition, copies: list[Record]) -> dict[int, int]:
+    """Map the offset of each copy to that of its original, if the partition still has it.
+
+    `reader` is assigned to the partition, and has `stop_at_end` set.
+    """
+    unmatched: dict[Content, list[int]] = {}
+    for copy in copies:
+        unmatched.setdefault(content_of(copy), []).append(copy.offset)
+    earliest_ms = max(0, min((timestamp for timestamp, _, _ in unmatched), default=0))
+    first = reader.offsets_for_times({tp: earliest_ms})[tp]
+    originals: dict[int, int] = {}
+    if first is None or not copies:
+        return originals
+    for record in records_between(reader, tp, first.offset, max(copy.offset for copy in copies)):
+        content = record.timestamp, record.key, record.value
+        if content in unmatched and original_of(record) is record:
+            originals |= {
+                offset: record.offset for offset in unmatched.pop(content) if offset > record.offset
+            }
+        if not unmatched:
+            break
+    return originals
+
+
+def records_between(reader: Consumer, tp: TopicPartition, start: int, end: int) -> Iterator[Record]:
+    """Yield the records from the offset `start` to at least `end`, exclusive."""
+    reader.seek(tp, start)
+    while reader.position(tp) < end and not reader.at_end:
+        check_cancelled()
+        yield from reader.poll(POLL_SECONDS)
 
 
 def committed_among(reader: Consumer, copies: list[Record]) -> dict[tuple[str, int, int], bool]:

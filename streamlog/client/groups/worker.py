@@ -29,6 +29,7 @@ from streamlog.client.active_runs import ActiveRun
 from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.groups.error_policy import unless_deliberate
 from streamlog.client.groups.pacing import Pacing
+from streamlog.client.groups.replays import ReplayCheck
 from streamlog.client.groups.resent_copies import committed_among, record_for
 from streamlog.client.recording import HandlerRecorder
 from streamlog.errors import (
@@ -189,6 +190,10 @@ class GroupWorker:
         self._retries: dict[tuple[str, int], _Retry] = {}
         self._copies: dict[tuple[str, int, int], bool] = {}
         """Whether the resent copies of the current poll are committed, as far as that is known."""
+        self._indexed: list[Record] = []
+        self._stored: dict[tuple[str, int, int], Record] = {}
+        """The stored records of the poll `_indexed`, by place."""
+        self._replays = ReplayCheck(run.group._backend, run.group_id)
         self._expulsions = 0
         self._must_repeat = False
         """Whether the last commit was rejected, so that the worker polls again even at the end."""
@@ -225,7 +230,11 @@ class GroupWorker:
         while not run.is_stopping and (self._must_repeat or not await self._is_at_end()):
             self._must_repeat = False
             run.log.flush_if_due()
-            if (failure := await self._step()) is not None:
+            self._replays.start_poll()
+            failure = await self._step()
+            if self._replays.copies and not run.is_cancelled:
+                await self._call(partial(self._replays.check, partial(self._reader, stop_at_end=True)))
+            if failure is not None:
                 return failure
         return None
 
@@ -322,6 +331,8 @@ class GroupWorker:
 
     def _report(self, handled: Handled, written: int = 0) -> None:
         self._expulsions = 0
+        if (membership := engine_of(self.consumer).membership) is not None:
+            self._replays.on_commit(handled.records, membership.generation)
         self._run.recorder.add_poll(
             handled.records, handled.started_us, handled.ended_us, handled.skipped, written, handled.times_ns
         )
@@ -362,7 +373,7 @@ class GroupWorker:
             if run.is_stopping:
                 return
             record = record_for(run.group_id, polled) if polled.headers else polled
-            if record is not polled and record is not None and not await self._is_committed(polled, records):
+            if record is not polled and record is not None and not await self._takes_copy(polled, records):
                 record = None
             retry = retries.pop((polled.topic, polled.partition), None) if retries else None
             if record is None:
@@ -388,6 +399,13 @@ class GroupWorker:
             if membership.changes and membership.must_rejoin:
                 return
 
+    async def _takes_copy(self, copy: Record, records: list[Record]) -> bool:
+        """Return whether the handler gets a copy that is for its group."""
+        if not await self._is_committed(copy, records):
+            return False
+        self._replays.copies.append(self.stored(copy))
+        return True
+
     async def _is_committed(self, copy: Record, records: list[Record]) -> bool:
         """Return False for the copy of an interrupted resend, which read_uncommitted returns too."""
         if self.consumer.config.isolation_level == "read_committed":
@@ -395,10 +413,7 @@ class GroupWorker:
 
         def check() -> dict[tuple[str, int, int], bool]:
             copies = [record for record in records if record_for(self.group_id, record) not in (None, record)]
-            options = {"isolation_level": "read_committed", "auto_offset_reset": "earliest"}
-            with self._run.group._make_consumer(
-                type(self.consumer.config).from_options(options, None)
-            ) as reader:
+            with self._reader() as reader:
                 return committed_among(reader, copies)
 
         place = copy.topic, copy.partition, copy.offset
@@ -409,17 +424,25 @@ class GroupWorker:
             raise PollEnded
         return self._copies[place]
 
+    def _reader(self, **options: Any) -> Consumer:
+        """Create a consumer of committed records that has no group."""
+        options |= {"isolation_level": "read_committed", "auto_offset_reset": "earliest"}
+        return self._run.group._make_consumer(type(self.consumer.config).from_options(options, None))
+
     def _accept(self, record: Record, result: Any) -> None:
         """Take the handler's result. An error raised here ends the run, whatever `on_error` is."""
         check_finished("handler", self._run.handler, result)
 
     def stored(self, record: Record) -> Record:
         """Return a record of the current poll with its key and value as they are stored."""
-        place = record.offset, record.partition, record.topic
         polled = engine_of(self.consumer).last_stored
-        return next((raw for raw in polled if (raw.offset, raw.partition, raw.topic) == place), record)
+        if polled is not self._indexed:
+            self._stored = {(raw.topic, raw.partition, raw.offset): raw for raw in polled}
+            self._indexed = polled
+        return self._stored.get((record.topic, record.partition, record.offset), record)
 
     def attempts(self, record: Record) -> int:
+        self._replays.failures.append(self.stored(record))  # a handler may write its own dead letter
         return self._attempts
 
     async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
@@ -491,6 +514,7 @@ class GroupWorker:
             run.log.error(
                 "skipped records", "%s failed and was %s: %s", place, outcome, reason, exc_info=error
             )
+        self._replays.failures.append(self.stored(record))
         self._skipped += 1
 
     async def _skip(self, polled: Record, error: Exception) -> Handled:

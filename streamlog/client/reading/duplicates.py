@@ -7,21 +7,17 @@ the original, and the letter of a source connector never had one. See `groups.re
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
-from streamlog.client.cancellation import check_cancelled
-from streamlog.client.groups.resent_copies import GROUP, POLL_SECONDS, TOPIC, original_of
+from streamlog.client.groups.resent_copies import GROUP, TOPIC, original_offsets, records_between
 from streamlog.client.reading.latest import selected_records
 from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.columns import Columns
-    from streamlog.record import Headers, Record
-
-_Content = tuple[int, bytes | None, bytes | None]
-"""The timestamp, key and value, which a copy shares with its original."""
+    from streamlog.record import Headers
 
 
 def duplicates_among(
@@ -57,26 +53,6 @@ def without_duplicates(part: Columns, make_consumer: Callable[..., Consumer]) ->
 
 def _without_original(reader: Consumer, tp: TopicPartition, offsets: set[int]) -> set[int]:
     """Return the offsets of the resent records whose original is not in the partition."""
-    unmatched, end = set(offsets), max(offsets) + 1
-    copies: dict[_Content, list[int]] = {}
-    for record in _records(reader, tp, min(offsets), end):
-        if record.offset in offsets:
-            content = original_of(record).timestamp, record.key, record.value
-            copies.setdefault(content, []).append(record.offset)
-    earliest_ms = max(0, min((timestamp for timestamp, _, _ in copies), default=0))
-    first = reader.offsets_for_times({tp: earliest_ms})[tp]
-    for record in () if first is None else _records(reader, tp, first.offset, end):
-        content = record.timestamp, record.key, record.value
-        if content in copies and original_of(record) is record:
-            unmatched.difference_update(offset for offset in copies.pop(content) if offset > record.offset)
-        if not copies:
-            break
-    return unmatched
-
-
-def _records(reader: Consumer, tp: TopicPartition, start: int, end: int) -> Iterator[Record]:
-    """Yield the records from the offset `start` to at least `end`, exclusive."""
-    reader.seek(tp, start)
-    while reader.position(tp) < end and not reader.at_end:
-        check_cancelled()
-        yield from reader.poll(POLL_SECONDS)
+    records = records_between(reader, tp, min(offsets), max(offsets) + 1)
+    copies = [record for record in records if record.offset in offsets]
+    return offsets.difference(original_offsets(reader, tp, copies))

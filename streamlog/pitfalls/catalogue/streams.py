@@ -195,9 +195,9 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "resent-record-repeats",
-        "A resent dead letter reaches steps that have already processed its original.",
+        "A resent dead letter reaches steps, or a group after a reset, that have already processed its original.",
         "To count it once, call `app.reset(store, publish=True)` for each store that it reaches, or `REBUILD`"
-        " the query. Events that were written twice remain.",
+        " the query. Events that were written twice remain. Replay a group under a new name.",
     ),
     Pitfall(
         "incomparable-value",
