@@ -1,6 +1,7 @@
 """The rules that all readers of a whole topic share: tables, SQL, streams stores, sinks and exports.
 
 log_follower                     reading the records that a topic has gained
+stale_copies, retention_limits   when a copy of a topic must be rebuilt
 record_decoder                   decoding records, and comparing their keys
 latest, newest_record, duplicates
                                  the latest record of a key or topic, and resent copies

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.broker.partitions.reading import aborted_of, check_end_known, corrupt_at
 from streamlog.client.retrying import TRANSIENT_ERRORS, retried
-from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import CorruptRecordError, StreamlogTimeoutError
@@ -21,8 +20,6 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.core.replica.replica import ReplicaState
 
-ASSUMED_TOMBSTONE_RETENTION_MS: Final = 600_000
-"""A cautious value for `delete.retention.ms` if the user may not read the topic's options."""
 EMPTY_POLLS_MAX: Final = 30
 """A read fails after this many consecutive polls, of one second each, that return no records."""
 ALL_FIELDS: Final = frozenset(FIELDS)
@@ -79,11 +76,6 @@ class LogFollower:
             if view.high_watermark < view.log_end_offset and not is_remote(self._cluster):
                 check_end_known(cast("LogBackend", self._backend).partition(self._topic, number), view)
         return topic_id, views
-
-    def pause_ms_max(self) -> int:
-        """Return the time between two reads above which compaction may have removed unread tombstones."""
-        config = readable_config(self._cluster, self._topic)
-        return int(config.get("delete.retention.ms", ASSUMED_TOMBSTONE_RETENTION_MS)) // 2
 
     def read(self, ranges: Mapping[int, range]) -> Generator[Columns, None, None]:
         """Yield the records in each partition's range of offsets, which must all be stable.

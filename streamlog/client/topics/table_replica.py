@@ -2,8 +2,7 @@
 
 Invariants:
  1. A lookup reads to the last stable offsets that it finds when it begins. It never waits for a transaction.
- 2. The copy continues only if it cannot have missed a change. It is rebuilt if the topic was recreated, if a new
-    leader may have truncated a log, or if compaction may have removed unread tombstones.
+ 2. The copy continues only if it cannot have missed a change. Otherwise it is rebuilt (see `stale_copies`).
  3. A record below the start of its log is not a row.
  4. Nothing is logged under the lock, because a log handler may read the table.
 """
@@ -21,6 +20,8 @@ from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
 from streamlog.client.reading.record_decoder import AS_STORED, Spelling
+from streamlog.client.reading.retention_limits import RetentionLimits
+from streamlog.client.reading.stale_copies import LogPosition, may_have_diverged, may_lack_tombstones
 from streamlog.client.services.internals import backend_of, closed_with, component_of, runtime_of
 from streamlog.client.topics.stored_rows import Check, StoredRows
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
@@ -64,6 +65,7 @@ class TableReplica:
         self._cluster, self._topic = cluster, topic
         self._clock, self._lock = runtime_of(cluster).clock, runtime_of(cluster).lock()
         self._follower = LogFollower(cluster, topic)
+        self._limits = RetentionLimits(cluster, topic)
         self._rows: StoredRows | None = None
         self._topic_id = ""
         self._views: Sequence[ReplicaState] = ()
@@ -155,13 +157,17 @@ class TableReplica:
         """Apply the records since the last update. Return False if the rows must be loaded again instead."""
         ranges = stable_ranges(views)
         for number, (old, new) in enumerate(zip(self._views, views, strict=False)):
-            if old.leader_epoch != new.leader_epoch or old.last_stable_offset > new.last_stable_offset:
+            copied = LogPosition(self._topic_id, old.leader_epoch, old.last_stable_offset)
+            if may_have_diverged(
+                copied, LogPosition(self._topic_id, new.leader_epoch, new.last_stable_offset)
+            ):
                 return False
             ranges[number] = range(max(old.last_stable_offset, new.log_start_offset), new.last_stable_offset)
         if (count := self._read(rows, ranges)) is None:
             return False
         has_gaps = count < sum(map(len, ranges.values()))
-        if has_gaps and self._clock.wall_ms() - self._updated_ms >= self._follower.pause_ms_max():
+        pause_ms = self._clock.wall_ms() - self._updated_ms
+        if has_gaps and may_lack_tombstones(pause_ms, self._limits.current().tombstone_ms):
             return False
         has_garbage = rows.has_tombstones or any(view.log_start_offset for view in views)
         return not has_garbage or rows.size_bytes <= 2 * self._loaded_bytes + GARBAGE_BYTES

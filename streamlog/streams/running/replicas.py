@@ -5,8 +5,8 @@ thread. Each `Replicas.update` reads what has been committed since the previous 
 
 Invariants:
  1. An update waits only for the brokers, never for the application's thread or an event loop.
- 2. A replica continues only if it cannot have missed a record. It is rebuilt if its topic was recreated, if
-    unread records were deleted, or if compaction may have removed unread tombstones.
+ 2. A replica continues only if it cannot have missed a record. It is rebuilt if it is stale (see `stale_copies`),
+    or if unread records were deleted.
  3. The stores of the engine's tasks are never modified here.
 """
 
@@ -17,6 +17,8 @@ from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.reading.log_follower import LogFollower
+from streamlog.client.reading.retention_limits import RetentionLimits
+from streamlog.client.reading.stale_copies import LogPosition, may_have_diverged, may_lack_tombstones
 from streamlog.client.services.internals import backend_of, runtime_of
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
@@ -70,7 +72,9 @@ class Replicas:
             program.topology.choose_table_logs()
         self.topic = program.log_topic(spec)
         self._topic_id: str | None = None
-        self._pause_ms_max = 0
+        self._log_ends: dict[int, LogPosition] = {}
+        """The end of each partition at the last update."""
+        self._limits = RetentionLimits(cluster, self.topic)
         self._replicas: dict[int, Replica] = {}
         self._follower = LogFollower(cluster, self.topic)
         is_on_disk = program.options.on_disk and not is_global
@@ -101,12 +105,11 @@ class Replicas:
                 raise
             ends = {}  # the application is creating its topics, or it was reset
         if not is_owner:
-            is_same_log = self._topic_id == self._program.run.log_ids.get(self.topic)
             local = {
                 number: fold
                 for number, fold in local.items()
-                if is_same_log
-                and number in ends
+                if number in ends
+                and not self._has_run_diverged(number)
                 and fold.is_at_end(fold.next_offset, ends[number], self._program.options.exactly_once)
             }
         wanted = {number: end for number, end in ends.items() if number not in local}
@@ -134,7 +137,7 @@ class Replicas:
             self._follower.close()
 
     def _look_up_ends(self) -> dict[int, int]:
-        """Return the offset up to which each partition of the log belongs to the store.
+        """Drop the replicas that have diverged, and return the offset up to which each partition belongs to the store.
 
         For a table, that is the group's committed offset. Otherwise it is the high watermark.
         """
@@ -142,21 +145,37 @@ class Replicas:
             topic = self.cluster.topic(self.topic)
             topic_id = topic.topic_id
             ends = {partition.number: partition.high_watermark for partition in topic}
+            log_ends = {
+                number: LogPosition(topic_id, topic[number].leader_epoch, end) for number, end in ends.items()
+            }
         if topic_id != self._topic_id:
             if self._spec.source_topic is None and topic_id != self._program.run.log_ids.get(self.topic):
                 check_meaning(
                     self._program, self.cluster, self._spec.name
                 )  # no engine has checked this changelog
-            self._replicas, self._topic_id, self._pause_ms_max = {}, topic_id, 0
+            self._topic_id = topic_id
+        self._replicas = {
+            number: replica
+            for number, replica in self._replicas.items()
+            if number in log_ends and not may_have_diverged(self._log_ends[number], log_ends[number])
+        }
+        self._log_ends = log_ends
         if self._spec.source_topic is None or self._is_global:
             return ends
         committed = self.cluster.consumer_group(self._program.name).offsets()
         return {number: committed.get(TopicPartition(self.topic, number), 0) for number in ends}
 
+    def _has_run_diverged(self, number: int) -> bool:
+        """Return whether a partition's log may have lost records since this process's last run began."""
+        run = self._program.run
+        end = self._log_ends[number]
+        epoch = run.log_epochs.get((self.topic, number), end.leader_epoch)
+        return may_have_diverged(LogPosition(run.log_ids.get(self.topic, ""), epoch, 0), end)
+
     def _catch_up(self, ends: Mapping[TopicPartition, int], now_ms: int) -> None:
         """Create the missing replicas, and read the committed records before the given offsets."""
         consumer = self._follower.consumer
-        self._pause_ms_max = self._pause_ms_max or self._follower.pause_ms_max()
+        tombstone_ms = self._limits.current().tombstone_ms
         with backend_of(self.cluster).together():
             firsts, stable = consumer.beginning_offsets(ends), consumer.end_offsets(ends)
         evicted = cache(self._evicted_starts)
@@ -165,7 +184,7 @@ class Replicas:
             if (
                 replica is None
                 or not firsts[tp] <= replica.next_offset <= max(end, firsts[tp])
-                or now_ms - replica.updated_ms > self._pause_ms_max
+                or may_lack_tombstones(now_ms - replica.updated_ms, tombstone_ms)
             ):
                 replica = self._replicas[tp.partition] = self._new_replica(tp)
                 replica.next_offset, replica.updated_ms = firsts[tp], now_ms

@@ -12,7 +12,10 @@ from streamlog.errors import IllegalStateError, TopologyChangedError
 from streamlog.runtime.hooks import forks
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.streams.program import Program
     from streamlog.streams.running.engine import Engine
     from streamlog.streams.running.profiler import Profile
@@ -31,6 +34,7 @@ class RunState(Struct):
         engine: The engine, while it is open.
         last_engine: The engine of the current or most recent run. Its stores remain readable after the run.
         log_ids: The ID of each topic from which `last_engine` restores a store.
+        log_epochs: The leader epochs of those topics' partitions when the run began, where they are known.
         disks: The files of `last_engine`'s stores.
         profile: The measurements of the current or most recent run.
         is_started: Whether a run has begun or may be about to. A store that has no changelog yet is empty then.
@@ -41,11 +45,22 @@ class RunState(Struct):
     engine: Engine | None = None
     last_engine: Engine | None = None
     log_ids: dict[str, str] = {}
+    log_epochs: dict[tuple[str, int], int] = {}
     disks: Disks | None = None
     profile: Profile | None = None
     is_started: bool = False
     failure: BaseException | None = None
     substitute: Program | None = None
+
+    def note_logs(self, logs: Sequence[TopicImage]) -> None:
+        """Record the versions of the topics from which a new engine restores its stores."""
+        self.log_ids = {log.name: log.topic_id for log in logs}
+        self.log_epochs = {
+            (log.name, number): partition.leader_epoch
+            for log in logs
+            for number, partition in enumerate(log.partitions)
+            if partition.leader_epoch >= 0
+        }
 
     def wake(self) -> None:
         """Interrupt the run's wait for records. Any thread may call this."""

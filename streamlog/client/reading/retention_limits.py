@@ -1,0 +1,48 @@
+"""The options that limit how long a topic's rows and tombstones last, cached for lookups."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.internals import backend_of, is_remote, runtime_of
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+ASSUMED_TOMBSTONE_RETENTION_MS: Final = 600_000
+"""A cautious value for `delete.retention.ms` if the user may not read the topic's options."""
+REFRESH_MS: Final = 1_000
+"""The time within which a new default of the cluster applies, or a change by another client of Apache Kafka."""
+
+
+class Limits(NamedTuple):
+    """A topic's limits."""
+
+    tombstone_ms: int
+
+
+class RetentionLimits:
+    """The limits of one topic. Thread-safe."""
+
+    def __init__(self, cluster: Cluster, topic: str) -> None:
+        self._cluster = cluster
+        self._topic = topic
+        self._backend: Any = backend_of(cluster)
+        self._clock = runtime_of(cluster).clock
+        self._is_remote = is_remote(cluster)
+        self._cached: tuple[object, int, Limits] | None = None
+        """The version of the topic's metadata, the time of the next refresh, and the limits."""
+
+    def current(self) -> Limits:
+        """Return the limits. Raises UnknownTopicOrPartitionError."""
+        version = self._backend.version if self._is_remote else self._backend.topic(self._topic).config
+        now_ms = self._clock.monotonic_ms()
+        cached = self._cached
+        if cached is None or cached[0] != version or now_ms >= cached[1]:
+            cached = self._cached = version, now_ms + REFRESH_MS, self._read()
+        return cached[2]
+
+    def _read(self) -> Limits:
+        config = readable_config(self._cluster, self._topic)
+        return Limits(int(config.get("delete.retention.ms", ASSUMED_TOMBSTONE_RETENTION_MS)))
