@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
+from zlib import crc32
 
 import msgspec
 
@@ -46,8 +47,8 @@ class HandledOffsets:
 
     def __init__(self) -> None:
         self._ranges: deque[_Range] = deque(maxlen=RANGES_MAX)
-        self._failures: set[int] = set()
-        """The hashes of the contents of the records that were given up."""
+        self._failures: set[tuple[int, int, int]] = set()
+        """The fingerprints of the records that were given up."""
 
     def add(self, first: int, last: int, tenure: object) -> None:
         if not self._ranges or first <= self._ranges[-1].last:
@@ -60,11 +61,11 @@ class HandledOffsets:
     def add_failure(self, stored: Record) -> None:
         if len(self._failures) >= FAILURES_MAX:
             self._clear()
-        self._failures.add(hash(content_of(stored)))
+        self._failures.add(_fingerprint(stored))
 
     def has_failed(self, stored: Record) -> bool:
         """Return whether a record with this content was given up, be it the original, its twin or a copy."""
-        return hash(content_of(stored)) in self._failures
+        return _fingerprint(stored) in self._failures
 
     def __contains__(self, offset: int) -> bool:
         return any(known.first <= offset <= known.last for known in self._ranges.copy())
@@ -145,3 +146,8 @@ def _runs(records: list[Record]) -> Iterator[tuple[Record, Record]]:
         first = records[start]
         start = bisect_left(records, True, start + 1, key=is_elsewhere)
         yield first, records[start - 1]
+
+
+def _fingerprint(stored: Record) -> tuple[int, int, int]:
+    timestamp, key, value = content_of(stored)
+    return timestamp, crc32(key or b""), crc32(value or b"")
