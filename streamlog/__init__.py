@@ -33,7 +33,7 @@ if _TYPE_CHECKING:
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.groups.error_policy import Reject, Retry
     from streamlog.client.producing.producer import Producer
-    from streamlog.client.queues.job import Job, QueueStatus, ScheduledJob
+    from streamlog.client.queues.job import FailedJob, Job, QueueStatus, ScheduledJob
     from streamlog.client.queues.share_consumer import ShareConsumer
     from streamlog.client.queues.share_group import ShareGroup
     from streamlog.client.report import Report
@@ -89,6 +89,7 @@ __all__ = [  # noqa: RUF022 (grouped by subject)
     "Report",
     "Retry",
     # Job queues
+    "FailedJob",
     "Job",
     "QueueStatus",
     "ScheduledJob",
@@ -142,6 +143,7 @@ _LAZY_IMPORTS = {
     "ConsumerGroup": "streamlog.client.groups.consumer_group",
     "EventStore": "streamlog.client.events.event_store",
     "History": "streamlog.client.events.event_store",
+    "FailedJob": "streamlog.client.queues.job",
     "Job": "streamlog.client.queues.job",
     "Partition": "streamlog.client.topics.topic",
     "Producer": "streamlog.client.producing.producer",

@@ -28,6 +28,7 @@ REASONS = {
     "client/cluster/queues.py": "`Cluster.share_group` returns an object that is built on `Cluster`",
     "client/cluster/schemas.py": "`Cluster.schemas` is implemented by `schemas`",
     "client/cluster/sql.py": "`Cluster.sql` is implemented by `sql`",
+    "client/declarations/declaration_checks.py": "scheduled and failed jobs are read by code that is built on `Cluster`",
     "client/services/sql_exports.py": "readers of topics run the queries of `sql` that feed them",
     "client/queues/operations.py": "failed jobs are resent by the code in `connectors` that resends dead letters",
     "client/rows.py": OPTIONAL,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
 from functools import partial
 from itertools import islice
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from datetime import datetime, tzinfo
 
     from streamlog.aio.waiting import Workers
-    from streamlog.client.queues.job import Job, QueueStatus, ScheduledJob
+    from streamlog.client.queues.job import FailedJob, Job, QueueStatus, ScheduledJob
     from streamlog.client.queues.share_group import ShareGroup as BlockingGroup
     from streamlog.client.report import Report
     from streamlog.config.durations import Seconds
@@ -145,7 +145,29 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
 
     async def scheduled(self) -> AsyncIterator[ScheduledJob[K_co, V_co]]:
         """Iterate with `async for` over the scheduled jobs that are not enqueued yet, earliest first."""
-        jobs = self._blocking.scheduled()
+        async for job in self._paged(self._blocking.scheduled()):
+            yield job
+
+    async def failed(self) -> AsyncIterator[FailedJob[K_co, V_co]]:
+        """Iterate with `async for` over the failed jobs that have been neither retried nor purged."""
+        async for job in self._paged(self._blocking.failed()):
+            yield job
+
+    async def retry_failed(
+        self, jobs: str | FailedJob[Any, Any] | Iterable[str | FailedJob[Any, Any]] | None = None
+    ) -> int:
+        """Enqueue all failed jobs again, or those given as items of `failed()` or IDs. Return their number."""
+        return await self._call(lambda group: group.retry_failed(jobs))
+
+    async def purge(
+        self, *, waiting: bool | None = None, scheduled: bool = False, failed: bool = False
+    ) -> int:
+        """Discard the waiting jobs, or those of the chosen kinds, and return their number."""
+        return await self._call(
+            lambda group: group.purge(waiting=waiting, scheduled=scheduled, failed=failed)
+        )
+
+    async def _paged(self, jobs: Iterator[T]) -> AsyncIterator[T]:
         while page := await self._call(lambda _: list(islice(jobs, PAGE_JOBS))):
             for job in page:
                 yield job

@@ -28,6 +28,8 @@ _NO_RENEWAL: Final = "librdkafka cannot renew a lock; increase record_lock_durat
 class KafkaShareMembership:
     """Implements `ShareMembership`."""
 
+    delays_returns = True
+
     def __init__(
         self, pool: SharePool, is_worker: bool, is_empty: Callable[[], bool] | None, leave: Callable[[], None]
     ) -> None:
@@ -93,11 +95,13 @@ class KafkaShareMembership:
             pool.finish(held, ACCEPT)
         elif outcome == RETURN and was_dead:  # its letter was not written, so deliver it beyond the limit
             pool.ready.append(replace(held, job=replace(job, delivery_count=limit + 1)))
-        elif outcome == RETURN:
+        elif outcome == RETURN and not delay_ms:
             pool.ready.append(held)
         elif pool.is_expired(held):  # another member may have the job, so write no letter or copy
             pool.finish(held, RELEASE)
             delivery.rejected.append(TopicPartition(job.topic, job.partition))
+        elif outcome == RETURN:
+            pool.delay_uncounted(held, delay_ms)
         elif outcome == REJECT:
             self._add_dead(held, "rejected by a consumer", delivery)
         elif job.delivery_count >= limit or held.deliveries > pool.deliveries_max:

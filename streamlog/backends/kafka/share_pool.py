@@ -285,6 +285,17 @@ class SharePool:
                 del self._copy_ids[next(iter(self._copy_ids))]
             self._copy_ids[place_of(held.job)] = copy_id
 
+    def delay_uncounted(self, held: Held, delay_ms: int) -> None:
+        """Replace a job with a delayed copy that repeats its attempt. If that fails, keep it ready and raise."""
+        job = msgspec.structs.replace(held.job, delivery_count=held.job.delivery_count - 1)
+        try:
+            self._copy_bytes_max(job.topic)
+            retry_later(self._cluster, self.group_id, job, delay_ms)
+        except BaseException:
+            self.ready.append(held)
+            raise
+        self.finish(held, ACCEPT)
+
     def accept_delayed(self, job: Job) -> bool:
         """Prevent the retry of a job. Return False if its delay has ended."""
         for delayed in () if self._is_closing else self._delayed:

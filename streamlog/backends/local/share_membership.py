@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from streamlog import pitfalls
 from streamlog.backends.local.share_logs import UNAVAILABLE, ShareLogs
 from streamlog.broker.requests.api import ShareRequest
-from streamlog.client.queues.backend import Delivery
+from streamlog.client.queues.backend import Delivery, undelayed_return_error
 from streamlog.client.queues.engine import place_of
 from streamlog.client.queues.job import Job
 from streamlog.cluster.share_groups import call
@@ -63,6 +63,7 @@ class LocalShareMembership:
         is_worker: bool,
     ) -> None:
         self.group_config, self.at_end = group_config, False
+        self.delays_returns = False
         self._cluster, self._group_id, self._config, self._is_worker = cluster, group_id, config, is_worker
         self._member_id = f"{cluster.runtime.random.getrandbits(64):016x}"
         self._member = ShareMember(topics, cluster.incarnation, "streamlog")
@@ -197,6 +198,11 @@ class LocalShareMembership:
             self._cluster, self._group_id, request, self._config.default_api_timeout_ms
         )
         self._unanswered = None
+        self.delays_returns = reply.delays_returns
+        if not reply.delays_returns and any(
+            given.outcome == RETURN and given.delay_ms for given in request.acknowledgements
+        ):
+            delivery.error = undelayed_return_error()  # an older process has just become the owner
         self._finished_ends = reply.finished_ends
         self._finished_until_ms = self._cluster.runtime.clock.monotonic_ms() + FINISHED_AGE_MS_MAX
         if reply.options != self._options:

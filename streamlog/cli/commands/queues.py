@@ -14,6 +14,7 @@ from streamlog.cli.failures import CommandError
 from streamlog.cli.opening import reading, writing
 from streamlog.cli.terminal import Terminal, show, when
 from streamlog.client.cluster.queue_reports import COUNTS, QueueReport, queue_names, queue_reports
+from streamlog.errors import ConfigError
 from streamlog.errors.wording import plural
 
 FIGURES: Final = (
@@ -197,14 +198,12 @@ def run_cancel(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_purge(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.queues.operations import PURGES, letter_topic
+    from streamlog.client.queues.operations import purge
 
     kinds = [kind for kind in PURGED if getattr(arguments, kind)] or ["waiting"]
     with writing(arguments) as cluster:
         [name] = _names(cluster, arguments)
-        if arguments.failed:
-            letter_topic(cluster, name)  # fails before anything is discarded
-        counts = {kind: PURGES[kind](cluster, name) for kind in kinds}
+        counts = purge(cluster, name, kinds)
     if terminal.json:
         terminal.document({"queue": name, **counts})
     elif not terminal.quiet:
@@ -214,12 +213,14 @@ def run_purge(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def _position(text: str) -> tuple[int, int]:
-    partition, _, offset = text.partition("@")
-    if not (partition.isdecimal() and offset.isdecimal()):
+    from streamlog.client.queues.operations import position_of
+
+    try:
+        return position_of(text)
+    except ConfigError:
         raise argparse.ArgumentTypeError(
             f"expected PARTITION@OFFSET as `queues failed` lists it, not {text!r}"
-        )
-    return int(partition), int(offset)
+        ) from None
 
 
 def _text(data: bytes | None) -> str | None:

@@ -1,13 +1,15 @@
 """Warn if a declaration cannot read its topic.
 
-A new declaration reads the oldest and the newest records. Unless those are all that the topic has, it is also
-compared with the earlier declarations. A field without a default is reported at every start, without any records.
+A new declaration reads the oldest and the newest records, and the topic's scheduled and failed jobs. Unless
+there are no others, it is also compared with the earlier declarations.
+A field without a default is reported at every start, without any records.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
+from importlib import import_module
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
@@ -19,8 +21,9 @@ from streamlog.client.declarations.declared_reading import other_member
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
 from streamlog.client.reading.record_decoder import records_in
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
-from streamlog.client.services.internals import backend_of
+from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.client.services.letters import ERROR_HEADER
+from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import DeserializationError, StreamlogError
 from streamlog.files.change_headers import is_change, is_truncation
 from streamlog.runtime import INFO, Logger
@@ -52,6 +55,7 @@ class DeclarationCheck:
         assert own.key and own.value
         self._cluster, self._topic, self._formats, self._declared = cluster, topic, formats, declared
         self._key, self._value = own.key, own.value
+        self._jobs: dict[str, Record] = {}
 
     def run(self) -> None:
         """Log at most one warning about the keys, and one about the values."""
@@ -66,6 +70,9 @@ class DeclarationCheck:
         missing, is_settled = _fields(changes, MISSING), True
         if self._declared.is_new and not {self._key.format, self._value.format} <= set(_UNCHECKED):
             records, is_settled = _sample(self._cluster, self._topic)
+            self._jobs, has_all_jobs = self._sample_jobs()
+            records += self._jobs.values()
+            is_settled = is_settled and has_all_jobs
         if self._declared.is_upgrade:
             # The class is probably unchanged. Only what an outline omits may differ, such as nulls and enum values.
             records, is_settled = list(filter(self._fits_outline, records)), True
@@ -90,6 +97,22 @@ class DeclarationCheck:
                 "none in SQL",
                 "Give the field a constant default, such as None, and set its value when you create a record",
             )
+
+    def _sample_jobs(self) -> tuple[dict[str, Record], bool]:
+        """Return the jobs that will or may return to the topic, and whether there are no others."""
+        if is_remote(self._cluster):  # listing the queues takes requests, so only a changed class does it
+            may_have_jobs = bool(self._declared.earlier)
+        else:
+            may_have_jobs = SHARE_STATE_TOPIC in backend_of(self._cluster).topics
+        sample: tuple[dict[str, Record], bool] = {}, True
+        if may_have_jobs and not self._formats.is_table:
+            listings = import_module("streamlog.client.queues.listings")  # queues build on this package
+            try:
+                sample = listings.sample_jobs(self._cluster, self._topic)
+            except StreamlogError as error:
+                message = "the scheduled and failed jobs of topic %r were not checked: %s"
+                Logger("streamlog.topics").log(INFO, message, self._topic, error)
+        return sample
 
     def _warn(self, name: str, message: str, remedy: str | None = None) -> None:
         pitfalls.warn(name, f"topic {self._topic!r}", message, count=0, remedy=remedy)
@@ -118,6 +141,7 @@ class DeclarationCheck:
                 if not (self._declared.is_upgrade and other_member(error)):
                     reason = " ".join(str(error.__cause__ or error).split())
                     position = f"record {record.offset} of {record.topic}-{record.partition}"
+                    position = next((name for name, job in self._jobs.items() if job is record), position)
                     return f"the {side} of {position} cannot be read: {reason:.400}"
             except StreamlogError:  # the schema registry has failed, not the record
                 break

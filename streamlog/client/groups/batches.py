@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.client.groups.error_policy import unless_deliberate
+from streamlog.client.groups.error_policy import unless_deliberate, uses_attempt
 from streamlog.client.groups.resent_copies import record_for
 from streamlog.client.groups.worker import (
     SLICE_MS,
@@ -48,11 +48,11 @@ class BatchWorker(GroupWorker):
     async def _handle_part(self, part: list[Record | None], times_ns: list[int], attempt: int) -> None:
         """Handle consecutive records of a poll. None marks a resent copy that is not for this group."""
         records = [record for record in part if record is not None]
-        error = await self._call_handler(records, attempt) if records else None
-        while error is not None and (delay_ms := self._run.policy.retry_delay_ms(error, attempt)) is not None:
+        error = await self._call_handler(records, is_first=attempt == 1) if records else None
+        while error is not None and (delay_ms := self._run.retry_delay_ms(error, attempt)) is not None:
             await self._wait_to_retry(records, error, delay_ms)
-            attempt += 1
-            error = await self._call_handler(records, attempt)
+            attempt += uses_attempt(error)
+            error = await self._call_handler(records, is_first=False)
         if error is not None:
             if self._run.policy.stops(error):
                 raise RunFailed(with_origin(error, records))
@@ -67,11 +67,11 @@ class BatchWorker(GroupWorker):
         share_ns = (self._run.clock.monotonic_ns() - started_ns) // len(part)
         times_ns += [started_ns + share_ns * number for number in range(1, len(part) + 1)]
 
-    async def _call_handler(self, records: list[Record], attempt: int) -> Exception | None:
+    async def _call_handler(self, records: list[Record], *, is_first: bool) -> Exception | None:
         """Call the handler with a list of its own, and return the exception that it raises, if any."""
         handler = cast(Callable[[list[Record]], Any], self._attempt)
         try:
-            result = handler(list(records) if attempt == 1 else self._all_unmodified(records))
+            result = handler(list(records) if is_first else self._all_unmodified(records))
             if isinstance(result, self.awaited):
                 result = await result
         except Exception as error:

@@ -37,20 +37,31 @@ LETTER_BYTES_MAX: Final = 16 * 1024 * 1024
 class Retry(Exception):
     """Raise this in a handler to choose the delay before the next attempt.
 
-    The attempt counts as failed, so after the last one the record is given up as for any other exception.
+    By default the attempt counts as failed, so after the last one the record is given up as for any other
+    exception.
 
     Args:
         reason: The message for the log and the dead letter.
         after: The delay, as seconds, a `timedelta` or a string such as `"5m"`. It is not limited by
             `max_backoff`, and a negative one means now. Defaults to the backoff.
+        counts: With False, no attempt is used, so the record can be retried any number of times. Use it if the
+            record is not at fault, as when a service limits its rate.
     """
 
     __module__ = "streamlog"
+    counts = True
 
     def __init__(
-        self, reason: str = "the handler requested a retry", *, after: float | str | timedelta | None = None
+        self,
+        reason: str = "the handler requested a retry",
+        *,
+        after: float | str | timedelta | None = None,
+        counts: bool = True,
     ) -> None:
         super().__init__(reason)
+        if not isinstance(counts, bool):
+            reject_argument("counts", counts, "True or False")
+        self.counts = counts
         self.after_ms = None if after is None else max(0, round(1000 * seconds_of(after, "after")))
 
 
@@ -105,7 +116,7 @@ class ErrorPolicy:
         chosen_ms = error.after_ms if isinstance(error, Retry) else None
         is_too_late = 0 <= self._retry_timeout_ms <= failing_ms + (chosen_ms or requested_ms)
         is_retriable = isinstance(error, Retry) or (not isinstance(error, Reject) and self._may_retry(error))
-        if attempts > self.retries or is_too_late or not is_retriable:
+        if (attempts > self.retries and uses_attempt(error)) or is_too_late or not is_retriable:
             return None
         if chosen_ms is not None:
             return chosen_ms
@@ -115,6 +126,11 @@ class ErrorPolicy:
     def stops(self, error: Exception) -> bool:
         """Return whether giving up on a record ends the run. Otherwise it is skipped or becomes a dead letter."""
         return (self.on_error == "raise" and self.dead_letters is None) or not self._may_skip(error)
+
+
+def uses_attempt(error: Exception) -> bool:
+    """Return whether a failure counts toward `retries` and a queue's delivery limit."""
+    return not isinstance(error, Retry) or error.counts
 
 
 def unless_deliberate(error: Exception) -> Exception | None:

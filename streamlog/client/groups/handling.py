@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streamlog.client.groups.batches import BatchWorker
+from streamlog.client.groups.thread_errors import explain_thread_error
 from streamlog.client.groups.worker import GroupWorker, Run, complete, unawaited_error
 from streamlog.runtime.hooks.signals import stop_threads_after
 
@@ -65,6 +66,10 @@ class GroupRun(Run):
     def report(self) -> Report:
         """Return the report of the work committed so far."""
         return self.recorder.report()
+
+    def retry_delay_ms(self, error: Exception, attempts: int) -> int | None:
+        explain_thread_error(error)
+        return super().retry_delay_ms(error, attempts)
 
     def run(self, letters: DeadLetters | None) -> None:
         """Run the workers until they stop. `letters` writes the dead letters, and is closed afterwards."""

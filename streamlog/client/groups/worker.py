@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from streamlog.client.active_runs import ActiveRun
 from streamlog.client.consuming.consumer import Consumer, engine_of
-from streamlog.client.groups.error_policy import unless_deliberate
+from streamlog.client.groups.error_policy import unless_deliberate, uses_attempt
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.replays import ReplayCheck
 from streamlog.client.groups.resent_copies import committed_among, record_for
@@ -118,6 +118,10 @@ class Run(ActiveRun):
 
     def ask_to_stop(self) -> None:
         self.stop()
+
+    def retry_delay_ms(self, error: Exception, attempts: int) -> int | None:
+        """Take an error of the handler. Return the delay before the next attempt, or None to give up."""
+        return self.policy.retry_delay_ms(error, attempts)
 
     async def give_up(
         self, record: Record, error: Exception, awaited: tuple[type[Awaitable[Any]], ...]
@@ -426,7 +430,7 @@ class GroupWorker:
 
     def _reader(self, **options: Any) -> Consumer:
         """Create a consumer of committed records that has no group."""
-        options |= {"isolation_level": "read_committed", "auto_offset_reset": "earliest"}
+        options = {"isolation_level": "read_committed", "auto_offset_reset": "earliest", **options}
         return self._run.group._make_consumer(type(self.consumer.config).from_options(options, None))
 
     def _accept(self, record: Record, result: Any) -> None:
@@ -482,7 +486,7 @@ class GroupWorker:
 
     async def _after_error(self, record: Record, error: Exception, attempts: int) -> _Retry | None:
         """Return the next attempt for a record that has failed, or give up on the record and return None."""
-        delay_ms = self._run.policy.retry_delay_ms(error, attempts)
+        delay_ms = self._run.retry_delay_ms(error, attempts)
         if delay_ms is None:
             await self._give_up(record, error, attempts)
             return None
@@ -495,7 +499,9 @@ class GroupWorker:
             describe_error(error),
             exc_info=unless_deliberate(error),
         )
-        retry = _Retry(record.offset, self._now_ms() + delay_ms, attempts)
+        retry = _Retry(
+            record.offset, self._now_ms() + delay_ms, attempts if uses_attempt(error) else attempts - 1
+        )
         self._end_poll_if_due(record, retry)
         return retry
 

@@ -53,6 +53,7 @@ class ScheduledJob(msgspec.Struct, Generic[K_co, V_co], frozen=True):
         cron: The expression of a periodic job.
         timezone: The name of the time zone of `cron`.
         every: The interval of a periodic job.
+        decode_error: Why the key or the value cannot be decoded, in which case it is the stored bytes.
     """
 
     id: str
@@ -64,6 +65,35 @@ class ScheduledJob(msgspec.Struct, Generic[K_co, V_co], frozen=True):
     cron: str | None = None
     timezone: str | None = None
     every: timedelta | None = None
+    decode_error: str | None = None
+
+
+class FailedJob(msgspec.Struct, Generic[K_co, V_co], frozen=True):
+    """A job in a queue's dead-letter topic that has been neither retried nor purged.
+
+    Attributes:
+        id: The ID, for `ShareGroup.retry_failed` and `streamlog queues retry`.
+        topic: The topic that it was read from.
+        value: Its value, after the group's `value_deserializer`.
+        key: Its key, after the group's `key_deserializer`.
+        headers: Its headers.
+        error: The class and the message of its last exception.
+        traceback: The traceback. This and the next two are `None` if the dead letter had no space for them.
+        attempts: The number of attempts.
+        failed: The time at which it was given up, in UTC.
+        decode_error: Why the key or the value cannot be decoded, in which case it is the stored bytes.
+    """
+
+    id: str
+    topic: str
+    value: V_co
+    key: K_co
+    headers: Headers
+    error: str
+    traceback: str | None
+    attempts: int | None
+    failed: datetime | None
+    decode_error: str | None = None
 
 
 class QueueStatus(msgspec.Struct, frozen=True):

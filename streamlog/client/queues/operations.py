@@ -1,4 +1,4 @@
-"""The operations that the command line and the console share: list, retry and discard the jobs of a queue.
+"""The operations that `ShareGroup`, the commands and the console share: list, retry and discard the jobs of a queue.
 
 A failed job is a dead letter of the group that has been neither resent nor discarded. `streamlog.connectors`
 keeps that state. It builds on this package, so it is imported by name.
@@ -70,6 +70,14 @@ def described_failure(letter: Record) -> dict[str, Any]:
         "error": ": ".join(filter(None, (kind, facts.get("exception.message")))),
         "traceback": facts.get("exception.stacktrace"),
     }
+
+
+def position_of(job_id: object) -> Position:
+    """Parse the ID of a failed job, or raise ConfigError."""
+    partition, _, offset = str(job_id).partition("@")
+    if not (partition.isdecimal() and offset.isdecimal()):
+        reject_argument("job", job_id, "the ID of a failed job, which is PARTITION@OFFSET")
+    return int(partition), int(offset)
 
 
 def described_schedule(cluster: Cluster, job: ScheduledJob[Any, Any]) -> dict[str, Any]:
@@ -162,3 +170,10 @@ def purge_waiting(cluster: Cluster, group_id: str) -> int:
 
 
 PURGES: Final = {"waiting": purge_waiting, "scheduled": purge_scheduled, "failed": purge_failed}
+
+
+def purge(cluster: Cluster, group_id: str, kinds: list[str]) -> dict[str, int]:
+    """Discard the jobs of some kinds in `PURGES`, and return the number of each."""
+    if "failed" in kinds:
+        letter_topic(cluster, group_id)  # fails before anything is discarded
+    return {kind: PURGES[kind](cluster, group_id) for kind in kinds}

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, cast
 
@@ -20,16 +19,16 @@ from streamlog.client.handles import (
     listed,
     name_of,
 )
+from streamlog.client.queues import moved_topics, operations
 from streamlog.client.queues.engine import ShareEngine
-from streamlog.client.queues.job import ScheduledJob
+from streamlog.client.queues.job import FailedJob, ScheduledJob
+from streamlog.client.queues.listings import JobDecoder
 from streamlog.client.queues.share_consumer import ShareConsumer, share_engine_of
 from streamlog.client.queues.time_limit import timeout_ms_of
 from streamlog.client.queues.trimming import start_trimming
 from streamlog.client.queues.worker import QueueRun
-from streamlog.client.record_serdes import bound_deserializer, declared_deserializers, record_deserializer
-from streamlog.client.scheduling.recurrence import Recurrence, datetime_of
+from streamlog.client.record_serdes import declared_deserializers
 from streamlog.client.scheduling.schedule import schedule_of
-from streamlog.client.scheduling.stored import id_of
 from streamlog.client.services.internals import (
     admin_of,
     backend_of,
@@ -49,12 +48,13 @@ from streamlog.core.kafka_types import is_storable
 from streamlog.errors import (
     ConfigError,
     DiskFullError,
+    GroupIdNotFoundError,
     InvalidGroupIdError,
     ReadOnlyError,
     StoreFullError,
     UnsupportedOperationError,
 )
-from streamlog.record import K_co, Record, V_co, V_contra
+from streamlog.record import K_co, V_co, V_contra
 from streamlog.runtime.hooks.signals import ended_by_sigterm
 
 if TYPE_CHECKING:
@@ -181,6 +181,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         self._groups.delete(self.group_id)
         self._is_declared = False
         schedule_of(self._cluster, self.group_id).delete()
+        moved_topics.note_deletion(self._cluster, self.group_id)
 
     # -- jobs ------------------------------------------------------------------------------------------------
 
@@ -275,34 +276,82 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         """Iterate over the scheduled jobs that are not enqueued yet, earliest first.
 
         Yields:
-            Each job with its ID and due time.
+            Each job with its ID and due time. One that cannot be decoded has a `decode_error`.
+        """
+        decoder = JobDecoder(self._cluster, self._consumer_config)
+        yield from map(decoder.scheduled, schedule_of(self._cluster, self.group_id).entries())
+
+    def failed(self) -> Iterator[FailedJob[K_co, V_co]]:
+        """Iterate over the failed jobs that have been neither retried nor purged.
+
+        Yields:
+            Each job with its ID and its error. One that cannot be decoded has a `decode_error`.
 
         Raises:
-            DeserializationError: One of the group's deserializers fails on a job.
+            ConfigError: The group has no `dead_letters` topic.
+            GroupIdNotFoundError: The group does not exist.
         """
-        key_of, value_of = (
-            record_deserializer(
-                bound_deserializer(getattr(self._consumer_config, name), name, self._cluster), name
-            )
-            for name in ("key_deserializer", "value_deserializer")
-        )
-        for entry in schedule_of(self._cluster, self.group_id).entries():
-            job = entry.job
-            assert job is not None
-            record: Record = Record(
-                job.topic, job.partition, key=job.key, value=job.value, headers=job.headers
-            )
-            recurrence = job.recurrence or Recurrence()
-            yield ScheduledJob(
-                id_of(entry.key),
-                datetime_of(entry.due_us),
-                job.topic,
-                value_of(record) if value_of else record.value,
-                key_of(record) if key_of else record.key,
-                job.headers,
-                recurrence.cron or None,
-                recurrence.timezone or None,
-                timedelta(milliseconds=recurrence.every_ms) or None,
+        self._check_exists()
+        decoder = JobDecoder(self._cluster, self._consumer_config)
+        topic = operations.letter_topic(self._cluster, self.group_id)
+        yield from map(decoder.failed, operations.failed_jobs(self._cluster, self.group_id, topic))
+
+    def retry_failed(
+        self, jobs: str | FailedJob[Any, Any] | Iterable[str | FailedJob[Any, Any]] | None = None
+    ) -> int:
+        """Enqueue failed jobs again, each exactly once and with all its attempts.
+
+        Args:
+            jobs: One or several items of `failed()`, or their IDs. Defaults to all.
+
+        Returns:
+            The number of jobs that were enqueued.
+
+        Raises:
+            ConfigError: The group has no `dead_letters` topic, or one of `jobs` is not among its failed ones or
+                cannot be resent. Nothing is enqueued then.
+            GroupIdNotFoundError: The group does not exist.
+        """
+        self._check_exists()
+        backend_of(self._cluster).check_may_write("retrying jobs")
+        positions = None
+        if jobs is not None:
+            selected = jobs if isinstance(jobs, Iterable) and not isinstance(jobs, str) else [jobs]
+            positions = [operations.position_of(getattr(job, "id", job)) for job in selected]
+        enqueued, _ = operations.retry_failed(self._cluster, self.group_id, positions)
+        return enqueued
+
+    def purge(self, *, waiting: bool | None = None, scheduled: bool = False, failed: bool = False) -> int:
+        """Discard jobs without running them, in all topics that the group has read. Running jobs continue.
+
+        Args:
+            waiting: Discard the jobs that wait for a worker or a retry. This is the default, unless another
+                kind is chosen.
+            scheduled: Discard the scheduled and periodic jobs.
+            failed: Discard the failed jobs. Their dead letters stay in their topic.
+
+        Returns:
+            The number of jobs that were discarded.
+
+        Raises:
+            ConfigError: `failed` is set, but the group has no `dead_letters` topic.
+            GroupIdNotFoundError: The group does not exist.
+        """
+        if waiting is None:
+            waiting = not (scheduled or failed)
+        flags = {"waiting": waiting, "scheduled": scheduled, "failed": failed}
+        for kind, flag in flags.items():
+            if not isinstance(flag, bool):
+                reject_argument(kind, flag, "True or False")
+        self._check_exists()
+        backend_of(self._cluster).check_may_write("purging jobs")
+        kinds = [kind for kind, flag in flags.items() if flag]
+        return sum(operations.purge(self._cluster, self.group_id, kinds).values())
+
+    def _check_exists(self) -> None:
+        if self.group_id not in self._groups.names():
+            raise GroupIdNotFoundError(
+                f"share group {self.group_id!r} does not exist", group_id=self.group_id
             )
 
     @typed_as(signatures.share_group_consumer)
@@ -320,7 +369,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             ConfigError: No topics were passed to `Cluster.share_group`, or an option is invalid.
         """
         parsed = self._consumer_config.replaced(options, config)
-        declare(self)
+        _prepare_reading(self)
         return self._member(parsed, is_worker=False)
 
     def _subscription(self) -> tuple[str, ...]:
@@ -438,6 +487,15 @@ def declare(group: ShareGroup) -> None:
         make_topic(cluster, dead_letters, sorted(set(topics).intersection(cluster.topics)))
     group._groups.declare(group.group_id, topics, group._changes, DEFAULTS)
     group._is_declared = True
+    if topics:
+        moved_topics.note_declaration(cluster, group.group_id, topics)
+
+
+def _prepare_reading(group: ShareGroup) -> None:
+    """Declare a group that is about to get members, and check where it starts unless the program has chosen that."""
+    declare(group)
+    if group._changes.get(ShareGroupConfig.DOTTED["auto_offset_reset"]) is None:
+        moved_topics.warn_of_history(group._cluster, group.group_id, group._topics or ())
 
 
 def consumer_config_of(group: ShareGroup) -> ShareConsumerConfig:
@@ -470,7 +528,7 @@ def prepare_run(
     dotted = options.pop("config", None)
     options["stop_at_end"] = options["stop_at_end"] or group._consumer_config.stop_at_end
     parsed = group._consumer_config.replaced(options, dotted)
-    declare(group)
+    _prepare_reading(group)
     if policy.dead_letters is not None:
         open_group(group._cluster, group.group_id, group._topics, None, {"dead_letters": policy.dead_letters})
     config = group.config

@@ -16,9 +16,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from streamlog.client.declarations.declared_reading import other_member
-from streamlog.client.groups.error_policy import unless_deliberate
+from streamlog.client.groups.error_policy import unless_deliberate, uses_attempt
 from streamlog.client.groups.handling import GroupRun
 from streamlog.client.groups.worker import SLICE_MS, Run, check_finished, complete, current_worker
+from streamlog.client.queues.backend import undelayed_return_error
 from streamlog.client.queues.engine import HOLD_US, ShareEngine, describe_job, place_of
 from streamlog.client.queues.job_metrics import JobMetrics
 from streamlog.client.queues.share_consumer import WAIT_MS, share_engine_of
@@ -128,7 +129,9 @@ class QueueWorker:
             outcome, delay_ms, error, failure = await self._attempt(job)
             engine.finish(job, outcome, delay_ms, error)
             times_ns.append(now_ns())
-            self._metrics.on_end(job, outcome, times_ns[-1] - times_ns[-2], is_logged)
+            self._metrics.on_end(
+                job, RELEASE if delay_ms else outcome, times_ns[-1] - times_ns[-2], is_logged
+            )
             if outcome == RELEASE and self._late_calls is not None:
                 self._late_calls.accept(engine, job)  # a call may have succeeded just before the release
             if outcome in (ACCEPT, REJECT):
@@ -208,9 +211,11 @@ class QueueWorker:
             return RETURN, 0, None, error
         if self._late_calls is not None and self._late_calls.take_success(job):
             return ACCEPT, 0, None, None
-        delay_ms = self._run.policy.retry_delay_ms(error, job.delivery_count)
-        if delay_ms is None or self._is_at_limit(job):
+        delay_ms = self._run.retry_delay_ms(error, job.delivery_count)
+        if delay_ms is None or (uses_attempt(error) and self._is_at_limit(job)):
             return await self._give_up(job, error)
+        if not uses_attempt(error) and not self._engine.membership.delays_returns:
+            return RETURN, 0, None, undelayed_return_error()
         message = "%s failed and will be retried in %g s: %s"
         self._run.log.warn(
             "retries",
@@ -220,6 +225,8 @@ class QueueWorker:
             describe_error(error),
             exc_info=unless_deliberate(error),
         )
+        if not uses_attempt(error):
+            return RETURN, max(1, delay_ms), None, None  # with a delay, it waits its turn like any retry
         return RELEASE, delay_ms, error, None
 
     async def _give_up(self, job: Job, error: Exception) -> _Attempt:

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.active_runs import ActiveRun
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.groups.thread_errors import explain_thread_error
 from streamlog.client.services.internals import backend_of, runs_of, runtime_of
 from streamlog.connectors.running.refusals import Refusals
 from streamlog.errors import ConnectorError, IllegalStateError, InvalidProducerEpochError, ProducerFencedError
@@ -227,6 +228,7 @@ class Connector(ActiveRun):
 
     def _pause_after(self, error: Exception) -> int:
         """Return the backoff in milliseconds, or re-raise `error` if it should not be retried."""
+        explain_thread_error(error)
         now_ms = self._runtime.clock.monotonic_ms()
         if not self.refusals.failed_calls:
             self._failing_since_ms = now_ms

@@ -243,6 +243,9 @@ class ShareDraft:
     def _after(self, request: events.ShareFetch, given: events.Acknowledgement, span: Span) -> Span:
         if given.outcome == events.RENEW:
             return self.renewed(span, request.has_grace)
+        if given.outcome == events.RETURN and given.delay_ms and not span.cause:
+            due_ms = self.wall_ms + given.delay_ms
+            return replace(returned(span), due_ms=due_ms, is_suspect=False, released_ms=self.wall_ms)
         if given.outcome == events.RETURN or span.cause:
             return returned(span)
         if given.outcome == events.REJECT:

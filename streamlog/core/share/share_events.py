@@ -19,7 +19,7 @@ RELEASE: Final = 2
 REJECT: Final = 3
 RENEW: Final = 4
 RETURN: Final = 5
-"""Not in Kafka: release records that the application has not seen, without counting the delivery."""
+"""Not in Kafka: release records without counting the delivery, because they were not started or can wait."""
 
 AT_LIMIT: Final = "at the delivery limit of"
 """Part of the cause of every record that has used up its deliveries."""
@@ -110,6 +110,8 @@ class ShareFetchReply(msgspec.Struct, frozen=True, array_like=True):
     finished_ends: list[tuple[TopicPartition, str, int]] = []
     """If an in-process member has acknowledged records and acquired none, each partition that has no
     unfinished records, with its topic id and next offset."""
+    delays_returns: bool = False
+    """Whether the coordinator applies the delay of a RETURN. That of 0.2.0 ignores it, and omits this field."""
 
 
 class ShareGroupHeartbeat(msgspec.Struct, frozen=True):

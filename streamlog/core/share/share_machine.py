@@ -138,7 +138,9 @@ def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchRe
     if request.member is None:
         request = replace(request, sequence=1 + max([0, *_sequences(draft, member_id)]))
     elif known is not None and request.sequence <= known.sequence:
-        return events.ShareFetchReply(_acquired(draft, request), known.rejected, draft.settings.options)
+        return events.ShareFetchReply(
+            _acquired(draft, request), known.rejected, draft.settings.options, delays_returns=True
+        )
     by_partition: dict[TopicPartition, list[events.Acknowledgement]] = {}
     for given in request.acknowledgements:
         by_partition.setdefault(given.partition, []).append(given)
@@ -151,7 +153,9 @@ def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchRe
         draft.release_member(request)
         if request.member is not None:
             draft.set_member(member_id, None)
-        return events.ShareFetchReply([], rejected, draft.settings.options, losses=losses)
+        return events.ShareFetchReply(
+            [], rejected, draft.settings.options, losses=losses, delays_returns=True
+        )
     if request.renews:
         draft.change_held(
             lambda span: draft.renewed(span, request.has_grace) if span.member_id == member_id else span
@@ -178,6 +182,7 @@ def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchRe
         draft.missed,
         losses,
         finished_ends,
+        delays_returns=True,
     )
 
 

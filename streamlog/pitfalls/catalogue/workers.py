@@ -34,6 +34,12 @@ PITFALLS: tuple[Pitfall, ...] = (
         "NAME`. To run jobs again, use a queue with a new name. If you mean the consumer group, rename one of them.",
     ),
     Pitfall(
+        "queue-repeats-jobs",
+        "A topic has moved to a new queue, which runs the jobs that its former queue has already finished.",
+        "To skip them, stop this worker, let the former queue finish the topic, and call purge() on the new queue. "
+        'To run them again, pass auto_offset_reset="earliest" to share_group().',
+    ),
+    Pitfall(
         "failed-jobs-compacted",
         "Compaction removes a job that has failed before it is retried or becomes a dead letter.",
         "Keep jobs in a topic that is not compacted, or give each job its own key.",

@@ -1,0 +1,192 @@
+"""Listing, retrying and purging jobs from Python, also after their class or their queue has changed."""
+
+import asyncio
+from dataclasses import dataclass, make_dataclass
+
+import pytest
+
+import streamlog
+import streamlog.aio
+from streamlog import Reject
+from streamlog.client.queues import listings
+from streamlog.errors import ConfigError, GroupIdNotFoundError
+from streamlog.testing import drain
+from tests.support.backend_kinds import KINDS, cluster_of_kind, skip_without_kafka_queues
+from tests.support.named_warnings import warnings_as_errors
+
+
+@dataclass
+class Welcome:
+    user: int
+
+
+@dataclass
+class Remind:
+    user: int
+
+
+@dataclass
+class Renamed:
+    user: int
+
+
+def reject(job):
+    raise Reject("no address")
+
+
+def deploy(cluster, classes=Welcome | Remind, **options):
+    tasks = cluster.declare_topic("tasks", key=int, value=classes, partitions=2)
+    return tasks, cluster.share_group("work", [tasks], dead_letters="dead", **options)
+
+
+def values_run_by(jobs):
+    values = []
+    drain(jobs, lambda job: values.append(job.value))
+    return values
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_list_retry_and_purge(kind, tmp_path):
+    if kind == "kafka":
+        skip_without_kafka_queues()
+    with cluster_of_kind(kind, tmp_path) as cluster:
+        tasks, jobs = deploy(cluster)
+        for user in range(4):
+            tasks.write(Welcome(user), key=user, headers={"from": "web"})
+        drain(jobs, reject)
+        first, second, *_ = sorted(jobs.failed(), key=lambda job: job.key)
+        assert (first.topic, first.value, first.headers) == ("tasks", Welcome(0), (("from", b"web"),))
+        assert (first.error, first.attempts, first.decode_error) == ("Reject: no address", 1, None)
+        assert "in reject" in first.traceback and first.failed.tzinfo
+        assert jobs.retry_failed([]) == 0
+        assert jobs.retry_failed(first.id) == 1
+        for invalid in [first, second], "tea", 7:
+            with pytest.raises(ConfigError):
+                jobs.retry_failed(invalid)
+        assert values_run_by(jobs) == [Welcome(0)]
+        assert jobs.retry_failed([second]) == 1
+        jobs.schedule(tasks, Remind(1), delay="1d")
+        assert jobs.purge(waiting=False) == 0
+        assert jobs.purge(scheduled=True, failed=True) == 3
+        assert jobs.retry_failed() == 0
+        assert jobs.purge() >= 1  # Kafka counts a transaction's marker too
+        assert [*jobs.failed(), *jobs.scheduled(), *values_run_by(jobs)] == []
+
+
+def test_invalid_purge_discards_nothing(cluster):
+    tasks = cluster.declare_topic("tasks", value=int, partitions=2)
+    tasks.write(1)
+    jobs = cluster.share_group("work", [tasks])
+    for options in {"failed": True}, {"scheduled": "no"}:
+        with pytest.raises(ConfigError):
+            jobs.purge(waiting=True, **options)
+    with pytest.raises(GroupIdNotFoundError):
+        cluster.share_group("wrok").purge()
+    assert jobs.purge() == 1
+
+
+def test_asyncio(monkeypatch):
+    monkeypatch.setattr("streamlog.aio.share_group.PAGE_JOBS", 2)
+
+    async def main():
+        async with streamlog.aio.open(":memory:") as cluster:
+            tasks = await cluster.declare_topic("tasks", value=int, partitions=2)
+            jobs = cluster.share_group("work", [tasks], dead_letters="dead")
+            for number in range(5):
+                await tasks.write(number)
+            await jobs.run(reject, stop_at_end=True)
+            assert sorted([job.value async for job in jobs.failed()]) == list(range(5))
+            assert await jobs.retry_failed() == 5
+            assert await jobs.purge() == 5
+
+    asyncio.run(main())
+
+
+def store_reminder(cluster, state):
+    """Leave a job that is scheduled or failed, and an empty topic."""
+    tasks, jobs = deploy(cluster, delete_finished=True)
+    jobs.schedule(tasks, Remind(7), 7, delay="30d" if state == "scheduled" else 0)
+    drain(jobs, reject)
+    assert list(tasks.read()) == []
+    return jobs
+
+
+@pytest.mark.parametrize("state", ["scheduled", "failed"])
+@pytest.mark.parametrize("kind", ["owner", "guest"])
+def test_job_of_a_renamed_class_is_reported_listed_and_removed(kind, tmp_path, state, caplog):
+    with cluster_of_kind(kind, tmp_path) as cluster:
+        store_reminder(cluster, state)
+        with warnings_as_errors("class-cannot-read-topic"):
+            _, jobs = deploy(cluster, Welcome | Renamed)
+        assert f"the value of the {state} job" in caplog.text
+        [job] = getattr(jobs, state)()
+        assert job.key == 7 and b"Remind" in job.value and "Remind" in job.decode_error
+        assert jobs.cancel(job.id) if state == "scheduled" else jobs.purge(failed=True)
+
+
+@pytest.mark.parametrize("state", ["scheduled", "failed"])
+def test_class_without_jobs_can_be_removed(cluster, state):
+    jobs = store_reminder(cluster, state)
+    with warnings_as_errors():
+        deploy(cluster, Remind | Renamed)
+        jobs.purge(**{state: True})
+        deploy(cluster, Renamed | make_dataclass("Other", []))
+
+
+def test_classes_are_compared_if_there_are_too_many_jobs_to_read(cluster, monkeypatch):
+    store_reminder(cluster, "scheduled")
+    monkeypatch.setattr(listings, "SAMPLE_JOBS", 0)
+    with warnings_as_errors("class-cannot-read-topic"):
+        deploy(cluster, Welcome | Renamed)
+
+
+def finish_payout(cluster, **options):
+    mails = cluster.declare_topic("mails", value=str, partitions=2)
+    payouts = cluster.declare_topic("payouts", value=int, partitions=2)
+    payouts.write(1)
+    assert values_run_by(cluster.share_group("work", [mails, payouts], **options)) == [1]
+    return payouts
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_moved_topic_warns_in_a_later_program_and_purge_skips_its_history(kind, tmp_path):
+    if kind == "kafka":
+        skip_without_kafka_queues()
+    with cluster_of_kind(kind, tmp_path) as cluster:
+        finish_payout(cluster)
+        cluster.share_group("work", ["mails"])
+    with cluster_of_kind(kind, tmp_path) as cluster:
+        payouts = cluster.declare_topic("payouts", value=int)
+        jobs = cluster.share_group("payouts", [payouts])
+        with warnings_as_errors("queue-repeats-jobs"), pytest.raises(ZeroDivisionError):
+            jobs.run(lambda job: 1 / 0, retries=0, on_error="raise")
+        jobs.purge()
+        payouts.write(2)
+        assert values_run_by(jobs) == [2]
+
+
+@pytest.mark.parametrize(("start", "expected"), [("earliest", [1]), ("latest", [])])
+def test_stated_start_gets_no_warning(cluster, start, expected):
+    payouts = finish_payout(cluster)
+    cluster.share_group("work", ["mails"])
+    with warnings_as_errors():
+        assert values_run_by(cluster.share_group("payouts", [payouts], auto_offset_reset=start)) == expected
+
+
+def test_second_subscriber_gets_no_warning(cluster):
+    payouts = finish_payout(cluster)
+    with warnings_as_errors():
+        cluster.share_group("work").status()
+        assert values_run_by(cluster.share_group("audit", [payouts])) == [1]
+        cluster.share_group("work", ["mails"])
+        assert values_run_by(cluster.share_group("audit", [payouts])) == []
+        cluster.share_group("work", ["mails", payouts])
+        assert values_run_by(cluster.share_group("archive", [payouts])) == [1]
+
+
+def test_deleted_history_gets_no_warning(cluster):
+    payouts = finish_payout(cluster, delete_finished=True)
+    cluster.share_group("work", ["mails"])
+    payouts.write(2)
+    with warnings_as_errors():
+        assert values_run_by(cluster.share_group("payouts", [payouts])) == [2]
