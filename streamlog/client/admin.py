@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from streamlog.client.queues.backend import ShareGroups
     from streamlog.config import ConsumerConfig, ProducerConfig
     from streamlog.core.cluster.cluster_image import TopicImage
+    from streamlog.core.table_holds import Hold
     from streamlog.storage.cleaner_report import CleanerReport
 
 Quotas = dict[tuple[str | None, str | None], dict[str, float]]
@@ -69,6 +70,9 @@ class Admin(Protocol):
 
     def compact(self, topic: str) -> CleanerReport:
         """Compact a topic up to its end."""
+
+    def holds(self, topics: list[str]) -> dict[str, list[Hold]]:
+        """Return the readers for which compaction waits, for each topic that the cleaner treats as a table."""
 
     def backup(self, path: Path) -> None: ...
 

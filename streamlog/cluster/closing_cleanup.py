@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
@@ -23,7 +24,13 @@ import msgspec
 from streamlog.broker.partitions.maintenance import PutCheckpoints
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS, Tick
 from streamlog.cluster.dynamic_config import overrides_of, resource
-from streamlog.cluster.partition_cleaning import compact_once, due_compaction, log_failure, try_to_retain
+from streamlog.cluster.partition_cleaning import (
+    ReadersUnknownError,
+    compact_once,
+    due_compaction,
+    log_failure,
+    try_to_retain,
+)
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.errors import DiskFullError, ReplicaNotAvailableError, StoreFullError, StreamlogError
 from streamlog.storage import log
@@ -33,6 +40,7 @@ if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
     from streamlog.broker.partitions.partition import Partition
     from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.cluster.holds.cleaning import LimitsOf
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.runtime import Runtime
 
@@ -137,6 +145,7 @@ class ClosingCleanup:
                 self._apply_retention()
             if config.log_cleaner_enable and self._jobs["compaction"].is_due(now_ms, compaction_ms):
                 self._apply_compaction()
+            self._cluster.housekeeping.save_stalls()
             self._store()
         except StreamlogError as error:
             log_failure(error)
@@ -199,14 +208,19 @@ class ClosingCleanup:
 
     def _apply_compaction(self) -> None:
         limit = _TimeLimit(self._cluster.runtime)
+        compact = partial(self._compact, self._cluster.housekeeping.run_limits(is_short=True))
         self._visit_logs(
-            "compaction", limit, lambda broker, topic: broker.topic_config(topic).compacts, self._compact
+            "compaction", limit, lambda broker, topic: broker.topic_config(topic).compacts, compact
         )
 
-    def _compact(self, partition: Partition, limit: _TimeLimit) -> bool:
+    def _compact(self, limits_of: LimitsOf, partition: Partition, limit: _TimeLimit) -> bool:
+        try:
+            limits = limits_of(partition)
+        except ReadersUnknownError:
+            return False
         while True:
             truncations = partition.truncations
-            work = due_compaction(self._cluster, partition, is_short=True)
+            work = due_compaction(self._cluster, partition, limits, is_short=True)
             if work is None:
                 return True
             _, checkpoint = compact_once(partition, truncations, work, must_pause=limit.has_passed)

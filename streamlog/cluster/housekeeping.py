@@ -25,6 +25,7 @@ Sources: Kafka LogManager.cleanupLogs, LogCleanerManager.grabFilthiestCompactedL
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
@@ -35,12 +36,14 @@ from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS, Pending, Tick
 from streamlog.broker.turns.retries import RETRY_MS, is_transient
 from streamlog.cluster.partition_cleaning import (
+    ReadersUnknownError,
     compact_once,
     due_compaction,
     log_failure,
     producer_tails,
     try_to_retain,
 )
+from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import (
     PolicyViolationError,
     ReplicaNotAvailableError,
@@ -53,6 +56,7 @@ from streamlog.storage.cleaner_report import CleanerReport
 
 if TYPE_CHECKING:
     from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.cluster.holds.cleaning import Limits, LimitsOf, RunLimits, TableHolds
     from streamlog.storage.env import Environment
     from streamlog.storage.statistics import OldReader
 
@@ -94,6 +98,7 @@ class Housekeeping:
         self._swept: dict[int, int] = {}
         self.last_error: StreamlogError | None = None
         self.on_close = ClosingCleanup(cluster)
+        self._holds: TableHolds | None = None
 
     def __repr__(self) -> str:
         return f"Housekeeping({'stopped' if self._stopped else 'on'})"
@@ -114,7 +119,41 @@ class Housekeeping:
         self._stopped = True
         self._service.stop()
 
-    def run_now(self) -> CleanerReport:
+    @property
+    def holds(self) -> TableHolds:
+        """The holds on tables. They are loaded on first use, which most short programs never reach."""
+        if self._holds is None:
+            from streamlog.cluster.holds.cleaning import TableHolds
+
+            holds = TableHolds(self._cluster)
+            with self._lock:
+                self._holds = self._holds or holds
+        return self._holds
+
+    def run_limits(self, *, is_short: bool = False, is_vacuum: bool = False) -> LimitsOf:
+        """Return the function that tells one run what to keep in a replica. A vacuum waits for no reader."""
+        run: RunLimits | None = None
+
+        def limits_of(replica: Partition) -> Limits | None:
+            nonlocal run
+            if FLOW_TOPIC not in self._cluster.topics:  # no topic is described
+                return None
+            run = run or self.holds.start_run(is_short=is_short, is_vacuum=is_vacuum)
+            return run.of(replica)
+
+        return limits_of
+
+    def note_stalls(self) -> None:
+        """Note which readers of tables are behind. A test's clock calls this in place of the runs that it skips."""
+        if FLOW_TOPIC in self._cluster.topics and not self._stopped:
+            with suppress(StreamlogError):  # the next run tries again, and reports a lasting error
+                self.holds.current(list(self._cluster.topics))
+
+    def save_stalls(self) -> None:
+        if self._holds is not None:
+            self._holds.save()
+
+    def run_now(self, *, is_vacuum: bool = False) -> CleanerReport:
         """Enforce retention and compact all eligible partitions now, for `Cluster.clean`.
 
         Raises the store's errors, or ClosedError if the cluster is closed.
@@ -122,10 +161,10 @@ class Housekeeping:
         self._cluster.check_usable()
         self._expire()
         self.save_folds()
-        return self._exclusively(lambda: self._run(force=True, compacted_only=False))
+        return self._exclusively(lambda: self._run(force=True, compacted_only=False, is_vacuum=is_vacuum))
 
-    def compact(self, topic: str) -> CleanerReport:
-        """Compact every running replica of a topic up to its end, however recent that is.
+    def compact(self, topic: str, *, is_vacuum: bool = False) -> CleanerReport:
+        """Compact every running replica of a topic up to its end, however recent, except for what its readers hold.
 
         Raises PolicyViolationError if the topic is not compacted, StreamlogTimeoutError if its end is not stable,
         or the errors of `run_now`.
@@ -135,9 +174,14 @@ class Housekeeping:
             raise PolicyViolationError(
                 f"cannot compact topic {topic!r}: its cleanup.policy does not include 'compact'", topic=topic
             )
-        return self._exclusively(lambda: self._compact_to_end(topic))
+        try:
+            return self._exclusively(lambda: self._compact_to_end(topic, is_vacuum))
+        except ReadersUnknownError as error:
+            raise StreamlogTimeoutError(
+                f"cannot compact topic {topic!r} while its readers are unknown: {error}; try again later"
+            ) from error
 
-    def _compact_to_end(self, topic: str) -> CleanerReport:
+    def _compact_to_end(self, topic: str, is_vacuum: bool) -> CleanerReport:
         replicas = [
             broker.partition(topic, number)
             for number, image in enumerate(self._cluster.topic(topic).partitions)
@@ -155,7 +199,8 @@ class Housekeeping:
             ]
         ) and runtime.clock.monotonic_ms() < deadline_ms:
             runtime.waiter().wait(BUSY_POLL_MS)
-        changes = [self._compact(replica.home, replica, force=True, to_end=True) for replica in replicas]
+        limits_of = self.run_limits(is_vacuum=is_vacuum)
+        changes = [self._compact(limits_of, replica, force=True, to_end=True) for replica in replicas]
         if behind:
             raise StreamlogTimeoutError(
                 f"{behind[0].name} was compacted only up to offset {behind[0].state.last_stable_offset}, because a "
@@ -285,18 +330,20 @@ class Housekeeping:
             for topic in list(self._cluster.topics.values())
         )
 
-    def _run(self, force: bool, compacted_only: bool) -> CleanerReport:
+    def _run(self, force: bool, compacted_only: bool, is_vacuum: bool = False) -> CleanerReport:
+        limits_of = self.run_limits(is_vacuum=is_vacuum)
         reports: list[CleanerReport] = []
         errors: list[StreamlogError] = []
         for broker in self._cluster.brokers:
             if broker.paused:
                 continue  # a later run will cover it
             try:
-                reports.append(self._run_at(broker, force, compacted_only, errors))
+                reports.append(self._run_at(broker, limits_of, force, compacted_only, errors))
             except StreamlogError:
                 if self._cluster.closed or not broker.closed:
                     raise
                 # The broker stopped or crashed in the meantime. A run after its restart will cover it.
+        self.save_stalls()
         if errors:
             raise errors[0]
         return CleanerReport(
@@ -306,7 +353,12 @@ class Housekeeping:
         )
 
     def _run_at(
-        self, broker: Broker, force: bool, compacted_only: bool, errors: list[StreamlogError]
+        self,
+        broker: Broker,
+        limits_of: LimitsOf,
+        force: bool,
+        compacted_only: bool,
+        errors: list[StreamlogError],
     ) -> CleanerReport:
         """Do the work that is due on one broker. Per-partition errors are appended to `errors`."""
         retained = compacted = freed = 0
@@ -328,11 +380,13 @@ class Housekeeping:
                     if not compacted_only:
                         retained += self._retain(broker, partition, force)
                     if config.compacts and (force or self._cluster.config.log_cleaner_enable):
-                        change = self._compact(broker, partition, force)
+                        change = self._compact(limits_of, partition, force)
                         compacted += change is not None
                         freed -= change or 0
                 except UnknownTopicOrPartitionError:
                     break  # the topic was deleted in the meantime
+                except ReadersUnknownError:
+                    continue
                 except ReplicaNotAvailableError:
                     continue  # reassigned away and back: the old log is still being deleted
                 except StreamlogError as error:
@@ -358,13 +412,15 @@ class Housekeeping:
             self._cluster.runtime.waiter().wait(BUSY_POLL_MS)
         return has_moved
 
-    def _compact(self, broker: Broker, partition: Partition, force: bool, to_end: bool = False) -> int | None:
+    def _compact(
+        self, limits_of: LimitsOf, partition: Partition, force: bool, to_end: bool = False
+    ) -> int | None:
         """Compact a partition if it is dirty enough. Return its size change in bytes, or None if skipped.
 
         This takes several passes if the dirty keys do not all fit in the key map.
         """
         truncations = partition.truncations
-        work = due_compaction(self._cluster, partition, force=force, to_end=to_end)
+        work = due_compaction(self._cluster, partition, limits_of(partition), force=force, to_end=to_end)
         if work is None:
             return None
         change = 0

@@ -23,10 +23,16 @@ from streamlog.runtime import WARNING, Logger
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
     from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.cluster.holds.cleaning import Limits
     from streamlog.storage.cleaner import CleanerCheckpoint, CompactionWork, ProducerTail
+    from streamlog.storage.log import Reader
     from streamlog.storage.retention import Outline
 
 OUTLINES_PER_CHECK: Final = 1024
+
+
+class ReadersUnknownError(Exception):
+    """A replica may belong to a table whose readers are unknown right now. A later run compacts it."""
 
 
 def try_to_retain(
@@ -76,6 +82,7 @@ def _until(must_pause: Callable[[], bool], outlines: Iterable[Outline]) -> Itera
 def due_compaction(
     cluster: BrokerCluster,
     partition: Partition,
+    limits: Limits | None,
     *,
     force: bool = False,
     to_end: bool = False,
@@ -84,6 +91,7 @@ def due_compaction(
     """Return the compaction work for a partition, or None if it is not dirty enough.
 
     Args:
+        limits: The records to keep, if the topic is a table.
         force: Ignore `min.cleanable.dirty.ratio`.
         to_end: Include the newest batch, and those within `min.compaction.lag.ms`.
         is_short: Examine only a limited dirty range, or continue a paused pass.
@@ -94,37 +102,47 @@ def due_compaction(
     from streamlog.storage import cleaner
 
     now_ms = cluster.runtime.clock.wall_ms()
+    stable_offset = min(view.last_stable_offset, limits.end_offset) if limits else view.last_stable_offset
     with partition.home.environment.snapshot() as snapshot:
-        try:
-            checkpoint = cleaner.load_cleaner_checkpoint(snapshot, log_id)
-        except CorruptStoreError:
-            checkpoint = None  # only a cache: the pass starts at the log start and writes a new one
+        checkpoint = _checkpoint(snapshot, log_id)
         first_dirty = cleaner.first_dirty_offset(checkpoint, view.log_start_offset, view.log_end_offset)
         paused = checkpoint.paused if is_short and checkpoint is not None else None
-        if paused is not None and first_dirty <= paused.end_offset <= view.last_stable_offset:
+        held_end = 0
+        if (
+            paused is not None
+            and first_dirty <= paused.end_offset <= stable_offset
+            and _unheld_end(snapshot, log_id, limits, first_dirty, paused.end_offset) == paused.end_offset
+        ):
             end_offset = paused.end_offset
         else:
             paused = None
             sample_end = cleaner.sample_end_offset(snapshot, log_id, first_dirty) if is_short else None
-            limit = min(view.last_stable_offset, sample_end or view.last_stable_offset)
-            end_offset = cleaner.cleanable_end_offset(
+            limit = min(stable_offset, sample_end or stable_offset)
+            cleanable_end = cleaner.cleanable_end_offset(
                 snapshot, log_id, first_dirty, limit, now_ms, config.min_compaction_lag_ms
             )
             if to_end:
-                end_offset = max(end_offset, view.last_stable_offset)
+                cleanable_end = max(cleanable_end, stable_offset)
+            end_offset = _unheld_end(snapshot, log_id, limits, first_dirty, cleanable_end)
+            if limits and end_offset < cleanable_end:
+                held_end = cleanable_end if limits.expires_tombstones else 0
+                # A held backlog can grow for weeks, so it is not measured exactly in every run.
+                sample_end = sample_end or cleaner.sample_end_offset(snapshot, log_id, end_offset)
             sample = None if sample_end is None else (sample_end, view.log_end_offset)
             dirtiness = cleaner.measure_dirty(
                 snapshot, log_id, first_dirty, end_offset, view.size_bytes, cluster.runtime.give_way, sample
             )
+            due_ms = _tombstones_due_ms(checkpoint, now_ms, force and limits is not None, held_end)
             if not cleaner.needs_compaction(
                 dirtiness,
                 now_ms=now_ms,
                 min_cleanable_dirty_ratio=0.0 if force else config.min_cleanable_dirty_ratio,
                 max_compaction_lag_ms=config.max_compaction_lag_ms,
-                next_delete_horizon_ms=-1 if checkpoint is None else checkpoint.next_delete_horizon_ms,
+                next_delete_horizon_ms=due_ms,
             ):
                 return None
-        aborted = [] if partition.producers is None else aborted_of(partition, snapshot, 0, end_offset)
+        scan_end = max(end_offset, held_end)
+        aborted = [] if partition.producers is None else aborted_of(partition, snapshot, 0, scan_end)
     return cleaner.CompactionWork(
         view.log_start_offset,
         first_dirty,
@@ -136,7 +154,44 @@ def due_compaction(
         map_bytes_max=cluster.config.log_cleaner_dedupe_buffer_size,
         is_replicated=cluster.is_replicated,
         paused=paused,
+        keeps_tombstone=limits.keeps_tombstone if limits else None,
+        held_end_offset=held_end,
     )
+
+
+def _checkpoint(snapshot: Reader, log_id: int) -> CleanerCheckpoint | None:
+    from streamlog.storage.cleaner import load_cleaner_checkpoint
+
+    try:
+        return load_cleaner_checkpoint(snapshot, log_id)
+    except CorruptStoreError:
+        return None  # only a cache: the pass starts at the log start and writes a new one
+
+
+def _unheld_end(
+    snapshot: Reader, log_id: int, limits: Limits | None, first_dirty: int, end_offset: int
+) -> int:
+    """Return the end of the part of a dirty range that no lookup join holds."""
+    from streamlog.storage.cleaner import unheld_end_offset
+
+    if limits is None or limits.versions_offset is None:
+        return end_offset
+    held_offset = max(first_dirty, limits.versions_offset)
+    return max(first_dirty, unheld_end_offset(snapshot, log_id, held_offset, end_offset, limits.overdue_ms))
+
+
+def _tombstones_due_ms(
+    checkpoint: CleanerCheckpoint | None, now_ms: int, rechecks_now: bool, held_end: int
+) -> int:
+    """Return when a pass must next examine a log's tombstones, or -1 if it has none."""
+    from streamlog.storage.cleaner import RECHECK_MS
+
+    horizon_ms = -1 if checkpoint is None else checkpoint.next_delete_horizon_ms
+    if (
+        0 <= horizon_ms <= now_ms + RECHECK_MS
+    ):  # it may be the time at which held tombstones are checked again
+        return now_ms if rechecks_now else horizon_ms
+    return now_ms if held_end else horizon_ms
 
 
 def compact_once(

@@ -32,11 +32,11 @@ def purge(cluster: BrokerCluster) -> dict[str, int]:
         broker.coordinators.load_unfinished()
     _settle(cluster)
     starts = _start_offsets(cluster)
-    cluster.housekeeping.run_now()
+    cluster.housekeeping.run_now(is_vacuum=True)
     _settle(cluster)
     for topic in list(cluster.topics):
         if cluster.topic_config(topic).compacts:
-            cluster.housekeeping.compact(topic)
+            cluster.housekeeping.compact(topic, is_vacuum=True)
     for replicas in _partitions(cluster):
         for replica in replicas:
             _cut_first_batch(replica)

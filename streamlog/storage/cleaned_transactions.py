@@ -14,6 +14,7 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from streamlog.format.batch import Batch, ControlType
+from streamlog.format.batch_header import BatchHeader
 
 
 class AbortedTransaction(NamedTuple):
@@ -49,7 +50,7 @@ class CleanedTransactions:
         """The producers of which the scan has found a batch, but not yet the marker."""
         return sorted(self._met | self._committed)
 
-    def on_batch(self, batch: Batch) -> bool:
+    def on_batch(self, batch: BatchHeader) -> bool:
         """Return whether the batch belongs to an aborted transaction."""
         self._advance(batch.last_offset)
         if not batch.is_transactional:

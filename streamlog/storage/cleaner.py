@@ -25,6 +25,8 @@ Invariants:
  5. A transaction marker outlives the last batch of its transaction by `delete.retention.ms`, so that a reader
     of that batch can still learn the outcome. Consumers need only abort markers for this, while followers
     need both kinds. If a log cannot have followers, a commit marker is removed together with the last batch.
+ 6. A table's readers can lower the end of the cleanable range, and keep tombstones past their horizon
+    (`cluster.holds`). If tombstones must expire in the held range too, it loses only the keys that they delete.
 
 Sources: Kafka Cleaner, LogCleanerManager, CleanedTransactionMetadata; KIP-58 (min lag), KIP-354 (max lag),
 KIP-534 (delete horizon), KIP-98 (markers).
@@ -42,6 +44,8 @@ import msgspec
 
 from streamlog.errors import CorruptStoreError
 from streamlog.format.batch import Batch, ControlType, parse_header
+from streamlog.format.batch_header import BatchHeader
+from streamlog.format.batch_sealed import Columns
 from streamlog.storage.cleaned_transactions import AbortedTransaction as AbortedTransaction
 from streamlog.storage.cleaned_transactions import CleanedTransactions
 from streamlog.storage.env import Environment
@@ -79,6 +83,8 @@ SAMPLE_BATCHES_MAX: Final = 10_000
 SAMPLE_RECORDS_MAX: Final = 200_000
 SAMPLE_BYTES_MAX: Final = 64 * 1024 * 1024
 """The limits of the dirty range of one pass in a short run. Its offset map takes about 100 ms to build."""
+RECHECK_MS: Final = 3_600_000
+"""The time after which a pass is due again if it has kept a tombstone past its horizon."""
 _DIGEST_BYTES: Final = 16
 
 
@@ -134,6 +140,10 @@ class CompactionWork(msgspec.Struct, frozen=True):
     slice_bytes_max: int = 1024 * 1024
     is_replicated: bool = True  # whether the log can have followers
     paused: PausedPass | None = None  # the pass to continue, whose end is `end_offset`
+    keeps_tombstone: Callable[[bytes | None, int, int], bool] | None = None
+    """Gets the key, offset and timestamp of a tombstone past its horizon, and returns whether it must stay."""
+    held_end_offset: int = 0
+    """If this is after `end_offset`, the tombstones between the two expire, but other versions stay."""
 
 
 class Replacement(msgspec.Struct, frozen=True, gc=False):
@@ -202,6 +212,30 @@ def cleanable_end_offset(
     return max(end_offset, first_dirty)
 
 
+def unheld_end_offset(reader: Reader, log_id: int, held_offset: int, end_offset: int, overdue_ms: int) -> int:
+    """Return the end of the cleanable range if a reader needs the records from `held_offset` on.
+
+    The range still includes every batch before `end_offset` that has a timestamp before `overdue_ms`.
+    """
+    unheld_end = end_offset
+    for index, stored in enumerate(iterate_headers(reader, log_id, held_offset)):
+        header = stored.header
+        if header.base_offset >= end_offset:
+            break
+        if not index:
+            unheld_end = header.base_offset
+        if overdue_ms <= 0:
+            break
+        if 0 <= _first_timestamp(header) < overdue_ms:
+            unheld_end = header.next_offset
+    return unheld_end
+
+
+def _first_timestamp(header: BatchHeader) -> int:
+    """Return a batch's first timestamp, or its highest if a delete horizon has replaced that."""
+    return header.base_timestamp if header.delete_horizon_ms is None else header.max_timestamp
+
+
 def measure_dirty(
     reader: Reader,
     log_id: int,
@@ -235,7 +269,7 @@ def measure_dirty(
             head_bytes += header.size_bytes
             continue
         dirty_bytes += header.size_bytes
-        timestamp = header.base_timestamp if header.delete_horizon_ms is None else header.max_timestamp
+        timestamp = _first_timestamp(header)
         if timestamp >= 0 and (earliest < 0 or timestamp < earliest):
             earliest = timestamp
     return Dirtiness(max(0, size_bytes - dirty_bytes - head_bytes), dirty_bytes, earliest)
@@ -323,6 +357,8 @@ class Compaction:
 
         Using the batch's offset saves memory, because all keys of a batch share one int object.
         """
+        self._erased: dict[bytes | None, int] = {}
+        """The offset of each key's last expired tombstone in the held range."""
         self._last_kept_offset = -1
         self._with_data: set[int] = set()  # producers with a retained batch since their last marker
 
@@ -338,9 +374,13 @@ class Compaction:
 
         The pass ends early if `must_pause` returns true after a slice. Its `checkpoint` then has the position.
         """
-        self.cleaned_end_offset = self._collect_latest()
+        end_offset = self.cleaned_end_offset = self._collect_latest()
+        if end_offset == self.work.end_offset < self.work.held_end_offset:
+            end_offset = self._collect_erased()
+            # The held range never counts as dirty, so nothing else would find its next tombstones.
+            self._make_due(self.work.now_ms + min(self.work.delete_retention_ms, RECHECK_MS))
         with self.environment.snapshot() as snapshot:
-            last_kept = newest_batch_end(snapshot, self.log_id, self.cleaned_end_offset)
+            last_kept = newest_batch_end(snapshot, self.log_id, end_offset)
         self._last_kept_offset = -1 if last_kept is None else last_kept[0]
         start_offset = self.work.log_start_offset
         if self.work.paused is not None:
@@ -348,7 +388,7 @@ class Compaction:
             self._with_data.update(self.work.paused.producer_ids)
         transactions = CleanedTransactions(self.work.aborted, start_offset, self._with_data)
         replacements: list[Replacement] = []
-        for batches in self._slices(start_offset, self.cleaned_end_offset):
+        for batches in self._slices(start_offset, end_offset):
             for batch in batches:
                 cleaned = self._clean(batch, transactions)
                 if batch.is_control:
@@ -403,6 +443,22 @@ class Compaction:
                 self._worked_on(batch)
         return work.end_offset
 
+    def _collect_erased(self) -> int:
+        """Add the held range's expired tombstones to the offset map, and return the offset at which it ends."""
+        for batches in self._slices(self.work.end_offset, self.work.held_end_offset):
+            for batch in batches:
+                if batch.is_control or not self._is_past_horizon(batch):
+                    continue  # an aborted batch never gets a horizon
+                columns = batch.columns()
+                keys = _fingerprints(columns.keys)
+                expired = sorted(self._expired(batch, columns, range(len(keys))))
+                erased = {keys[index]: batch.base_offset + columns.offsets[index] for index in expired}
+                if self._erased and self._overflows(erased):
+                    return batch.base_offset
+                self._erased.update(erased)
+                self._latest.update(dict.fromkeys(erased, batch.base_offset))
+        return self.work.held_end_offset
+
     def _overflows(self, offsets: Mapping[bytes | None, int]) -> bool:
         """Return whether adding these keys would overflow the offset map. Only new keys count."""
         latest, entries_max = self._latest, max(1, self.work.map_bytes_max // MAP_ENTRY_BYTES)
@@ -423,8 +479,12 @@ class Compaction:
         """
         work = self.work
         horizon_ms = batch.delete_horizon_ms
-        past_horizon = horizon_ms is not None and horizon_ms <= work.now_ms
-        if batch.is_control:
+        past_horizon = self._is_past_horizon(batch)
+        if batch.base_offset >= self.cleaned_end_offset:
+            if batch.is_control or transactions.on_batch(batch) or not batch.record_count:
+                return batch
+            kept, expiring = self._not_erased(batch)
+        elif batch.is_control:
             # A marker is removed once its transaction has no data left and its delete horizon has passed.
             discardable = transactions.on_marker(batch)
             if self._is_unneeded_commit(batch):
@@ -440,13 +500,44 @@ class Compaction:
         stamp_ms = None
         if expiring and horizon_ms is None:
             stamp_ms = min(work.now_ms + work.delete_retention_ms, DELETE_HORIZON_MS_MAX)
-        if expiring:
-            due_ms = stamp_ms if stamp_ms is not None else horizon_ms
-            if due_ms is not None and not 0 <= self.next_delete_horizon_ms <= due_ms:
-                self.next_delete_horizon_ms = due_ms
+            self._make_due(stamp_ms)
+        elif expiring and horizon_ms is not None:
+            self._make_due(work.now_ms + RECHECK_MS if past_horizon else horizon_ms)
         if stamp_ms is None and len(kept) == batch.record_count:
             return batch
         return batch.retain(kept, stamp_ms)
+
+    def _is_past_horizon(self, batch: Batch) -> bool:
+        horizon_ms = batch.delete_horizon_ms
+        return horizon_ms is not None and horizon_ms <= self.work.now_ms
+
+    def _make_due(self, due_ms: int) -> None:
+        if not 0 <= self.next_delete_horizon_ms <= due_ms:
+            self.next_delete_horizon_ms = due_ms
+
+    def _expired(self, batch: Batch, columns: Columns, indexes: Sequence[int]) -> set[int]:
+        """Return those of some records, in a batch past its horizon, that are tombstones and need not stay."""
+        keeps = self.work.keeps_tombstone
+        tombstones = {index for index in indexes if columns.values[index] is None}
+        if keeps is None:
+            return tombstones
+        return {
+            index
+            for index in tombstones
+            if not keeps(
+                columns.keys[index], batch.base_offset + columns.offsets[index], columns.timestamps[index]
+            )
+        }
+
+    def _not_erased(self, batch: Batch) -> tuple[list[int], bool]:
+        """Return the same as `_surviving`, for a batch in the held range."""
+        columns = batch.columns()
+        kept = [
+            index
+            for index, key in enumerate(_fingerprints(columns.keys))
+            if batch.base_offset + columns.offsets[index] > self._erased.get(key, -1)
+        ]
+        return kept, any(columns.values[index] is None for index in kept)
 
     def _surviving(self, batch: Batch, aborted: bool, past_horizon: bool) -> tuple[list[int], bool]:
         """Return the indexes of the retained records, and whether they include a tombstone.
@@ -469,7 +560,8 @@ class Compaction:
         if None not in values:
             return kept, False
         if past_horizon:
-            kept = [index for index in kept if values[index] is not None]
+            expired = self._expired(batch, columns, kept)
+            kept = [index for index in kept if index not in expired]
         return kept, any(values[index] is None for index in kept)
 
     def _is_unneeded_commit(self, marker: Batch) -> bool:

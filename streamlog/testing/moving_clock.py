@@ -86,6 +86,8 @@ class MovingClock:
                 value=seconds,
                 allowed="a number >= 0",
             )
+        for cluster in list(self.clusters):
+            cluster.housekeeping.note_stalls()
         # A lone broker has no lease, and accessing its controller would make it need one.
         leased = [cluster for cluster in self.clusters if cluster.is_replicated and cluster.peers.has_members]
         for cluster in leased:

@@ -285,7 +285,7 @@ def test_only_compacted_topics_are_checked_between_retention_runs(
         looked.append("retain " + partition.topic)
         return False
 
-    def compact(house: Housekeeping, broker: Any, partition: Any, force: bool) -> None:
+    def compact(house: Housekeeping, limits_of: Any, partition: Any, force: bool) -> None:
         looked.append("compact " + partition.topic)
 
     monkeypatch.setattr(Housekeeping, "_retain", retain)

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.queues.backend import ShareGroups
     from streamlog.core.cluster.cluster_image import TopicImage
+    from streamlog.core.table_holds import Hold
 
 ANY_TOPIC: Final = "__consumer_offsets"
 
@@ -259,6 +260,9 @@ class KafkaAdmin:
 
     def compact(self, *_: object) -> NoReturn:
         self.clean()
+
+    def holds(self, topics: list[str]) -> dict[str, list[Hold]]:
+        return {}  # Kafka's cleaner waits for no reader
 
     def backup(self, *_: object) -> NoReturn:
         self._unsupported(

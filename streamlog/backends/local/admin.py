@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from streamlog.cluster.cluster import BrokerCluster
     from streamlog.cluster.readonly.reader import ClusterReader
     from streamlog.core.cluster.cluster_image import TopicImage
+    from streamlog.core.table_holds import Hold
     from streamlog.storage.cleaner_report import CleanerReport
 
 LISTENER: Final = "streamlog.wire.server.listener"
@@ -122,6 +123,9 @@ class LocalAdmin(DirectoryAdmin):
 
     def clean(self) -> CleanerReport:
         return self._backend.housekeeping.run_now()
+
+    def holds(self, topics: list[str]) -> dict[str, list[Hold]]:
+        return self._backend.housekeeping.holds.current(topics)
 
     def compact(self, topic: str) -> CleanerReport:
         return self._backend.housekeeping.compact(topic)

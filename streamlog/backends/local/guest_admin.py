@@ -11,12 +11,13 @@ from streamlog.backends.local.reader_admin import StoredAdmin
 from streamlog.client.cluster.brokers import BrokerHandle, Brokers
 from streamlog.client.services.topic_options import checked_assignment
 from streamlog.cluster.dynamic_config import checked_changes, effective
-from streamlog.errors import UnsupportedOperationError
+from streamlog.errors import InvalidRequestError, UnsupportedOperationError
 from streamlog.storage.cleaner_report import CleanerReport
 from streamlog.storage.ownership import read_owner
 
 if TYPE_CHECKING:
     from streamlog.cluster.sharing.guest import Guest
+    from streamlog.core.table_holds import Hold
 
 CLEAN_MS_MAX = 24 * 3_600_000
 """Compaction takes as long as it takes."""
@@ -52,6 +53,15 @@ class GuestAdmin(StoredAdmin):
     def clean(self) -> CleanerReport:
         report: CleanerReport = self._backend.call("clean", returns=CleanerReport, timeout_ms=CLEAN_MS_MAX)
         return report
+
+    def holds(self, topics: list[str]) -> dict[str, list[Hold]]:
+        from streamlog.core.table_holds import Hold
+
+        try:
+            holds: dict[str, list[Hold]] = self._backend.call("holds", topics, returns=dict[str, list[Hold]])
+        except InvalidRequestError:
+            return {}  # the owner runs an earlier release, whose cleaner waits for no reader
+        return holds
 
     def compact(self, topic: str) -> CleanerReport:
         report: CleanerReport = self._backend.call(

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from streamlog.client.admin import Quotas
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.cluster.readonly.opened_reader import OpenedReader
+    from streamlog.core.table_holds import Hold
 
 
 class StoredAdmin(DirectoryAdmin):
@@ -54,6 +55,12 @@ class ReaderAdmin(StoredAdmin):
 
     def brokers(self) -> list[BrokerHandle]:
         return Brokers(BrokerHandle(number) for number in self._backend.brokers)
+
+    def holds(self, topics: list[str]) -> dict[str, list[Hold]]:
+        from streamlog.cluster.holds.survey import StoredSurvey, load_stalls
+
+        stalls = self._backend.with_stores(lambda stores: load_stalls(stores.metadata))
+        return StoredSurvey(self._backend).all_holds(topics, stalls)
 
     def streams_path(self) -> NoReturn:
         self._backend.refuse_write("storing state in it (pass directory= to state_store)")

@@ -205,6 +205,7 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
     from streamlog.client.declarations.descriptions import (
         description_of,  # too slow to import for every command
     )
+    from streamlog.client.declarations.holds import describe_holds
 
     with reading(arguments) as cluster:
 
@@ -217,6 +218,10 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
             found = [describe(topic_of(cluster, name, arguments.dir)) for name in arguments.topics]
         else:
             found = describe_listed(cluster, cluster.topics, lambda name: describe(cluster.topic(name)))
+        held = describe_holds(cluster, [topic["topic"] for topic in found if "holds" in topic])
+    found = [
+        topic | {"held_by": held[topic["topic"]]} if topic["topic"] in held else topic for topic in found
+    ]
     if found and is_url(arguments.dir):
         terminal.note(ESTIMATES)
     if terminal.json:
@@ -225,46 +230,52 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
     for number, topic in enumerate(found):
         if number:
             terminal.line()
-        factor = topic["replication_factor"]
-        terminal.line(
-            f"{topic['topic']}: {plural(len(topic['partitions']), 'partition')}, replication factor "
-            f"{factor}, id {topic['topic_id']}"
-        )
-        if holds := topic.get("holds"):
-            terminal.line(f"kind: {holds['kind']}, keys: {holds['key']}, values: {holds['value']}")
-            if holds["columns"]:
-                terminal.line("columns: " + ", ".join(map(" ".join, holds["columns"].items())))
-        if arguments.all_config:
-            terminal.table(("option", "value"), topic["config"].items())
-            terminal.line()
-        else:
-            options = ", ".join(
-                f"{name}={value}" + (" (from the cluster)" if name in topic.get("inherited", ()) else "")
-                for name, value in topic["config"].items()
-            )
-            terminal.line("options: " + (options or "all at their defaults (--all-config shows them)"))
-        terminal.table(
-            ("partition", "leader", "replicas", "isr", "start offset", "end offset", "records", "size"),
-            [
-                (
-                    p["partition"],
-                    p["leader"],
-                    p["replicas"],
-                    p["isr"],
-                    p["log_start_offset"],
-                    p["high_watermark"],
-                    p["records"],
-                    _size(p["bytes"]),
-                )
-                for p in topic["partitions"]
-            ],
-        )
-        under_replicated = topic["under_replicated_partitions"]
-        if under_replicated:
-            terminal.line(
-                f"under-replicated: {plural(len(under_replicated), 'partition')} ({show(under_replicated)})"
-            )
+        _print_description(topic, terminal, arguments.all_config)
     return 0
+
+
+def _print_description(topic: dict[str, Any], terminal: Terminal, all_config: bool) -> None:
+    factor = topic["replication_factor"]
+    terminal.line(
+        f"{topic['topic']}: {plural(len(topic['partitions']), 'partition')}, replication factor "
+        f"{factor}, id {topic['topic_id']}"
+    )
+    if holds := topic.get("holds"):
+        terminal.line(f"kind: {holds['kind']}, keys: {holds['key']}, values: {holds['value']}")
+        if holds["columns"]:
+            terminal.line("columns: " + ", ".join(map(" ".join, holds["columns"].items())))
+    for hold in topic.get("held_by", ()):
+        terminal.line(f"held by {hold['text']}")
+    if all_config:
+        terminal.table(("option", "value"), topic["config"].items())
+        terminal.line()
+    else:
+        options = ", ".join(
+            f"{name}={value}" + (" (from the cluster)" if name in topic.get("inherited", ()) else "")
+            for name, value in topic["config"].items()
+        )
+        terminal.line("options: " + (options or "all at their defaults (--all-config shows them)"))
+    terminal.table(
+        ("partition", "leader", "replicas", "isr", "start offset", "end offset", "records", "size"),
+        [
+            (
+                p["partition"],
+                p["leader"],
+                p["replicas"],
+                p["isr"],
+                p["log_start_offset"],
+                p["high_watermark"],
+                p["records"],
+                _size(p["bytes"]),
+            )
+            for p in topic["partitions"]
+        ],
+    )
+    under_replicated = topic["under_replicated_partitions"]
+    if under_replicated:
+        terminal.line(
+            f"under-replicated: {plural(len(under_replicated), 'partition')} ({show(under_replicated)})"
+        )
 
 
 def _description(topic: Topic, arguments: argparse.Namespace) -> dict[str, Any]:
@@ -372,11 +383,17 @@ def _offset_of(cluster: Cluster, partition: Partition, position: Start) -> int:
 
 
 def run_compact(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    from streamlog.client.declarations.holds import describe_holds
+
     with writing(arguments) as cluster:
         topics = [topic_of(cluster, name, arguments.dir, suggest_create=False) for name in arguments.topics]
         freed = {
             topic.name: max(0, admin_of(cluster).compact(topic.name).compacted_bytes) for topic in topics
         }
+        for name, holds in describe_holds(cluster, freed).items():
+            for hold in holds:
+                if hold["expires_ms"] is not None:
+                    terminal.note(f"{name} is held by {hold['text']}. `streamlog vacuum` waits for no reader")
     if terminal.json:
         terminal.document([{"topic": name, "freed_bytes": count} for name, count in freed.items()])
     elif not terminal.quiet:

@@ -4,4 +4,5 @@ declaring, existing_topics       `declare_topic`, and `create_topic` for a topic
 descriptions                     the stored descriptions
 declaration_checks               warnings if a class cannot read its topic
 declared_reading                 the records of a topic's other writers
+holds                            the holds of readers on the compaction of tables
 """

@@ -1,6 +1,6 @@
 """The compacted topic in which applications, queries, connectors and handlers describe what they read and write.
 
-The descriptions serve `Cluster.flow` and the warnings of `resend`.
+The descriptions serve `Cluster.flow`, the warnings of `resend`, and the cleaner (`core.table_holds`).
 A component runs even if it cannot write its description, for
 example because its user may not create the topic. `descriptions`, `offset_history` and `sink_positions` keep their
 records in the same topic.
@@ -63,6 +63,10 @@ class Component(msgspec.Struct, frozen=True, kw_only=True):
     steps: tuple[FlowStep, ...] = ()
     error: str = ""
     """Why an application refuses to run, or the error that it keeps retrying."""
+    global_inputs: tuple[str, ...] = ()
+    """The inputs that it reads only as global tables."""
+    lookups: tuple[str, ...] | None = None
+    """The inputs from which the tables of its lookup joins are computed. Earlier releases did not record them."""
 
     @property
     def key(self) -> str:

@@ -205,5 +205,6 @@ CALLS: Final = {
     "alter_config": _Known(_alter_config, tuple[_Changes, Any]),
     "alter_client_quotas": _Known(_alter_client_quotas, tuple[dict[Any, Any], Any, Any]),
     "clean": _Known(lambda brokers, _: brokers.housekeeping.run_now()),
+    "holds": _Known(lambda brokers, _, topics: brokers.housekeeping.holds.current(topics), tuple[list[str]]),
     "compact": _Known(lambda brokers, _, topic: brokers.housekeeping.compact(topic), tuple[str]),
 }

@@ -6,9 +6,10 @@ import os
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
+from streamlog.client.declarations.holds import describe_holds
 from streamlog.client.scheduling.stored import SCHEDULE_PREFIX
 from streamlog.client.services.flow_registry import Component, components
 from streamlog.client.services.internals import backend_of, is_remote
@@ -19,6 +20,8 @@ from streamlog.streams.deployment.moving import STORES, applications
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.connectors.mirror.mirror_topics import MirroredTopic
+
+HOLD_OPTIONS: Final = {"tombstones": "delete.retention.ms", "versions": "min.compaction.lag.ms"}
 
 
 def summarize(
@@ -51,7 +54,21 @@ def summarize(
             SCHEDULE_PREFIX
         ):  # those are rebuilt
             left.append(f"state store {name!r}")
+    if is_remote(target):
+        left += _lost_holds(source, topics)
     return sorted(moved), left
+
+
+def _lost_holds(source: Cluster, topics: Mapping[str, MirroredTopic]) -> Iterator[str]:
+    """Name the options that replace the holds on each table, unless the user has set them."""
+    for name, holds in describe_holds(source, topics).items():
+        options = {HOLD_OPTIONS[kept] for hold in holds for kept in hold["keeps"]}
+        if missing := sorted(options.difference(topics[name].options, topics[name].inherited)):
+            readers = ", ".join(f"{hold['kind']} {hold['name']!r}" for hold in holds)
+            yield (
+                f"the holds on table {name!r}: Kafka's compaction does not wait for {readers}; set "
+                f"{' and '.join(missing)} on the topic to more than the longest pause"
+            )
 
 
 def _omitted_options(target: Cluster, topics: Mapping[str, MirroredTopic]) -> Iterator[str]:

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cancellation import Cancellation
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.declarations.holds import START, hold_tables
 from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed_with_metadata
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.pacing import Pacing
@@ -147,7 +148,10 @@ class SinkConnector(Connector):
     def _has_started(self, topic: str) -> bool:
         if self._sink.keeps_positions:
             return self._positions.has_started(topic)
-        return any(tp.topic == topic for tp in self._group().offsets())
+        commits = committed_with_metadata(self._group(), None)
+        return any(
+            tp.topic == topic and not commit.metadata.startswith(START) for tp, commit in commits.items()
+        )
 
     def _origins(self, records: list[Record]) -> list[str]:
         """Return the `places` argument of `write_from`.
@@ -193,13 +197,19 @@ class SinkConnector(Connector):
                     isolation_level="read_committed",
                     auto_offset_reset="earliest",
                     max_poll_interval_ms=WRITE_MS_MAX,
-                    on_assigned=self._seek_to_stored
-                    if self._sink.keeps_positions
-                    else self._discard_buffered,
+                    on_assigned=self._on_assigned,
                     on_revoked=self._discard_buffered,
                 )
             )
             self._copy(self._consumer, letters)
+
+    def _on_assigned(self, partitions: list[TopicPartition]) -> None:
+        assert self._consumer is not None
+        if self._sink.keeps_positions:
+            self._seek_to_stored(partitions)
+        else:
+            self._discard_buffered(partitions)
+        hold_tables(self.cluster, self._group(), self._consumer, partitions)
 
     def _prepare_export(self, sql: SqlExport | None) -> None:
         """Start the queries that feed the topics, and check that the target can hold their tables."""

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.client.services.flow_registry import Component, FlowStep, publish
 from streamlog.errors.wording import plural
-from streamlog.streams.rows.topology import RepartitionNode, Subtopology, stores_topic
+from streamlog.streams.rows.topology import RepartitionNode, Subtopology, stores_topic, topics_of, upstream_of
 from streamlog.streams.running.topics import input_topics
 
 if TYPE_CHECKING:
@@ -34,6 +34,7 @@ def publish_flow(program: Program, plans: list[Subtopology]) -> None:
     tables = {
         topic for topic, sinks in program.output_descriptions.items() if any(sink.kind for sink in sinks)
     }
+    looked_up = [parent for node in nodes for parent in node.parents[len(node.time_parents) :]]
     component = Component(
         kind=program.hooks.kind,
         name=program.name,
@@ -45,6 +46,8 @@ def publish_flow(program: Program, plans: list[Subtopology]) -> None:
         dead_letters=dead_letters,
         internal=(*repartitions, *changelogs, stores_topic(program.name)),
         steps=tuple(steps),
+        global_inputs=tuple(sorted(set(input_topics(program)).difference(program.topology.inputs))),
+        lookups=tuple(sorted(topics_of(upstream_of(looked_up)))),
     )
     publish(program.cluster, component)
 

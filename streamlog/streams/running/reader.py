@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.declarations.holds import hold_tables
 from streamlog.client.groups.consumer_group import committed_with_metadata
 from streamlog.client.groups.resent_copies import Failure, columns_for, failures_in
 from streamlog.client.services.internals import runtime_of
@@ -102,10 +103,15 @@ class InputReader:
             isolation_level=program.options.isolation_level,
             auto_offset_reset="earliest",
             partition_assignment_strategy="range",  # one member gets the same partition numbers of all topics
+            on_assigned=self._hold_tables if until is None else None,
             on_revoked=self._revoked.update,
             session_timeout_ms=program.options.session_timeout_ms,
             config={"fetch.max.wait.ms": FETCH_WAIT_MS} if timing.merged else None,
         )
+
+    def _hold_tables(self, assigned: list[TopicPartition]) -> None:
+        inputs = [tp for tp in assigned if tp.topic not in self._timing.moves]
+        hold_tables(self._cluster, self._group, self.consumer, inputs)
 
     def close(self) -> None:
         self.generation = 0

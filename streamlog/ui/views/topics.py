@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 from flask import Blueprint, Response, redirect, request
 from werkzeug.exceptions import Gone, NotFound, ServiceUnavailable
 
+from streamlog.client.declarations.holds import describe_holds
 from streamlog.client.services.staleness import topic_ids
 from streamlog.connectors import without_passwords
 from streamlog.errors import LeaderNotAvailableError, StreamlogError
@@ -158,7 +159,8 @@ def readers(name: str) -> Response:
     rows, paging = paged(health.readers(sampler, name))
     window = shown.of(sampler.groups.history, 30)
     charts = [sparkline(window.values(("lag", row.group, name)), row.color) for row in rows]
-    data = {"topic": heading(topic), "readers": rows, "paging": paging}
+    held_by = describe_holds(current_site().cluster, [name]).get(name, [])
+    data = {"topic": heading(topic), "readers": rows, "held_by": held_by, "paging": paging}
     return render("topic_readers.html", data, charts=charts, period=shown)
 
 

@@ -1,0 +1,72 @@
+"""Start and describe the holds that keep compaction from removing what a table's readers need."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from datetime import datetime, timezone
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.client.declarations.descriptions import descriptions_of
+from streamlog.client.groups.consumer_group import committed_with_metadata
+from streamlog.client.services.internals import admin_of
+from streamlog.errors import CommitFailedError, StreamlogError, UnknownTopicOrPartitionError
+from streamlog.record import OffsetAndMetadata, TopicPartition
+from streamlog.values.descriptions import TABLE, merged
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.groups.consumer_group import ConsumerGroup
+    from streamlog.core.table_holds import Hold
+
+START: Final = "streamlog.start"
+"""The metadata of an offset that was committed only to hold a table."""
+
+
+def is_table(cluster: Cluster, topic: str) -> bool:
+    """Return whether an existing topic is described as a table."""
+    return merged(descriptions_of(cluster, topic, warns=False)).kind == TABLE
+
+
+def hold_tables(
+    cluster: Cluster, group: ConsumerGroup, consumer: Consumer, assigned: Sequence[TopicPartition]
+) -> None:
+    """Commit the start of each newly assigned partition of a table, unless the group has an offset in it."""
+    if not assigned:
+        return
+    with suppress(CommitFailedError, UnknownTopicOrPartitionError):  # another assignment follows
+        new = set(assigned).difference(committed_with_metadata(group, list(assigned)))
+        tables = {topic for topic in {tp.topic for tp in new} if is_table(cluster, topic)}
+        if tables:
+            starts = {tp: consumer.position(tp) for tp in sorted(new) if tp.topic in tables}
+            consumer.commit({tp: OffsetAndMetadata(offset, START) for tp, offset in starts.items()})
+
+
+def describe_holds(cluster: Cluster, topics: Iterable[str]) -> dict[str, list[dict[str, Any]]]:
+    """Return the holds on those topics that have any, as commands and the console show them."""
+    try:
+        found = admin_of(cluster).holds(list(topics))
+    except StreamlogError as error:
+        if not error.retriable:
+            raise
+        return {}  # the rest of a description is most needed while brokers are down
+    return {topic: [_summary(hold) for hold in holds] for topic, holds in found.items() if holds}
+
+
+def _summary(hold: Hold) -> dict[str, Any]:
+    reader = hold.reader
+    keeps = ["tombstones"] * hold.keeps_tombstones + ["versions"] * reader.needs_versions
+    if hold.expires_ms is None:
+        state = "up to date"
+    else:
+        expiry = datetime.fromtimestamp(hold.expires_ms / 1000, timezone.utc)
+        state = f"behind; without progress, the hold ends on {expiry:%Y-%m-%d}"
+    return {
+        "kind": reader.kind,
+        "name": reader.name,
+        "group": reader.group_id,
+        "keeps": keeps,
+        "expires_ms": hold.expires_ms,
+        "text": f"{reader.kind} {reader.name} (unread {' and '.join(keeps)}): {state}",
+    }

@@ -1,0 +1,6 @@
+"""What compaction must keep in a table. `core.table_holds` has the rules.
+
+survey      the tables of a directory and their readers, for its owner and for other processes
+moved_keys  the tombstones that hide a row in another partition
+cleaning    the limits that both put on a run of the cleaner
+"""

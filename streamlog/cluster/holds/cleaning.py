@@ -1,0 +1,181 @@
+"""Tell the cleaner what to keep in each table, and remember since when its readers have been stalled.
+
+Invariants:
+ 1. A table is not compacted while its readers are unknown, as when a coordinator has no leader.
+ 2. A run compacts only the records that a table had before its readers were surveyed. A reader that starts during
+    the run therefore misses nothing that is written after its start.
+ 3. Stalls are measured from the first run that finds a reader behind, so a hold never ends early.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from streamlog.broker.partitions.maintenance import PutCheckpoints
+from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
+from streamlog.cluster.holds.moved_keys import MovedKeys
+from streamlog.cluster.holds.survey import (
+    STALLS_KIND,
+    Catalogue,
+    OwnerSurvey,
+    is_outage,
+    load_stalls,
+    read_catalogue,
+)
+from streamlog.cluster.partition_cleaning import ReadersUnknownError
+from streamlog.errors import DiskFullError, StoreFullError, StreamlogError
+from streamlog.storage.keys import ENVIRONMENT_LOG_ID
+
+if TYPE_CHECKING:
+    from streamlog.broker.broker import Broker
+    from streamlog.broker.partitions.partition import Partition
+    from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.core.cluster.cluster_image import TopicImage
+    from streamlog.core.table_holds import Hold
+
+
+class Limits:
+    """The records that compaction must keep in one replica of a table.
+
+    Attributes:
+        end_offset: The offset up to which these limits are known.
+        versions_offset: The first record that a lookup join has not read, or None if there is no such join.
+        expires_tombstones: Whether tombstones must expire even after `versions_offset`.
+        overdue_ms: The timestamp before which `max.compaction.lag.ms` overrides all holds.
+    """
+
+    def __init__(self, replica: Partition, end_offset: int, holds: list[Hold], moved: MovedKeys) -> None:
+        self._number = number = replica.number
+        self._moved = moved
+        self._tombstones_offset = min(
+            (hold.reader.offset(number) for hold in holds if hold.keeps_tombstones), default=end_offset
+        )
+        self.end_offset = end_offset
+        self.versions_offset = min(
+            (hold.reader.offset(number) for hold in holds if hold.reader.needs_versions), default=None
+        )
+        self.expires_tombstones = not all(hold.keeps_tombstones for hold in holds)
+        self.overdue_ms = replica.home.clock.wall_ms() - replica.config.max_compaction_lag_ms
+
+    def keeps_tombstone(self, key: bytes | None, offset: int, timestamp: int) -> bool:
+        """Return whether a tombstone must stay although its delete horizon has passed."""
+        is_held = offset >= self._tombstones_offset and timestamp >= self.overdue_ms
+        return is_held or self._moved.may_hide_row(self._number, key, timestamp)
+
+
+LimitsOf = Callable[["Partition"], Limits | None]
+
+
+class TableHolds:
+    """The owner's knowledge of its tables' readers, between runs of the cleaner."""
+
+    def __init__(self, cluster: BrokerCluster) -> None:
+        self.cluster = cluster
+        self.catalogue = Catalogue({})
+        self._stored = load_stalls(cluster.metadata.environment)
+        self.stalls = dict(self._stored)
+
+    def start_run(self, *, is_short: bool, is_vacuum: bool) -> RunLimits:
+        return RunLimits(self, is_short, is_vacuum)
+
+    def survey(self) -> OwnerSurvey:
+        survey = OwnerSurvey(self.cluster, self.catalogue)
+        self.catalogue = survey.catalogue
+        return survey
+
+    def is_table(self, topic: TopicImage) -> bool:
+        """Return whether a topic is described as a table, or was when the descriptions could last be read."""
+        try:
+            self.catalogue = read_catalogue(self.cluster, self.catalogue)
+        except StreamlogError:
+            if self.catalogue.version is None:
+                raise
+        return topic.topic_id in self.catalogue.table_ids
+
+    def current(self, topics: Iterable[str]) -> dict[str, list[Hold]]:
+        """Return the holds on those topics that are tables, and note which of their readers are behind."""
+        return self.survey().all_holds(topics, self.stalls)
+
+    def save(self) -> None:
+        """Store the stalls if they have changed."""
+        existing = {topic.topic_id for topic in list(self.cluster.topics.values())}
+        for topic_id in self.stalls.copy().keys() - existing:
+            self.stalls.pop(topic_id, None)
+        stalls = {topic_id: stalled for topic_id, stalled in self.stalls.copy().items() if stalled}
+        if stalls == self._stored:
+            return
+        request = PutCheckpoints(
+            ENVIRONMENT_LOG_ID, ((STALLS_KIND, msgspec.msgpack.encode(stalls)),), lambda: True
+        )
+        with suppress(DiskFullError, StoreFullError):  # the next run tries again
+            self.cluster.metadata.call(request, INTERNAL_WAIT_MS)
+            self._stored = stalls
+
+
+class RunLimits:
+    """The limits of one run of the cleaner, which visits the partitions of a topic one after another."""
+
+    def __init__(self, holds: TableHolds, is_short: bool, is_vacuum: bool) -> None:
+        self._holds = holds
+        self._cluster = holds.cluster
+        self._is_short = is_short
+        self._is_vacuum = is_vacuum
+        self._survey: OwnerSurvey | None = None
+        self._ends: dict[Partition, int] = {}
+        """The last stable offset of each replica of a table, from before the survey."""
+        self._topic_id = ""
+        self._limits: dict[Partition, Limits] = {}
+        """The limits in the table with that ID."""
+
+    def of(self, replica: Partition) -> Limits | None:
+        """Return a replica's limits, or None if its topic is not a table. Raises ReadersUnknownError."""
+        topic = self._cluster.topic(replica.topic)
+        try:
+            if topic.is_hidden or not self._holds.is_table(topic):
+                return None
+            if replica not in self._limits:
+                self._add_limits(replica.home, topic)
+        except StreamlogError as error:
+            if self._is_vacuum or not is_outage(error):
+                raise
+            raise ReadersUnknownError(str(error)) from error
+        if replica not in self._limits:
+            raise ReadersUnknownError("it has changed since the cleaner started")
+        return self._limits[replica]
+
+    def _add_limits(self, broker: Broker, table: TopicImage) -> None:
+        survey = self._survey or self._start_survey()
+        if table.topic_id != self._topic_id:
+            self._topic_id = table.topic_id
+            self._limits = {}
+        holds = [] if self._is_vacuum else survey.holds(table, self._holds.stalls)
+        replicas = [replica for replica in _replicas(broker, table) if replica in self._ends]
+        moved = MovedKeys(self._cluster, table, replicas, self._is_short)
+        for replica in replicas:
+            self._limits[replica] = Limits(replica, self._ends[replica], holds, moved)
+
+    def _start_survey(self) -> OwnerSurvey:
+        table_ids = self._holds.catalogue.table_ids
+        tables = [topic for topic in list(self._cluster.topics.values()) if topic.topic_id in table_ids]
+        self._ends = {
+            replica: replica.state.last_stable_offset
+            for broker in self._cluster.brokers
+            if not broker.paused
+            for table in tables
+            for replica in _replicas(broker, table)
+        }
+        self._survey = self._holds.survey()
+        return self._survey
+
+
+def _replicas(broker: Broker, table: TopicImage) -> list[Partition]:
+    replicas = []
+    for number, image in enumerate(table.partitions):
+        if broker.id in image.replicas:
+            with suppress(StreamlogError):  # the cleaner reports it when it reaches that partition
+                replicas.append(broker.partition(table.name, number))
+    return replicas
