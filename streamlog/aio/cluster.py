@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Callable, Generator, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Mapping
 from contextvars import copy_context
 from functools import partial
 from inspect import isawaitable
@@ -26,6 +26,7 @@ from streamlog.aio.group import ConsumerGroup
 from streamlog.aio.missing_await import NeedsAsyncWith, NeedsAwait
 from streamlog.aio.processing import in_loop, in_thread
 from streamlog.aio.producer import Producer
+from streamlog.aio.row_updates import update_row
 from streamlog.aio.schemas import SchemaRegistry
 from streamlog.aio.share_consumer import ShareConsumer
 from streamlog.aio.share_group import ShareGroup
@@ -46,6 +47,7 @@ from streamlog.client.handles import (
     Formats,
     Handle,
     K,
+    RowT,
     T,
     TopicList,
     V,
@@ -69,7 +71,7 @@ from streamlog.client.topics.replicas import ReplicaStatus
 from streamlog.client.topics.topic import Partition as BlockingPartition
 from streamlog.client.topics.topic import PartitionInfo, TopicInfo, records_of
 from streamlog.client.topics.topic import Topic as BlockingTopic
-from streamlog.client.transactions.queue import warn_if_in_transaction
+from streamlog.client.topics.topic_reading import DecodingPolicy
 from streamlog.metrics import Metrics
 from streamlog.record import HeadersLike, Record, RecordMetadata
 
@@ -790,9 +792,8 @@ class Topic(TopicInfo[K, V]):
 
         If the task is cancelled, the record may still be stored.
         """
-        warn_if_in_transaction("write()", self.name)
         write = partial(records_of(self._blocking).write, value, key, headers, partition, timestamp)
-        return await self._workers.submit(write, waits=True)
+        return await self._workers.submit(partial(copy_context().run, write), waits=True)
 
     async def read(
         self,
@@ -813,13 +814,13 @@ class Topic(TopicInfo[K, V]):
             if isinstance(batch, list):
                 for record in batch:
                     yield record
-            elif isawaitable(result := reading.give_up(batch)):
+            elif isawaitable(result := reading.policy.give_up(batch)):
                 await result
 
     @overload
     async def get(self, key: K) -> V | None: ...
     @overload
-    async def get(self, key: K, default: T) -> V | T: ...
+    async def get(self: Topic[K, RowT | None], key: K, default: T) -> RowT | T: ...
     async def get(self, key: K, default: Any = None) -> Any:
         """Return the current value of a key in a table, or `default`. See `streamlog.Topic.get`."""
         # The task's context identifies its `process` worker.
@@ -827,9 +828,55 @@ class Topic(TopicInfo[K, V]):
             partial(copy_context().run, self._blocking.get, key, default), waits=True
         )
 
-    async def items(self) -> list[tuple[K, V]]:
-        """Return a snapshot of a table's rows. See `streamlog.Topic.items`."""
-        return await self._workers.submit(partial(copy_context().run, self._blocking.items), waits=True)
+    async def items(
+        self: Topic[K, RowT | None], *, on_error: str | Callable[[Record, Exception], Any] = "raise"
+    ) -> list[tuple[K, RowT]]:
+        """Return a snapshot of a table's rows. See `streamlog.Topic.items`.
+
+        An `on_error` function runs in the event loop, and may be a coroutine function.
+        """
+        policy = DecodingPolicy("items", on_error)
+        read = partial(copy_context().run, lambda: list(records_of(self._blocking).rows.items()))
+        items = []
+        for batch in await self._workers.submit(read, waits=True):
+            if isinstance(batch, list):
+                items += [(row.key, row.value) for row in batch]
+            elif isawaitable(result := policy.give_up(batch)):
+                await result
+        return items
+
+    @overload
+    async def update(
+        self: Topic[K, RowT | None],
+        key: K,
+        function: Callable[[RowT | None], Awaitable[RowT] | RowT],
+        default: None = None,
+    ) -> RowT: ...
+    @overload
+    async def update(
+        self: Topic[K, RowT | None],
+        key: K,
+        function: Callable[[RowT | None], Awaitable[RowT | None] | RowT | None],
+        default: None = None,
+    ) -> RowT | None: ...
+    @overload
+    async def update(
+        self: Topic[K, RowT | None], key: K, function: Callable[[RowT], Awaitable[RowT] | RowT], default: RowT
+    ) -> RowT: ...
+    @overload
+    async def update(
+        self: Topic[K, RowT | None],
+        key: K,
+        function: Callable[[RowT], Awaitable[RowT | None] | RowT | None],
+        default: RowT,
+    ) -> RowT | None: ...
+    async def update(self, key: K, function: Callable[[Any], Any], default: Any = None) -> Any:
+        """Change a row of a table atomically, and return its new value. See `streamlog.Topic.update`.
+
+        The function runs in the event loop, and may be a coroutine function. If the task is cancelled after the
+        function has returned, its result may still be stored.
+        """
+        return await update_row(self._workers, records_of(self._blocking), key, function, default)
 
     async def add_partitions(self, total: int) -> None:
         """Increase the number of partitions.

@@ -41,6 +41,7 @@ from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import Pending, RequestHandler, Tick, Turn
 from streamlog.config import ClusterConfig, TopicConfig
 from streamlog.core.cluster.cluster_image import TopicImage
+from streamlog.core.replica.key_claims import KeyClaims
 from streamlog.errors import (
     ReplicaNotAvailableError,
     StoreFullError,
@@ -91,6 +92,7 @@ class Broker(RequestHandler):
         self.deciders.update(dict.fromkeys(COORDINATORS, self._coordinate))
         self.deletions = Deletions(self)
         self.event_stores = EventStores(self)
+        self.key_claims = KeyClaims()
         self.flushing = Flushing(self, config.flush_ms)
         self._down: StreamlogError | None = None
         self.epoch = -1  # the controller assigns one at each start: `BrokerImage.broker_epoch`

@@ -13,6 +13,8 @@ if TYPE_CHECKING:
     from streamlog.client.serde import Serde
 
 T = TypeVar("T")
+RowT = TypeVar("RowT")
+"""The type of a table's rows. That of its records also has None, which deletes a row."""
 K = TypeVar("K", default=Any)
 V = TypeVar("V", default=Any)
 

@@ -81,6 +81,7 @@ EXEMPT = {
         Topic.add_partitions Topic.alter_config Topic.delete""",
     "It selects requests by the topic's name": """
         testing.Faults.delay testing.Faults.drop_next testing.Faults.fail_next testing.Faults.judge""",
+    "It has a matrix of its own, in test_updates.py": "Topic.update",
     "It takes bytes, and applies no serializer": "Producer.send_columns",
     "It reads only the positions and headers of dead letters": "connectors.pending_letters connectors.resent_filter",
     "It writes log messages in a layout of its own": "connectors.LogHandler.__init__",

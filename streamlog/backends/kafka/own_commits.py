@@ -11,13 +11,18 @@ Source: KIP-98 (the coordinator responds to EndTxn once PREPARE_COMMIT is replic
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.runtime.clock import Clock
 
 VISIBILITY_WAIT_MS_MAX: Final = 5_000
+ROWS_MAX: Final = 10_000
+"""The number of a table's latest rows that are kept for its next lookup, which warns if they are still hidden."""
+WrittenRow = tuple[str, int, int, bytes]
+"""A topic, partition, offset and key."""
 
 
 class OwnCommits:
@@ -27,6 +32,7 @@ class OwnCommits:
         self._clock = clock
         self._ends: dict[TopicPartition, tuple[int, int]] = {}
         self._groups: dict[str, tuple[dict[TopicPartition, int], int]] = {}
+        self._rows: dict[str, deque[WrittenRow]] = {}
 
     def committed(
         self, ends: Mapping[TopicPartition, int], groups: Mapping[str, Mapping[TopicPartition, int]]
@@ -37,6 +43,19 @@ class OwnCommits:
             self._ends[tp] = end, until_ms
         for group_id, offsets in groups.items():
             self._groups[group_id] = dict(offsets), until_ms
+
+    def add_rows(self, rows: Iterable[WrittenRow]) -> None:
+        """Record what a committed transaction has written to tables."""
+        for row in rows:
+            if row[0] not in self._rows:
+                self._rows.setdefault(row[0], deque(maxlen=ROWS_MAX))
+            self._rows[row[0]].append(row)
+
+    def take_rows(self, topic: str) -> Iterator[WrittenRow]:
+        """Yield and remove the recorded rows of a table."""
+        rows = self._rows.get(topic)
+        while rows:
+            yield rows.popleft()
 
     def is_behind(self, tp: TopicPartition, last_stable_offset: int) -> bool:
         """Return whether a partition's last stable offset does not include a recorded commit yet."""

@@ -8,6 +8,7 @@ Sources: KIP-98, KIP-447, KIP-890; librdkafka, INTRODUCTION.md (transactional pr
 
 from __future__ import annotations
 
+from collections import deque
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -16,9 +17,11 @@ from confluent_kafka import KafkaError, KafkaException
 
 from streamlog.backends.kafka.commits import committable
 from streamlog.backends.kafka.failures import kafka_error_of
+from streamlog.backends.kafka.own_commits import ROWS_MAX, WrittenRow
 from streamlog.backends.kafka.producer import PURGED, KafkaProducer
 from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.transactions.backend import TransactionBackend
+from streamlog.client.transactions.sent_keys import declared_tables
 from streamlog.client.transactions.transaction import Ongoing
 from streamlog.errors import (
     CommitFailedError,
@@ -61,6 +64,7 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
         """
         self._transactional_id = config.transactional_id
         self._written: dict[TopicPartition, int] = {}
+        self._rows: deque[WrittenRow] = deque(maxlen=ROWS_MAX)
         """The end offset of the transaction's records in each partition."""
         self._needs_new_client = False
         """Whether the client must be replaced after the abort.
@@ -142,6 +146,7 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
         )
         self._failed.forget()  # these failures belong to an earlier, aborted transaction
         self._written = {}
+        self._rows.clear()
         self._sent_ms = None
         ongoing.failed_before = self.records_failed
         ongoing.has_begun = True
@@ -165,6 +170,7 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
             for group_id, (positions, _) in ongoing.offsets.items()
         }
         self._connection.own_commits.committed(self._written, groups)
+        self._connection.own_commits.add_rows(self._rows)
 
     def explained(self, error: BaseException) -> BaseException:
         """Return the fatal error that caused an abortable one. librdkafka may report the cause later."""
@@ -267,6 +273,8 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
         if self._sent_ms is None:
             self._sent_ms = self.clock.monotonic_ms()
         super()._produce(delivery)
+        if delivery.topic in declared_tables and (placement := self._placements.get(delivery.topic)):
+            self.sent_keys.add(placement.image, [delivery.key])
 
     def _wait_before_retry(self, error: Exception, delivery: Delivery, is_expired: bool) -> None:
         if not isinstance(error, KafkaException) or kafka_error_of(error).code() != KafkaError._STATE:
@@ -290,6 +298,8 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
     def on_delivered(self, delivery: Delivery, error: KafkaError | None) -> None:
         if error is None:
             self._written[TopicPartition(delivery.topic, delivery.partition)] = delivery.offset + 1
+            if delivery.topic in declared_tables and delivery.key is not None:
+                self._rows.append((delivery.topic, delivery.partition, delivery.offset, delivery.key))
         elif error.code() not in PURGED:
             self._needs_new_client = True
         super().on_delivered(delivery, error)

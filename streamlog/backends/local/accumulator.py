@@ -323,6 +323,8 @@ class RecordAccumulator:
         self._batches_opened += 1
         size_limit = buffer.batch_bytes if linger_ms else 0
         batch = ProducerBatch(self, topic, partition, until_ms, size_limit, buffer.message_bytes_max)
+        if self.transactions is not None:
+            self.transactions.sent_keys.add(buffer.image, batch)
         buffer.batches[partition] = batch
         return batch
 

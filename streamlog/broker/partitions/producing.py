@@ -1,6 +1,6 @@
 """Handle `Produce` requests, which append clients' batches to logs.
 
-entry --> check leadership, validate, deduplicate, compare a key's version --> append to the draft
+entry --> check leadership, validate, deduplicate, check its condition --> append to the draft
       --> reply, or park for acks=all
 """
 
@@ -9,8 +9,10 @@ from __future__ import annotations
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
+from streamlog.broker.partitions.row_updates import update_rejection
 from streamlog.broker.requests.api import AddPartitions, Produce, Produced
 from streamlog.broker.requests.conditional_batches import CONDITIONAL, as_stored
+from streamlog.broker.requests.update_batches import is_update, split_update
 from streamlog.broker.turns.pending import DEFER, Pending, Turn
 from streamlog.errors import InvalidTxnStateError, StreamlogError, VersionConflictError
 from streamlog.format.batch_header import LOG_APPEND_TIME, TRANSACTIONAL
@@ -31,19 +33,26 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
     results: list[Produced] = []
     waiting: list[tuple[Partition, int, int]] = []  # the entries that await replication (`acknowledgements`)
     for name, number, batch in request.entries:
+        is_conditional = batch.leader_epoch == CONDITIONAL
+        row_condition = None
         try:
             partition = broker.partition(name, number)
             draft = partition.draft(turn)
             if replication is not None:
                 replication.check_leads(turn, draft, acks)
+            if is_conditional and is_update(batch):
+                batch, row_condition = split_update(batch)
             batch = partition.admit(batch, turn.wall_ms)
             known = None if batch.producer_id < 0 else _known(broker, turn, draft, batch, request)
         except StreamlogError as error:
             results.append(Produced(-1, -1, -1, error))
             turn.counts.append(partial(broker.meters_of(name).not_written, error, batch.size_bytes))
             continue
-        if batch.leader_epoch == CONDITIONAL and known is None:
-            rejection = broker.event_stores.rejection(turn, draft, batch)
+        if is_conditional and known is None:
+            if row_condition is None:
+                rejection = broker.event_stores.rejection(turn, draft, batch)
+            else:
+                rejection = update_rejection(turn, draft, row_condition)
             if rejection is not None:
                 results.append(Produced(-1, -1, -1, rejection))
                 # A conflict is final only once the records that caused it cannot be lost in a failover.

@@ -40,8 +40,12 @@ from streamlog.client.arrow.shapes import applied
 from streamlog.client.declarations.descriptions import description_of, descriptions_of
 from streamlog.client.declared_formats import encoding_of
 from streamlog.client.handles import Formats, UnlessDeclared
+from streamlog.client.reading.committed_records import decided_spans
 from streamlog.client.reading.latest import LatestRecords, at_offsets
+from streamlog.client.reading.log_follower import LogFollower, Span
+from streamlog.client.reading.retention_limits import RetentionLimits
 from streamlog.client.serde import Serde, TypedSerde
+from streamlog.client.services.internals import is_remote
 from streamlog.client.services.schema_presence import may_have_schemas
 from streamlog.client.services.staleness import check_topics, reject_recreated_topics, topic_ids
 from streamlog.columns import FIELDS, Columns
@@ -55,7 +59,7 @@ from streamlog.files.imported_rows import ImportedRows
 from streamlog.files.typed_columns import BatchTypes
 from streamlog.record import Headers, TopicPartition
 from streamlog.values.described_values import decoder_of
-from streamlog.values.descriptions import Description
+from streamlog.values.descriptions import TABLE, Description
 from streamlog.values.inference import MIXED, Path, common_kind, kinds_of, nested_columns
 from streamlog.values.keys import written_key
 from streamlog.values.numbers import DECODER, ENCODER, paired_scalars
@@ -83,7 +87,7 @@ class TopicView:
     def __init__(
         self,
         name: str,
-        make_consumer: Callable[[], Consumer],
+        make_consumer: Callable[..., Consumer],
         count: int,
         value: str,
         key: str,
@@ -132,11 +136,34 @@ class TopicView:
             self._ranges = _ranges(
                 consumer, [TopicPartition(name, number) for number in range(count)], start, end
             )
+        self._later: list[Span] = []
+        """The committed offsets after an open transaction, which count only for the latest records."""
+        self._expired = range(0)
+        if latest and cluster is not None:
+            self._select_current_rows(cluster, name, start, end)
         empty = (
-            self._registered.empty() if self._registered and value == "json" and not self._ranges else None
+            self._registered.empty()
+            if self._registered and value == "json" and not (self._ranges or self._later)
+            else None
         )
         if empty is not None:
             self._schema = self._schema.set(len(RECORD_COLUMNS), self._arrow.field("value", empty.type))
+
+    def _select_current_rows(self, cluster: Cluster, name: str, start: object, end: object) -> None:
+        """Apply the rules of a table's lookups: read past open transactions, and omit expired rows."""
+        expired = RetentionLimits(cluster, name).expired_times()
+        if expired and (description_of(cluster, name) or Description()).kind == TABLE:
+            self._expired = expired
+        if is_remote(cluster):
+            return
+        partitions = [TopicPartition(name, number) for number in range(self._partitions)]
+        with self._make_consumer(isolation_level="read_uncommitted") as consumer:
+            wanted = _ranges(consumer, partitions, start, end)
+        unread = {
+            tp.partition: range(self._ranges[tp][1] if tp in self._ranges else first, stop)
+            for tp, (first, stop) in wanted.items()
+        }
+        self._later = decided_spans(LogFollower(cluster, name), unread)
 
     def _declare(self, formats: Formats, stored: Description) -> None:
         """Use a handle's formats where the caller has given none. Other versions of its class add columns."""
@@ -197,7 +224,9 @@ class TopicView:
             identities = self._registered.identities(part) if self._registered else None
             latest.add(part, [value is not None for value in part.values or ()], identities=identities)
         return {
-            partition: {offset for offset, _, _, has_value in entries if has_value}
+            partition: {
+                offset for offset, time, _, has_value in entries if has_value and time not in self._expired
+            }
             for partition, entries in latest.by_partition()
         }
 
@@ -206,7 +235,7 @@ class TopicView:
             yield from self._flat(self._promoted(part, self._convert(part)), part.headers or ()).to_batches()
 
     def _parts(self, newest: Newest | None = None) -> Iterator[Columns]:
-        if not self._ranges:
+        if not (self._ranges or self._later):
             return
         with self._make_consumer() as consumer:
             for part in self._read(consumer):
@@ -223,7 +252,7 @@ class TopicView:
             check_topics(self._cluster, self._topic_ids)
         for tp, (start, _) in self._ranges.items():
             consumer.seek(tp, start)
-        while not consumer.at_end:
+        while self._ranges and not consumer.at_end:
             for part in consumer.poll_columns(fields=FIELDS):
                 tp = TopicPartition(part.topic, part.partition)
                 _, end = self._ranges[tp]
@@ -233,6 +262,8 @@ class TopicView:
                     part = part.between(0, bisect_left(part.offsets, end))
                 if part:
                     yield part
+        if self._cluster is not None:
+            yield from LogFollower(self._cluster, self._no_records.topic).read_spans(self._later)
 
     # -- converting a block of records to a table ------------------------------------------------------------
 

@@ -15,6 +15,7 @@ from streamlog.client.handles import Formats
 from streamlog.client.serde import SchemaSerde
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.internals import backend_of
+from streamlog.client.transactions.sent_keys import declared_tables
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import ReadOnlyError, TopicAlreadyExistsError
 from streamlog.errors.wording import invalid_argument
@@ -69,6 +70,8 @@ def declare_topic(
         pitfalls.warn("declared-topic-expires", f"topic {name!r}", message, count=0)
     elif table and existed and declared.is_new and not (declared.earlier or declared.is_upgrade):
         _warn_of_expiring_rows(cluster, name, overrides)
+    if table:
+        declared_tables.add(name)
     return formats
 
 

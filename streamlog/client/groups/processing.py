@@ -32,6 +32,7 @@ from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.groups.handling import GroupRun
 from streamlog.client.groups.passed_keys import PassedKeys, class_of
+from streamlog.client.groups.row_changes import RowChanges, Sources
 from streamlog.client.groups.worker import GroupWorker, Handled, complete, current_worker
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.producing.checks import check_headers
@@ -111,6 +112,8 @@ class ProcessRun(GroupRun):
         self._to, self.to = to, name_of(to)
         self.exactly_once = exactly_once
         self.history = history
+        sources: Sources = {}
+        self.make_row_changes = partial(RowChanges, backend, sources=sources, workers=workers)
         self._make_producer = make_producer
         self._producer_options = _merged(producer_options, serializers)
         config = ProducerConfig.from_options({}, self._producer_options)
@@ -251,11 +254,11 @@ class ProcessWorker(GroupWorker):
         self._outputs: dict[str, list[Output]] = defaultdict(list)
         self._by_key: dict[str, dict[bytes | None, list[Output]]] = {}
         """The same outputs by key, for the topics that the handler has read in this poll."""
-        self._stored: dict[tuple[str, int, int], Record] = {}
         self._rows: _Indexes = {}
         """The same outputs as rows, for the tables that the handler has read in this poll."""
         self._yields: tuple[Record, list[Any], _Indexes] | None = None
         """While a handler is yielding: its record, its results so far, and those as rows."""
+        self.row_changes = run.make_row_changes(consumer)
         self.written_topics: set[str] = set()
         self._handled = Handled([], 0, 0, 0)
         self._singly = 0
@@ -263,7 +266,6 @@ class ProcessWorker(GroupWorker):
 
     async def _fetch(self, records_max: int | None) -> list[Record]:
         """Poll, but return nothing during a cooperative rebalance, whose end would abort the transaction."""
-        self._stored = {}
         records = await super()._fetch(records_max)
         membership = engine_of(self.consumer).membership
         if records and self._run.exactly_once and membership is not None and not membership.is_stable:
@@ -272,13 +274,6 @@ class ProcessWorker(GroupWorker):
             return []
         return records
 
-    def stored(self, record: Record) -> Record:
-        """Find a stored record through an index, because each output may need its key."""
-        if not self._stored:
-            polled = engine_of(self.consumer).last_stored
-            self._stored = {(raw.topic, raw.partition, raw.offset): raw for raw in polled}
-        return self._stored.get((record.topic, record.partition, record.offset), record)
-
     def _accept(self, record: Record, result: list[tuple[str | None, Output]]) -> None:
         if self._run.to is None and not all(map(itemgetter(0), result)):
             raise _no_topic(record)
@@ -286,6 +281,11 @@ class ProcessWorker(GroupWorker):
             self._outputs[topic or ""].append(output)
             if topic in self._by_key:
                 self._by_key[topic][_key_of(output)].append(output)
+        if self.row_changes.tables:
+            self.row_changes.check(self.stored(record), result)
+
+    def runs_on(self, backend: object) -> bool:
+        return backend is self._run._backend
 
     def pending_outputs(self, backend: object, topic: str, key: bytes | None) -> list[Output]:
         """Return the serialized outputs of the current poll to a cluster's topic, for one key or else for all."""
@@ -335,6 +335,7 @@ class ProcessWorker(GroupWorker):
 
     def _on_aborted(self, error: Exception) -> BaseException | None:
         """Report a poll that is read again. A record that failed in it gets another attempt then."""
+        self.row_changes.forget_writes()
         self._on_commit_rejected(len(self._handled.records), error)
         failure = self._handled.failure
         return None if isinstance(failure, Exception) else failure
@@ -375,6 +376,7 @@ class ProcessWorker(GroupWorker):
 
     async def _on_output_rejected(self, error: Exception) -> BaseException | None:
         """Handle output that the broker rejected by retrying the last poll one record at a time."""
+        self.row_changes.forget_writes()
         records = self._handled.records
         await self._rewind(records)  # unless an abort has already done so
         self._singly = len(records)

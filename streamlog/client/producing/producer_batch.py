@@ -98,6 +98,14 @@ class ProducerBatch(msgspec.Struct, eq=False):
     def record_count(self) -> int:
         return len(self.values) + len(self.tail)
 
+    def keys_from(self, start: int) -> list[bytes | None]:
+        """Return the keys of the records from an index on. This needs no lock."""
+        while True:
+            taken = len(self.keys)
+            tail = self.tail[max(0, start - taken) :]
+            if len(self.keys) == taken:  # otherwise another thread has just moved the tail
+                return self.keys[start:taken] + [future.key for future in tail]
+
     # -- batching: requires the producer's lock, except for the append in `Producer.send` ------------------
 
     def put(self, key: bytes | None, value: bytes | None, headers: Headers, timestamp: int) -> SendFuture:

@@ -1,7 +1,9 @@
 """The rules that all readers of a whole topic share: tables, SQL, streams stores, sinks and exports.
 
 log_follower                     reading the records that a topic has gained
-stale_copies, retention_limits   when a copy of a topic must be rebuilt
+committed_records, decided_offsets
+                                 reading past open transactions, for the current rows of a table
+stale_copies, retention_limits   when a copy of a topic must be rebuilt, and when a row expires
 record_decoder                   decoding records, and comparing their keys
 latest, newest_record, duplicates
                                  the latest record of a key or topic, and resent copies

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.broker.partitions.reading import aborted_of, check_end_known, corrupt_at
@@ -13,12 +14,14 @@ from streamlog.columns import FIELDS, Columns
 from streamlog.errors import CorruptRecordError, StreamlogTimeoutError
 from streamlog.record import TopicPartition
 from streamlog.storage.columns import read_columns
+from streamlog.storage.log import iterate_headers
 
 if TYPE_CHECKING:
     from streamlog.client.backend import LogBackend
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.core.replica.replica import ReplicaState
+    from streamlog.format.batch import BatchHeader
 
 EMPTY_POLLS_MAX: Final = 30
 """A read fails after this many consecutive polls, of one second each, that return no records."""
@@ -28,6 +31,10 @@ RECORD_BYTES: Final = 1024
 """The assumed size of a record, which keeps the fetch of a short range small."""
 FETCH_WAIT_MS: Final = 10
 """On Kafka, a seek takes effect only after the pending fetch has returned."""
+HEADERS_MAX: Final = 1_000
+"""The number of batch headers that are read from one snapshot."""
+Span = tuple[int, range]
+"""A partition and some of its offsets."""
 
 
 class LogFollower:
@@ -36,6 +43,7 @@ class LogFollower:
     def __init__(self, cluster: Cluster, topic: str) -> None:
         self._cluster, self._backend, self._topic = cluster, backend_of(cluster), topic
         self._consumer: Consumer | None = None
+        self.is_remote = is_remote(cluster)
 
     @property
     def consumer(self) -> Consumer:
@@ -73,7 +81,7 @@ class LogFollower:
         topic_id, views = self._backend.topic_views(self._topic)
         for number, view in enumerate(views):
             # Below `min.insync.replicas`, a new leader's high watermark can stay below acknowledged records.
-            if view.high_watermark < view.log_end_offset and not is_remote(self._cluster):
+            if view.high_watermark < view.log_end_offset and not self.is_remote:
                 check_end_known(cast("LogBackend", self._backend).partition(self._topic, number), view)
         return topic_id, views
 
@@ -82,40 +90,61 @@ class LogFollower:
 
         A caller that stops early must close the generator or this object before it reads again.
         """
-        unread = {
-            TopicPartition(self._topic, number): offsets for number, offsets in ranges.items() if offsets
-        }
-        if not is_remote(self._cluster):
-            yield from self._read_directly(unread)
-        elif unread:
+        return self.read_spans(ranges.items())
+
+    def read_spans(
+        self, spans: Iterable[Span], fields: frozenset[str] = ALL_FIELDS
+    ) -> Generator[Columns, None, None]:
+        """Like `read`, but a directory's partition may have several ranges, which may reach the high watermark."""
+        if not self.is_remote:
+            yield from self._read_directly(spans, fields)
+        elif unread := {TopicPartition(self._topic, number): offsets for number, offsets in spans if offsets}:
             try:
                 yield from self._consume(self.consumer, unread)
             except BaseException:
                 self.close()  # an interrupted consumer cannot be used again
                 raise
 
-    def _read_directly(self, unread: dict[TopicPartition, range]) -> Iterator[Columns]:
+    def headers(self, number: int, start: int, end: int) -> Iterator[BatchHeader]:
+        """Yield the headers of the batches between two offsets of a directory's partition."""
+        while start < end and (headers := self._fetch_headers(number, start, end)):
+            yield from headers
+            start = headers[-1].next_offset
+
+    @retried
+    def _fetch_headers(self, number: int, start: int, end: int) -> list[BatchHeader]:
+        backend = cast("LogBackend", self._backend)
+        partition = backend.partition(self._topic, number)
+        _, snapshot = backend.leader_of(partition).reader.open(partition)
+        try:
+            with snapshot:
+                headers = (stored.header for stored in iterate_headers(snapshot, partition.log_id, start))
+                return list(takewhile(lambda header: header.base_offset < end, islice(headers, HEADERS_MAX)))
+        except CorruptRecordError as error:
+            raise corrupt_at(self._topic, number, None, error) from error
+
+    def _read_directly(self, spans: Iterable[Span], fields: frozenset[str]) -> Iterator[Columns]:
         """Read a directory's logs. For a few records, assigning a consumer would take longer than this."""
-        for tp, offsets in unread.items():
+        for number, offsets in spans:
             start = offsets.start
             while start is not None and start < offsets.stop:
-                part, start, _ = self._fetch(tp, start, offsets.stop)
+                part, start, _ = self._fetch((self._topic, number), start, offsets.stop, fields)
                 if part := part and _before(part, offsets.stop):
                     yield part
 
     @retried
-    def _fetch(self, tp: TopicPartition, start: int, end: int) -> Any:
+    def _fetch(self, tp: tuple[str, int], start: int, end: int, fields: frozenset[str]) -> Any:
         backend = cast("LogBackend", self._backend)
         partition = backend.partition(*tp)
         view, snapshot = backend.leader_of(partition).reader.open(partition)
         bytes_max = min(FETCH_BYTES, RECORD_BYTES * (end - start))
         # Only whole batches are read, and `end` may be inside one.
-        start, end = max(start, view.log_start_offset), max(end, view.last_stable_offset)
+        start, end = max(start, view.log_start_offset), max(end, view.high_watermark)
         try:
             with snapshot:
                 aborted = () if partition.producers is None else aborted_of(partition, snapshot, start, end)
                 return read_columns(
-                    snapshot, partition.log_id, *tp, start, end, bytes_max, True, aborted, ALL_FIELDS
+                    snapshot, partition.log_id, *tp, start, end, bytes_max, True, aborted, fields
                 )
         except CorruptRecordError as error:
             raise corrupt_at(*tp, start, error) from error

@@ -14,12 +14,15 @@ ASSUMED_TOMBSTONE_RETENTION_MS: Final = 600_000
 """A cautious value for `delete.retention.ms` if the user may not read the topic's options."""
 REFRESH_MS: Final = 1_000
 """The time within which a new default of the cluster applies, or a change by another client of Apache Kafka."""
+_NEVER: Final = range(0)
 
 
 class Limits(NamedTuple):
     """A topic's limits."""
 
     tombstone_ms: int
+    row_ms: int | None
+    """The topic's own `retention.ms`, if its policy includes `delete`. A default of the cluster hides no rows."""
 
 
 class RetentionLimits:
@@ -43,6 +46,15 @@ class RetentionLimits:
             cached = self._cached = version, now_ms + REFRESH_MS, self._read()
         return cached[2]
 
+    def expired_times(self) -> range:
+        """Return the timestamps of the rows that have expired. The range is empty if none can."""
+        row_ms = self.current().row_ms
+        return _NEVER if row_ms is None else range(self._clock.wall_ms() - row_ms)
+
     def _read(self) -> Limits:
         config = readable_config(self._cluster, self._topic)
-        return Limits(int(config.get("delete.retention.ms", ASSUMED_TOMBSTONE_RETENTION_MS)))
+        row_ms = int(config.get("retention.ms", -1))
+        deletes = row_ms >= 0 and "delete" in config.get("cleanup.policy", "")
+        expires = deletes and "retention.ms" in self._backend.topic_overrides(self._topic)
+        tombstone_ms = int(config.get("delete.retention.ms", ASSUMED_TOMBSTONE_RETENTION_MS))
+        return Limits(tombstone_ms, row_ms if expires else None)

@@ -1,4 +1,4 @@
-"""Send one batch from the caller's thread and wait for it, for event stores and for `Topic.write` in a guest.
+"""Send one batch from the caller's thread and wait for it, for event stores, `Topic.update` and a guest's `write`.
 
     one broker in this process     --> its inbox
     a guest, without replicas      --> its link --after a retriable error--> the dispatcher

@@ -50,7 +50,7 @@ class StoredRows:
         """The checks that have been requested, with None for those that have failed."""
 
     def add(self, part: Columns) -> None:
-        """Apply the next records of a partition."""
+        """Apply records of a partition. A transaction's can arrive after later ones, which they do not replace."""
         rows, pack, unpack, growth = self._partitions[part.partition], _PREFIX.pack, _PREFIX.unpack_from, 0
         columns: list[Any] = [part.keys, part.values, part.offsets, part.timestamps, part.headers]
         for key, value, offset, timestamp, headers in zip(*columns, strict=True):
@@ -60,7 +60,10 @@ class StoredRows:
             if (old := rows.get(key)) is None:
                 first_offset, growth = offset, growth + len(key) + ROW_BYTES - _PREFIX.size
             else:
-                first_offset, growth = unpack(old)[0], growth - len(old)
+                first_offset, old_offset, _, _, _ = unpack(old)
+                if old_offset > offset:
+                    continue
+                growth -= len(old)
             number = self._number_of(_kept_headers(headers)) if headers else 0
             row = rows[key] = pack(first_offset, offset, timestamp, number, value is None) + (value or b"")
             growth += len(row)

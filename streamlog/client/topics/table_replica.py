@@ -1,7 +1,7 @@
 """A process's copy of a table, which `Topic.get` and SQL share. It has no thread, and catches up at each lookup.
 
 Invariants:
- 1. A lookup reads to the last stable offsets that it finds when it begins. It never waits for a transaction.
+ 1. A lookup reads the records that were committed when it began. It never waits for a transaction.
  2. The copy continues only if it cannot have missed a change. Otherwise it is rebuilt (see `stale_copies`).
  3. A record below the start of its log is not a row.
  4. Nothing is logged under the lock, because a log handler may read the table.
@@ -11,27 +11,29 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Iterable, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from streamlog import pitfalls
 from streamlog.client.cancellation import check_cancelled
+from streamlog.client.reading.committed_records import CommittedRecords
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
-from streamlog.client.reading.log_follower import LogFollower, stable_ranges
+from streamlog.client.reading.log_follower import LogFollower, Span
 from streamlog.client.reading.record_decoder import AS_STORED, Spelling
 from streamlog.client.reading.retention_limits import RetentionLimits
 from streamlog.client.reading.stale_copies import LogPosition, may_have_diverged, may_lack_tombstones
 from streamlog.client.services.internals import backend_of, closed_with, component_of, runtime_of
+from streamlog.client.topics.hidden_writes import HiddenWrites
 from streamlog.client.topics.stored_rows import Check, StoredRows
-from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
+from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.errors.wording import invalid_argument
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
     from streamlog.core.replica.replica import ReplicaState
-    from streamlog.record import Record, RecordMetadata
+    from streamlog.record import Record
 
 LIMIT_VARIABLE: Final = "STREAMLOG_TABLE_MEMORY_MB"
 LIMIT_MB: Final = 512
@@ -39,8 +41,8 @@ RETRY_MS: Final = 600_000
 """The time after which a table that was too large is loaded again."""
 GARBAGE_BYTES: Final = 1 << 20
 """A copy with deleted rows is rebuilt when it exceeds twice its initial size by this much."""
-WRITES_MAX: Final = 1_000
-"""The number of this process's writes after which those that have become visible are dropped."""
+ROUNDS_MAX: Final = 3
+"""The number of times that one lookup catches up, if it meets gaps in the offsets."""
 
 
 class Found(NamedTuple):
@@ -51,6 +53,9 @@ class Found(NamedTuple):
     views: Sequence[ReplicaState]
     is_regular: bool
     """Whether all records of the table have a key, and pass the lookup's check."""
+    topic_id: str
+    is_undecided: bool
+    """Whether an open transaction has written to the key of an update."""
 
 
 def replica_of(cluster: Cluster, topic: str) -> TableReplica:
@@ -65,38 +70,49 @@ class TableReplica:
         self._cluster, self._topic = cluster, topic
         self._clock, self._lock = runtime_of(cluster).clock, runtime_of(cluster).lock()
         self._follower = LogFollower(cluster, topic)
-        self._limits = RetentionLimits(cluster, topic)
+        self._progress = CommittedRecords(self._follower)
+        self.limits = RetentionLimits(cluster, topic)
         self._rows: StoredRows | None = None
         self._topic_id = ""
         self._views: Sequence[ReplicaState] = ()
         """The offsets of the partitions at the last update."""
         self._updated_ms = self._retry_ms = self._loaded_bytes = self._limit_bytes = 0
-        self._writes: dict[tuple[int, int], bytes] = {}
-        """The key of each partition and offset that this process has recently written."""
-        self._writes_max = WRITES_MAX
+        self._has_gaps = False
+        self.hidden_writes = HiddenWrites(cluster, topic) if self._follower.is_remote else None
 
     def close(self) -> None:
         """Free the rows. The cluster closes the consumer."""
         self._rows = None
 
-    def find(self, keys: Collection[bytes | None], spelling: Spelling, check: Check | None = None) -> Found:
-        """Look up some canonical keys."""
+    def find(
+        self,
+        keys: Collection[bytes | None],
+        spelling: Spelling,
+        check: Check | None = None,
+        updated_key: bytes | None = None,
+    ) -> Found:
+        """Look up some canonical keys. An update also passes its key as `updated_key`."""
         with self._lock:
-            rows, views = self._updated(), self._views
+            rows = self._updated()
+            views = self._views
+            topic_id = self._topic_id
             if rows is not None:
-                records, passes = rows.find(keys, spelling), check is None or rows.passes(check)
+                records = rows.find(keys, spelling)
+                passes = check is None or rows.passes(check)
+                is_undecided = updated_key is not None and self._progress.is_undecided(updated_key, spelling)
         if rows is None:
             if self._limit_bytes:
                 message = (
                     f"its rows need more than {self._limit_bytes >> 20} MB, so each lookup scans its keys"
                 )
                 pitfalls.warn("table-too-large", f"topic {self._topic!r}", message, count=0)
-            rows, passes = self._scanned(views, {*keys, None}, spelling, check)
+            rows, passes, progress = self._scanned(views, {*keys, None}, spelling, check)
             records = rows.find(keys, spelling)
-        if self._writes:
-            self._check_writes(views, keys)
+            is_undecided = updated_key is not None and progress.is_undecided(updated_key, spelling)
+        if self.hidden_writes is not None:
+            self.hidden_writes.check(views, keys, spelling)
         records = [record for record in records if record.offset >= views[record.partition].log_start_offset]
-        return Found(records, views, passes and not rows.has_keyless_records)
+        return Found(records, views, passes and not rows.has_keyless_records, topic_id, is_undecided)
 
     def snapshot(self) -> tuple[list[Columns], Sequence[ReplicaState]]:
         """Return the last record of each stored key in each partition, in any order, and the partitions' offsets."""
@@ -105,7 +121,8 @@ class TableReplica:
             parts = [] if rows is None else list(rows.parts())
         if rows is None:
             parts = list(self._scanned(views, None, AS_STORED, None)[0].parts())
-        self._check_writes(views, None)
+        if self.hidden_writes is not None:
+            self.hidden_writes.check(views, None, AS_STORED)
         starts = [view.log_start_offset for view in views]
         parts = [
             selected_records(part, [offset >= starts[part.partition] for offset in part.offsets])
@@ -117,6 +134,18 @@ class TableReplica:
 
     def _updated(self) -> StoredRows | None:
         """Bring the rows up to date, and return them. Return None if they exceed the memory limit."""
+        if self.hidden_writes is not None:
+            self.hidden_writes.note_commits()
+        rows = self._caught_up()
+        rounds = 1
+        # During a read, compaction can remove a row in favor of a record that follows the read's end.
+        while self._has_gaps and rounds < ROUNDS_MAX and not self._follower.is_remote:
+            rows = self._caught_up()
+            rounds += 1
+        return rows
+
+    def _caught_up(self) -> StoredRows | None:
+        self._has_gaps = False
         now_ms = self._clock.wall_ms()
         try:
             topic_id, views = self._follower.views()
@@ -147,7 +176,8 @@ class TableReplica:
 
     def _loaded(self, views: Sequence[ReplicaState]) -> StoredRows | None:
         rows, self._limit_bytes = StoredRows(self._topic), _limit_mb() << 20
-        if self._read(rows, stable_ranges(views)) is None:
+        self._progress = CommittedRecords(self._follower)
+        if not self._read(rows, self._progress.advance(views)):
             self._retry_ms = self._clock.wall_ms() + RETRY_MS
             return None
         self._loaded_bytes = rows.size_bytes
@@ -155,27 +185,27 @@ class TableReplica:
 
     def _continue(self, rows: StoredRows, views: Sequence[ReplicaState]) -> bool:
         """Apply the records since the last update. Return False if the rows must be loaded again instead."""
-        ranges = stable_ranges(views)
-        for number, (old, new) in enumerate(zip(self._views, views, strict=False)):
-            copied = LogPosition(self._topic_id, old.leader_epoch, old.last_stable_offset)
-            if may_have_diverged(
-                copied, LogPosition(self._topic_id, new.leader_epoch, new.last_stable_offset)
-            ):
+        for old, new in zip(self._views, views, strict=False):
+            if old != new and may_have_diverged(self._end_of(old), self._end_of(new)):
                 return False
-            ranges[number] = range(max(old.last_stable_offset, new.log_start_offset), new.last_stable_offset)
-        if (count := self._read(rows, ranges)) is None:
+        if not self._read(rows, self._progress.advance(views)):
             return False
-        has_gaps = count < sum(map(len, ranges.values()))
-        pause_ms = self._clock.wall_ms() - self._updated_ms
-        if has_gaps and may_lack_tombstones(pause_ms, self._limits.current().tombstone_ms):
-            return False
+        if self._has_gaps:
+            pause_ms = self._clock.wall_ms() - self._updated_ms
+            if may_lack_tombstones(pause_ms, self.limits.current().tombstone_ms):
+                return False
         has_garbage = rows.has_tombstones or any(view.log_start_offset for view in views)
         return not has_garbage or rows.size_bytes <= 2 * self._loaded_bytes + GARBAGE_BYTES
 
-    def _read(self, rows: StoredRows, ranges: dict[int, range]) -> int | None:
-        """Apply some records, and return their number. Return None if the rows exceed the memory limit."""
-        with closing(self._follower.read(ranges)) as parts:
-            return self._add_within_limit(rows, parts)
+    def _end_of(self, view: ReplicaState) -> LogPosition:
+        return LogPosition(self._topic_id, view.leader_epoch, view.high_watermark)
+
+    def _read(self, rows: StoredRows, spans: list[Span]) -> bool:
+        """Apply some records. Return False if the rows exceed the memory limit."""
+        with closing(self._follower.read_spans(spans)) as parts:
+            count = self._add_within_limit(rows, parts)
+        self._has_gaps = count is not None and count < sum([len(offsets) for _, offsets in spans])
+        return count is not None
 
     def _add_within_limit(self, rows: StoredRows, parts: Iterable[Columns]) -> int | None:
         # A separate function, so that an interrupt in the loop cannot bypass the caller's `with` on Python 3.13.
@@ -197,44 +227,15 @@ class TableReplica:
         keys: set[bytes | None] | None,
         spelling: Spelling,
         check: Check | None,
-    ) -> tuple[StoredRows, bool]:
-        """Read the whole topic. Return the rows of some keys or of all, and whether all records pass the check."""
+    ) -> tuple[StoredRows, bool, CommittedRecords]:
+        """Read the whole topic. Return the rows of some keys or of all, whether all pass the check, and the progress."""
         rows, passes = StoredRows(self._topic), True
         with closing(LogFollower(self._cluster, self._topic)) as follower:
-            for part in follower.read(stable_ranges(views)):
+            progress = CommittedRecords(follower)
+            for part in follower.read_spans(progress.advance(views)):
                 passes = passes and (check is None or check.accepts(part))
                 self._add(rows, part if keys is None else spelling.select(part, keys))
-        return rows, passes
-
-    # -- this process's writes -------------------------------------------------------------------------------
-
-    def note_write(self, key: bytes, written: RecordMetadata) -> None:
-        """Remember a write of a canonical key. This takes no lock, so it never waits for a lookup."""
-        self._writes[written.partition, written.offset] = key
-        if len(self._writes) > self._writes_max:
-            with suppress(StreamlogError):  # the write has succeeded
-                self._hidden_writes(self._follower.views()[1])
-            self._writes_max = 2 * len(self._writes) + WRITES_MAX
-
-    def _hidden_writes(self, views: Sequence[ReplicaState]) -> set[bytes]:
-        """Drop the writes that are visible, and return the keys of those that follow an open transaction."""
-        hidden = set()
-        for (number, offset), key in self._writes.copy().items():
-            if number >= len(views) or offset < views[number].last_stable_offset:
-                self._writes.pop((number, offset), None)
-            elif offset < views[number].high_watermark:
-                hidden.add(key)
-        return hidden
-
-    def _check_writes(self, views: Sequence[ReplicaState], keys: Collection[bytes | None] | None) -> None:
-        if (hidden := self._hidden_writes(views)) and (keys is None or not hidden.isdisjoint(keys)):
-            warn_of_hidden_write(self._topic, "this process")
-
-
-def warn_of_hidden_write(topic: str, writer: str) -> None:
-    """Warn that a lookup has returned an older row than its caller expects."""
-    message = f"a lookup misses a write of {writer}, because a transaction is still open in that partition"
-    pitfalls.warn("write-hidden-by-transaction", f"topic {topic!r}", message)
+        return rows, passes, progress
 
 
 def _limit_mb() -> int:

@@ -1,11 +1,13 @@
-"""The implementation of `Topic.get` and `Topic.items`, which decode the rows of a `TableReplica`."""
+"""The implementation of `Topic.get` and `Topic.items`, and the reads of `update`. They decode a `TableReplica`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.client.groups.processing import ProcessWorker
@@ -15,9 +17,13 @@ from streamlog.client.reading.log_follower import ALL_FIELDS
 from streamlog.client.reading.record_decoder import AS_STORED, RecordDecoder, records_in
 from streamlog.client.record_serdes import needs_record
 from streamlog.client.services.internals import backend_of, check_open
+from streamlog.client.topics.class_versions import ClassVersions
 from streamlog.client.topics.stale_reads import QueryCheck
-from streamlog.client.topics.table_replica import replica_of, warn_of_hidden_write
+from streamlog.client.topics.table_replica import Found, replica_of
+from streamlog.client.topics.topic_reading import Batch, decoded_singly
+from streamlog.client.transactions.queue import context_transactions
 from streamlog.columns import columns_of
+from streamlog.errors import IllegalStateError
 from streamlog.record import Record
 
 if TYPE_CHECKING:
@@ -25,54 +31,140 @@ if TYPE_CHECKING:
     from streamlog.core.replica.replica import ReplicaState
 
 _REMEDY: Final = "write a new value for its key, {key!r:.80}, or None to delete the row"
+READ_ROWS_MAX: Final = 1_000
+READ_BYTES_MAX: Final = 1 << 22
+"""The limits of the results of `get` that are remembered, to compare them with a later `write`."""
+
+
+class CurrentRow(NamedTuple):
+    """The stored state of one key."""
+
+    row: Record | None
+    latest: Record | None
+    """The key's latest record, even if it is a tombstone or has expired."""
+    found: Found
 
 
 class TableRows:
     """The current rows of a declared table. Thread-safe."""
 
     def __init__(self, cluster: Cluster, decoder: RecordDecoder) -> None:
-        self._cluster, self._decoder, self._topic = cluster, decoder, decoder.topic
-        self.queries = QueryCheck(cluster, self._topic)
-        self._spelling = decoder.spelling
-        self._unstable: tuple[object, set[bytes | None]] = None, set()
-        """The offsets of the partitions, and the keys that then followed an open transaction."""
+        self._cluster = cluster
+        self._decoder = decoder
+        self.topic = decoder.topic
+        self.canonical_key = decoder.canonical_key
+        self.queries = QueryCheck(cluster, self.topic)
+        self.spelling = decoder.spelling
+        self._versions = ClassVersions(cluster, self.topic, decoder.formats)
+        self._read_values: dict[bytes, bytes] = {}
+        self._read_bytes = 0
 
     def get(self, key: Any, default: Any) -> Any:
         """Implement `Topic.get`."""
-        record = self._row(key)
-        return default if record is None else self._decoder.decoded(record, _REMEDY).value
+        canonical, record = self._look_up(key)
+        if record is None:
+            return default
+        if len(self._read_values) >= READ_ROWS_MAX or self._read_bytes >= READ_BYTES_MAX:
+            self._read_values = {}
+            self._read_bytes = 0
+        self._read_values[canonical] = record.value
+        self._read_bytes += len(record.value)
+        return self._decoder.decoded(record, _REMEDY).value
 
     def contains(self, key: Any) -> bool:
         """Return whether a key has a row, which need not be readable."""
-        return self._row(key) is not None
+        return self._look_up(key)[1] is not None
 
-    def items(self) -> list[tuple[Any, Any]]:
-        """Implement `Topic.items`."""
+    def items(self) -> Iterator[Batch]:
+        """Return the decoded rows, and the errors of those that cannot be decoded."""
         check_open(self._cluster)
         self.queries.run_if_due()
-        parts, views = replica_of(self._cluster, self._topic).snapshot()
+        replica = replica_of(self._cluster, self.topic)
+        parts, views = replica.snapshot()
         rows = self._latest((record for part in parts for record in records_in(part)), len(views))
         if isinstance(worker := current_worker.get(), ProcessWorker):
             self._check_outputs(worker, views, None)
             rows.update(self._pending(worker))
-        decoded = (self._decoder.decoded(row, _REMEDY) for row in rows.values() if row.value is not None)
-        return [(row.key, row.value) for row in decoded]
+        expired = replica.limits.expired_times()
+        live = (row for row in rows.values() if row.value is not None and row.timestamp not in expired)
+        return decoded_singly(self._decoder, live, _REMEDY + ', or pass on_error="skip"')
 
-    def _row(self, key: Any) -> Record | None:
+    def check_write(self, record: Record) -> None:
+        """Warn if a record that is being written undoes a change, given the caller's earlier `get`."""
+        if self._read_values:
+            self.check_replacement(self.spelling.identify(record), record.value)
+        if isinstance(worker := current_worker.get(), ProcessWorker):
+            worker.row_changes.note_write(record)
+
+    def check_replacement(self, canonical: bytes, value: bytes | None) -> None:
+        """Warn if a new value drops a later declaration's field from the row that `get` has returned."""
+        old = self._read_values.pop(canonical, None)
+        if old is not None and value is not None:
+            self._versions.check_replacement(old, value)
+
+    def for_update(self, canonical: bytes) -> CurrentRow:
+        """Read a row. Raise IllegalStateError if the update would have to wait for its own caller."""
+        check_open(self._cluster)
+        current = CurrentRow(*self._stored(canonical, canonical))
+        worker = current_worker.get()
+        is_pending = isinstance(worker, ProcessWorker) and canonical in self._pending(worker)
+        for transaction in context_transactions():
+            is_pending |= transaction.sent_keys.has(current.found.topic_id, canonical, self.spelling)
+        if is_pending:
+            raise IllegalStateError(
+                f"cannot update the row {canonical!r:.80} of {self.topic!r}, because the caller's open transaction "
+                "or process() handler has written to it, and update() is not part of that; call it after the commit",
+                topic=self.topic,
+            )
+        return current
+
+    def value_of(self, row: Record) -> Any:
+        """Decode a row's value. Raises DeserializationError."""
+        return self._decoder.decoded(row, _REMEDY).value
+
+    def with_foreign_fields(self, old: Record | None, new: Record) -> Record:
+        """Return a new record with the fields of the old one that only other declarations know."""
+        if old is None or new.value is None:
+            return new
+        value = self._versions.merged(old.value, new.value)
+        return new if value is new.value else replace(new, value=value)
+
+    def _look_up(self, key: Any) -> tuple[bytes, Record | None]:
+        """Return the canonical key and the row, as the caller sees it."""
         check_open(self._cluster)
         self.queries.run_if_due()
         if key is None:
-            return None
-        canonical, worker = self._decoder.canonical_key(key), current_worker.get()
-        record = self._pending(worker).get(canonical) if isinstance(worker, ProcessWorker) else None
-        if record is None:
-            records, views, _ = replica_of(self._cluster, self._topic).find([canonical], self._spelling)
-            if isinstance(worker, ProcessWorker):
-                self._check_outputs(worker, views, canonical)
-            if not records:
-                return None
-            record = records[0] if len(records) == 1 else self._latest(records, len(views)).get(canonical)
-        return None if record is None or record.value is None else record
+            return b"", None
+        canonical = self.canonical_key(key)
+        if isinstance(worker := current_worker.get(), ProcessWorker):
+            return canonical, self._row_in_handler(worker, canonical)
+        row, _, found = self._stored(canonical)
+        for transaction in context_transactions():
+            transaction.sent_keys.has(found.topic_id, canonical, self.spelling, is_lookup=True)
+        return canonical, row
+
+    def _row_in_handler(self, worker: ProcessWorker, canonical: bytes) -> Record | None:
+        row = self._pending(worker).get(canonical)
+        if row is None:
+            row, _, found = self._stored(canonical)
+            self._check_outputs(worker, found.views, canonical)
+        if worker.runs_on(backend_of(self._cluster)):
+            worker.row_changes.note_read(self, canonical, None if row is None else row.value)
+        return None if row is None or row.value is None else row
+
+    def _stored(
+        self, canonical: bytes, updated_key: bytes | None = None
+    ) -> tuple[Record | None, Record | None, Found]:
+        """Return the fields of a `CurrentRow`."""
+        replica = replica_of(self._cluster, self.topic)
+        found = replica.find([canonical], self.spelling, None, updated_key)
+        records = found.records
+        if not records:
+            return None, None, found
+        latest = records[0] if len(records) == 1 else self._latest(records, len(found.views)).get(canonical)
+        if latest is None or latest.value is None or latest.timestamp in replica.limits.expired_times():
+            return None, latest, found
+        return latest, latest, found
 
     def _latest(self, records: Iterable[Record], partitions: int) -> dict[bytes, Record]:
         """Return the latest record of each canonical key."""
@@ -83,7 +175,7 @@ class TableRows:
             latest.add(columns_of(own, ALL_FIELDS), keys, own, identities=keys)
         rows = {entry[-2]: entry[-1] for _, entries in latest.by_partition() for entry in entries}
         if (
-            self._spelling is not AS_STORED
+            self.spelling is not AS_STORED
             and len(rows) < len(ordered)
             and not needs_record(self._decoder.formats.key)
         ):
@@ -100,24 +192,13 @@ class TableRows:
                     f"one key is stored as both {record.key!r:.80} and {latest.key!r:.80}. get() and items() use "
                     "the latest record, but SQL and compaction see two rows"
                 )
-                pitfalls.warn("table-key-stored-twice", f"topic {self._topic!r}", message, count=0)
+                pitfalls.warn("table-key-stored-twice", f"topic {self.topic!r}", message, count=0)
                 return
 
     def _pending(self, worker: ProcessWorker) -> Mapping[bytes, Record]:
-        return worker.pending_rows(backend_of(self._cluster), self._topic, self._spelling)
+        return worker.pending_rows(backend_of(self._cluster), self.topic, self.spelling)
 
     def _check_outputs(self, worker: ProcessWorker, views: Sequence[ReplicaState], key: bytes | None) -> None:
-        """Warn if an open transaction hides a change of a key, or of any key, in a table that the worker writes."""
-        if self._topic not in worker.written_topics:
-            return
-        known_views, keys = self._unstable
-        if views != known_views:
-            keys = {
-                self._decoder.identify(record)
-                for number, view in enumerate(views)
-                if (count := view.high_watermark - view.last_stable_offset)
-                for record in self._cluster.topic(self._topic)[number].read(view.last_stable_offset, count)
-            }
-            self._unstable = views, keys
-        if key in keys or (key is None and keys):
-            warn_of_hidden_write(self._topic, "a key in the output of this process() handler")
+        hidden_writes = replica_of(self._cluster, self.topic).hidden_writes
+        if hidden_writes is not None and self.topic in worker.written_topics:
+            hidden_writes.check_output(views, key, self.spelling)

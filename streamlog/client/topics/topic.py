@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, cast, overload
 from streamlog import pitfalls
 from streamlog.broker.partitions.min_isr import check_min_isr
 from streamlog.broker.partitions.reading import corrupt_at, settled_view_of, view_of
-from streamlog.client.handles import DEFAULT_BYTES, DEFAULT_JSON, Formats, Handle, K, T, V
+from streamlog.client.handles import DEFAULT_BYTES, DEFAULT_JSON, Formats, Handle, K, RowT, T, V
 from streamlog.client.retrying import FAILING_OVER, retried, through_failover
 from streamlog.client.services.topic_options import topic_overrides
 from streamlog.client.suggestions import check_topic_options
@@ -535,12 +535,13 @@ class Topic(TopicInfo[K, V]):
     @overload
     def get(self, key: K) -> V | None: ...
     @overload
-    def get(self, key: K, default: T) -> V | T: ...
+    def get(self: Topic[K, RowT | None], key: K, default: T) -> RowT | T: ...
     def get(self, key: K, default: Any = None) -> Any:
         """Return the current value of a key in a table. This method is thread-safe, and works after a fork.
 
-        The result includes what any process has committed, up to the first open transaction of each partition. In a
-        `process` handler, it also includes that worker's pending outputs. The first call loads the table into memory.
+        The result includes everything that any process has committed, unless the row has expired. On `kafka://`, it
+        stops at the first open transaction of each partition. In a `process` handler, it also includes that worker's
+        pending outputs. The first call loads the table into memory.
 
         Args:
             key: The key, of the declared type.
@@ -556,17 +557,76 @@ class Topic(TopicInfo[K, V]):
         """
         return records_of(self).rows.get(key, default)
 
-    def items(self) -> list[tuple[K, V]]:
+    def items(
+        self: Topic[K, RowT | None], *, on_error: str | Callable[[Record, Exception], Any] = "raise"
+    ) -> list[tuple[K, RowT]]:
         """Return a snapshot of a table's rows, as `get` sees them.
+
+        Args:
+            on_error: The policy for a row that cannot be decoded, as in `read`.
 
         Returns:
             The key and value of each row, in no particular order.
 
         Raises:
             UnsupportedOperationError: The topic was not declared with `table=True`. Use `read` instead.
-            DeserializationError: A row does not have the declared type.
+            DeserializationError: A row does not have the declared type, and `on_error` is `"raise"`.
         """
-        return records_of(self).rows.items()
+        from streamlog.client.topics.topic_reading import DecodingPolicy
+
+        rows = DecodingPolicy("items", on_error).records(records_of(self).rows.items())
+        return [(row.key, row.value) for row in rows]
+
+    @overload
+    def update(
+        self: Topic[K, RowT | None], key: K, function: Callable[[RowT | None], RowT], default: None = None
+    ) -> RowT: ...
+    @overload
+    def update(
+        self: Topic[K, RowT | None],
+        key: K,
+        function: Callable[[RowT | None], RowT | None],
+        default: None = None,
+    ) -> RowT | None: ...
+    @overload
+    def update(
+        self: Topic[K, RowT | None], key: K, function: Callable[[RowT], RowT], default: RowT
+    ) -> RowT: ...
+    @overload
+    def update(
+        self: Topic[K, RowT | None], key: K, function: Callable[[RowT], RowT | None], default: RowT
+    ) -> RowT | None: ...
+    def update(self, key: K, function: Callable[[Any], Any], default: Any = None) -> Any:
+        """Change a row of a table atomically, whatever other threads and processes write.
+
+        If another transaction has written to the key, this waits until it ends. Like `write`, it is never part of
+        a transaction. The row of a JSON class keeps the fields that only other declarations of the topic know.
+
+        Args:
+            key: The key, of the declared type.
+            function: Takes the current value, and returns the new one, or None to delete the row. It is called
+                again if the row has changed meanwhile, so it should have no side effects. If it raises an
+                exception, nothing is written.
+            default: The function gets a copy of this if the key has no row.
+
+        Returns:
+            The new value.
+
+        Raises:
+            UnsupportedOperationError: The topic was not declared with `table=True`, the cluster is on `kafka://`,
+                or a process of streamlog 0.2.0 owns the directory.
+            IllegalStateError: The caller's own open transaction has written to the key.
+            StreamlogTimeoutError: The delivery timeout of two minutes has passed. If the error is `indefinite`,
+                the new value may have been stored.
+            SerializationError: The key or the new value does not have the declared type.
+            DeserializationError: The row does not have the declared type.
+
+        Example:
+            ```python
+            left = stock.update("tea", lambda count: count - 1, default=0)
+            ```
+        """
+        return records_of(self).updating(key, function, default).run(function)
 
     def add_partitions(self, total: int) -> None:
         """Increase the number of partitions.

@@ -33,6 +33,43 @@ Batch = list[Record] | DeserializationError
 """Decoded records, or the error of the record that comes next."""
 
 
+class DecodingPolicy:
+    """The `on_error` argument of a method that decodes records."""
+
+    def __init__(self, method: str, on_error: str | Callable[[Record, Exception], Any]) -> None:
+        """Raise ConfigError if the argument is invalid."""
+        if not (callable(on_error) or on_error in ("raise", "skip")):
+            raise invalid_argument(
+                "on_error", on_error, "'raise', 'skip' or a callable that takes (record, exception)"
+            )
+        self._method = method
+        self._on_error = on_error
+
+    def records(self, batches: Iterable[Batch]) -> Iterator[Record]:
+        """Yield the decoded records, and apply the policy to the others."""
+        for batch in batches:
+            if isinstance(batch, list):
+                yield from batch
+            elif iscoroutine(result := self.give_up(batch)):
+                result.close()
+                raise invalid_argument(
+                    "on_error", repr(self._on_error), "a function that is not async"
+                ) from batch
+
+    def give_up(self, error: DeserializationError) -> object:
+        """Apply the policy to a record, and return the result of the `on_error` function, if any."""
+        if callable(self._on_error):
+            assert error.record is not None
+            return self._on_error(error.record, error)
+        if self._on_error == "raise":
+            raise error
+        message = "%s() skipped record %s of %s-%s: %s"
+        Logger("streamlog.topics").log(
+            INFO, message, self._method, error.offset, error.topic, error.partition, error.__cause__
+        )
+        return None
+
+
 class TopicReading:
     """One call of `Topic.read`."""
 
@@ -48,13 +85,10 @@ class TopicReading:
         """Raise ConfigError or SerializationError if an argument is invalid."""
         from streamlog.client.topics.stale_reads import check_pending_outputs  # not needed to write
 
-        if not (callable(on_error) or on_error in ("raise", "skip")):
-            raise invalid_argument(
-                "on_error", on_error, "'raise', 'skip' or a callable that takes (record, exception)"
-            )
+        self.policy = DecodingPolicy("read", on_error)
         if last is not None and (isinstance(last, bool) or not isinstance(last, int) or last < 0):
             raise invalid_argument("last", last, "an integer >= 0")
-        self._cluster, self._decoder, self._last, self._on_error = cluster, decoder, last, on_error
+        self._cluster, self._decoder, self._last = cluster, decoder, last
         self._may_be_seconds = isinstance(since, int) and 0 < since < SECONDS_MAX
         self._keys = None if key is None else [decoder.canonical_key(key)]
         self._since_ms = 0 if since is None else _since_ms(since, runtime_of(cluster).clock.wall_ms())
@@ -63,27 +97,7 @@ class TopicReading:
 
     def records(self) -> Iterator[Record]:
         """Yield the records, and apply the error policy."""
-        for batch in self.batches():
-            if isinstance(batch, list):
-                yield from batch
-            elif iscoroutine(result := self.give_up(batch)):
-                result.close()
-                raise invalid_argument(
-                    "on_error", repr(self._on_error), "a function that is not async"
-                ) from batch
-
-    def give_up(self, error: DeserializationError) -> object:
-        """Apply the error policy to a record, and return the result of the `on_error` function, if any."""
-        if callable(self._on_error):
-            assert error.record is not None
-            return self._on_error(error.record, error)
-        if self._on_error == "raise":
-            raise error
-        message = "read() skipped record %s of %s-%s: %s"
-        Logger("streamlog.topics").log(
-            INFO, message, error.offset, error.topic, error.partition, error.__cause__
-        )
-        return None
+        return self.policy.records(self.batches())
 
     def batches(self) -> Generator[Batch, None, None]:
         """Yield the matching records among those that are committed at the first call."""
@@ -149,14 +163,22 @@ class TopicReading:
         return without_duplicates(part, self._cluster.consumer)
 
     def _one_by_one(self, records: Iterable[Record]) -> Iterator[Batch]:
-        decoded: list[Record] = []
-        for record in records:
-            try:
-                decoded.append(self._decoder.decoded(record, 'to skip it, pass on_error="skip"'))
-            except DeserializationError as error:
-                yield from (decoded, error)
-                decoded = []
-        yield decoded
+        return decoded_singly(self._decoder, records, 'to skip it, pass on_error="skip"')
+
+
+def decoded_singly(decoder: RecordDecoder, records: Iterable[Record], remedy: str) -> Iterator[Batch]:
+    """Decode each record by itself, so that an error affects only that record."""
+    decoded: list[Record] = []
+    for record in records:
+        try:
+            decoded.append(decoder.decoded(record, remedy))
+        except DeserializationError as error:
+            yield from (decoded, error)
+            decoded = []
+        if len(decoded) == BATCH_RECORDS:
+            yield decoded
+            decoded = []
+    yield decoded
 
 
 def _since_ms(since: object, now_ms: int) -> int:

@@ -1,4 +1,4 @@
-"""The implementation of `Topic.write`, and the entry to the methods that read a topic."""
+"""The implementation of `Topic.write`, and the entry to the methods that read or update a topic."""
 
 from __future__ import annotations
 
@@ -20,13 +20,16 @@ from streamlog.client.services.internals import (
     check_open,
     component_of,
     internal_producer,
+    is_remote,
     is_shared,
 )
 from streamlog.client.services.record_sizes import any_size, check_fits, explained
+from streamlog.client.topics.row_update import RowUpdate
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.client.topics.topic_reading import TopicReading
 from streamlog.client.transactions.queue import warn_if_in_transaction
 from streamlog.errors import RecordTooLargeError, SerializationError, UnsupportedOperationError
+from streamlog.errors.wording import invalid_argument
 from streamlog.format.batch import seal_columnar
 from streamlog.format.compression import CODECS, Codec
 from streamlog.record import Record, RecordMetadata
@@ -59,7 +62,7 @@ class _Writer:
     def write(
         self, record: Record, partition: int | None, timestamp: int | datetime | None
     ) -> RecordMetadata:
-        producer, topic, key, value = self._producer(), record.topic, record.key, record.value
+        producer, topic, key, value = self.producer(), record.topic, record.key, record.value
         if self._shared is None or self._shared.local is not None:
             return producer.send(topic, value, key, record.headers or None, partition, timestamp).result()
         buffer, number, timestamp_ms = place_alone(producer, record, partition, timestamp)
@@ -76,7 +79,8 @@ class _Writer:
             timestamp_ms = produced.log_append_time
         return RecordMetadata(topic, number, produced.base_offset, timestamp_ms)
 
-    def _producer(self) -> Producer:
+    def producer(self) -> Producer:
+        """Return the producer, which is created on first use."""
         if not self._created:
             producer = internal_producer(self._cluster, linger_ms=0, **any_size(self._cluster))
             self._created.append(producer)
@@ -94,6 +98,7 @@ class TopicRecords:
         """With `checks_sizes`, `serialized` rejects what is too large for `write`. Connectors may compress it."""
         self._cluster, self._name = cluster, name
         self._formats = formats or _UNDECLARED
+        self._is_remote = is_remote(cluster)
         self._serializer = RecordSerializer(
             None,
             None,
@@ -116,13 +121,36 @@ class TopicRecords:
         check_open(self._cluster)
         record = self.serialized(value, key, headers)
         warn_if_in_transaction("write()", self._name)
+        if "rows" in vars(self):  # otherwise this handle has had no lookup
+            self.rows.check_write(record)
         try:
             written = component_of(self._cluster, _Writer, _Writer).write(record, partition, timestamp)
         except RecordTooLargeError as error:
             raise error if error.indefinite else explained(self._cluster, error) from None
-        if self._formats.is_table:
-            replica_of(self._cluster, self._name).note_write(self._decoder.identify(record), written)
+        if self._is_remote and self._formats.is_table:
+            hidden_writes = replica_of(self._cluster, self._name).hidden_writes
+            assert hidden_writes is not None
+            hidden_writes.note(record.key, written.partition, written.offset)
         return written
+
+    def updating(self, key: Any, function: object, default: Any) -> RowUpdate:
+        """Check the arguments of `Topic.update`, and return its implementation after the first step."""
+        check_open(self._cluster)
+        if self._is_remote:
+            raise UnsupportedOperationError(
+                "update() is not available on kafka://, because Apache Kafka cannot write conditionally; send each "
+                "change to a topic with the row's key, and apply it to the table with cluster.process()",
+                topic=self._name,
+            )
+        if not callable(function):
+            raise invalid_argument(
+                "function", function, "a function that takes a row's value and returns the new one"
+            )
+        producer = component_of(self._cluster, _Writer, _Writer).producer()
+        update = RowUpdate(self._cluster, self, producer, key, default)
+        update.step()
+        warn_if_in_transaction("update()", self._name)
+        return update
 
     def serialized(self, value: Any, key: Any, headers: HeadersLike | None) -> Record:
         """Return a record as bytes. Raise SerializationError if it does not fit the topic."""
@@ -155,8 +183,8 @@ class TopicRecords:
 
         if not self._formats.is_table:
             raise UnsupportedOperationError(
-                f"get(), items() and `in` need the result of declare_topic({self._name!r}, table=True); for the records "
-                "of any other topic, use read(), as in read(key=..., last=1)",
+                f"get(), items(), update() and `in` need the result of declare_topic({self._name!r}, table=True); "
+                "for the records of any other topic, use read(), as in read(key=..., last=1)",
                 topic=self._name,
             )
         return TableRows(self._cluster, self._decoder)

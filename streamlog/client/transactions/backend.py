@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 from streamlog.client.producing.exclusion import Exclusion
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
 from streamlog.client.transactions.queue import TransactionQueue, nesting_error
+from streamlog.client.transactions.sent_keys import SentKeys
 from streamlog.client.transactions.transaction import FATAL, Ongoing, Transaction
 from streamlog.errors import (
     ClosedError,
@@ -61,6 +62,7 @@ class TransactionBackend:
         Transactions then begin and end in worker threads. A commit updates only the transaction's own consumer,
         and any others are updated afterwards through `Transaction.tell`.
         """
+        self.sent_keys = SentKeys(runtime.lock())
         self.queue = self.new_queue()
         self._transitions = Exclusion(runtime, producer.callbacks, "beginning or ending a transaction")
 
@@ -109,7 +111,7 @@ class TransactionBackend:
 
     def new_queue(self) -> TransactionQueue:
         """Create a queue for this producer's transactions. The asyncio producer has one for its tasks."""
-        return TransactionQueue(self.config, self.clock)
+        return TransactionQueue(self.config, self.clock, self.sent_keys)
 
     @property
     def state(self) -> str:
@@ -143,6 +145,7 @@ class TransactionBackend:
         """Mark a transaction for aborting. It accepts no more records and blocks the next transaction."""
         self.in_doubt = ongoing
         self.current = None
+        self.sent_keys.clear()
 
     def end_timeout_ms(self, ongoing: Ongoing | None = None) -> int:
         """Return the timeout for ending a transaction.

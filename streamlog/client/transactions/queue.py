@@ -19,6 +19,9 @@ from streamlog import pitfalls
 from streamlog.errors import ClosedError, IllegalStateError, ProducerBusyError
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streamlog.client.transactions.sent_keys import SentKeys
     from streamlog.config import ProducerConfig
     from streamlog.runtime import Waiter
     from streamlog.runtime.clock import Clock
@@ -47,7 +50,8 @@ _context_entries: Final[ContextVar[tuple[Entry, ...]]] = ContextVar("streamlog_t
 class TransactionQueue:
     """The transactions of one producer that are open or waiting to begin."""
 
-    def __init__(self, config: ProducerConfig, clock: Clock) -> None:
+    def __init__(self, config: ProducerConfig, clock: Clock, sent_keys: SentKeys) -> None:
+        self.sent_keys = sent_keys
         self._transactional_id = config.transactional_id
         self._max_block_ms = config.max_block_ms
         self._clock = clock
@@ -133,19 +137,25 @@ class TransactionQueue:
         return tuple([entry for entry in others if entry in entry.queue or entry.is_aborted])
 
 
+def context_transactions() -> Sequence[TransactionQueue]:
+    """Return the queue of each producer in whose open transaction the caller is."""
+    entries = _context_entries.get()
+    if not entries:
+        return ()
+    return [entry.queue for entry in entries if entry in entry.queue and not entry.queue._is_closed]
+
+
 def warn_if_in_transaction(call: str, topic: str) -> None:
     """Warn if the caller has an open transaction, which `call`, such as `"append()"`, does not take part in.
 
     An asyncio method must call this in its task's context, which worker threads do not inherit.
     """
-    for entry in _context_entries.get():
-        if entry in entry.queue and not entry.queue._is_closed:
-            message = (
-                f"{call} is not part of the open transaction of {entry.queue._transactional_id!r}, so its "
-                "records stay if that is aborted"
-            )
-            pitfalls.warn("write-outside-transaction", f"topic {topic!r}", message)
-            return
+    if queues := context_transactions():
+        message = (
+            f"{call} is not part of the open transaction of {queues[0]._transactional_id!r}, so its "
+            "records stay if that is aborted"
+        )
+        pitfalls.warn("write-outside-transaction", f"topic {topic!r}", message)
 
 
 def nesting_error() -> IllegalStateError:

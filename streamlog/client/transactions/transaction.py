@@ -293,9 +293,11 @@ class Transaction:
                 raise fresh_copy(self._offsets_error)
             if self._consumer is not None and not self._has_chosen_offsets:
                 self.commit_offsets(self._consumer)
+            self._backend.sent_keys.warn_of_lost_updates()
             self._backend.commit(self._ongoing)
             self._ongoing.check_not_aborted_by_close()  # by a signal handler, just before the commit
             self._ongoing.is_committed = True
+            self._backend.sent_keys.clear()
             self._notify_consumers()
         except BaseException as error:
             try:

@@ -20,6 +20,7 @@ import msgspec
 
 from streamlog.broker.coordinators.host import COORDINATORS
 from streamlog.broker.requests import api
+from streamlog.broker.requests.update_batches import old_owner_error
 from streamlog.cluster.dispatching import Dispatcher
 from streamlog.cluster.heartbeats import Heartbeats
 from streamlog.cluster.sharing import frames
@@ -332,7 +333,10 @@ class Guest(GuestReader):
     def corrected(self, request: api.Produce, results: list[api.Produced]) -> list[api.Produced]:
         """Return the final results of a request in which some batches failed."""
         results = self._transactions.corrected(request, results)
-        for (topic, number, _), produced in zip(request.entries, results, strict=True):
+        for index, (topic, number, batch) in enumerate(request.entries):
+            produced = results[index]
+            if unsupported := old_owner_error(topic, batch, produced.error):
+                results[index] = api.Produced(-1, -1, -1, unsupported)
             if isinstance(produced.error, UnknownTopicOrPartitionError) and self._is_deleted(topic, number):
                 produced.error.retriable = False  # type: ignore[misc]
         return results

@@ -25,9 +25,17 @@ PITFALLS: Final = (
     ),
     Pitfall(
         "write-hidden-by-transaction",
-        "A lookup stops at the first open transaction of a partition, so it misses a later write of its own process.",
+        "On `kafka://`, a lookup stops at a partition's first open transaction, and misses a later write of its process.",
         "Read the key again after that transaction has ended, and keep the table's transactions short.",
         "lookup",
+    ),
+    Pitfall(
+        "lost-update",
+        "A row is read with `get` and written back, which can undo a change by another `process` worker, by the same "
+        "transaction or by a later version of its class.",
+        "Change the row with `update`. In `process`, give the input records the key of their row. In a transaction, "
+        "keep the changed rows in a dict.",
+        "row",
     ),
     Pitfall(
         "read-omits-pending-outputs",

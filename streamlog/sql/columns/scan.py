@@ -15,7 +15,8 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cancellation import check_cancelled
@@ -189,17 +190,20 @@ class Scan:
         if not all(self._ranges.values()) or not partitions:
             return
         checks_times = times != EVERYTHING and not topic.is_table
-        with topic.consumer() as consumer:
-            consumer.assign(partitions)  # This fixes the end offsets, so it precedes the lookups.
-            wanted = self._offsets(consumer, partitions)
-            fields = fields | {"timestamp"} if checks_times else fields
-            fields = fields if self._history is None else fields | self._history.fields
-            parts = topic.without_copies(read_ranges(consumer, wanted, {*fields, COPY_HEADERS}), fields)
+        fields = fields | {"timestamp"} if checks_times else fields
+        fields = fields if self._history is None else fields | self._history.fields
+        with closing(self._polled(partitions, fields)) as polled:
+            parts = topic.without_copies(topic.with_later_rows(polled, fields), fields)
             for part in parts if self._history is None else self._history.inspected(parts):
                 if checks_times:
                     part = _between_times(part, times[0][0], times[-1][1])
                 if len(part):
                     yield part
+
+    def _polled(self, partitions: list[TopicPartition], fields: set[str]) -> Generator[Columns, None, None]:
+        with self.topic.consumer() as consumer:
+            consumer.assign(partitions)  # This fixes the end offsets, so it precedes the lookups.
+            yield from read_ranges(consumer, self._offsets(consumer, partitions), {*fields, COPY_HEADERS})
 
     def _offsets(self, consumer: Consumer, partitions: list[TopicPartition]) -> dict[TopicPartition, Ranges]:
         """Return the ranges of offsets to read in each partition."""

@@ -19,7 +19,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -28,10 +28,12 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.client.cancellation import check_cancelled
+from streamlog.client.reading.committed_records import with_later_records
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
 from streamlog.client.services.schema_presence import may_have_schemas
 from streamlog.client.services.staleness import AddedPartitions
+from streamlog.client.topics.table_replica import replica_of
 from streamlog.columns import Columns
 from streamlog.files.change_headers import is_change
 from streamlog.format.batch_columnar import COPY_HEADERS
@@ -161,6 +163,8 @@ class TopicSource:
         self._make_consumer, self._nonce = make_consumer, nonce
         self.is_declared = layout is not None
         """Whether the column types were declared rather than inferred."""
+        self._has_rows = layout.is_table if layout is not None else reading is not None and reading.is_table
+        """The same as `is_table`, but known before the topic is sampled."""
         self.has_definition = False
         """Whether a stream or table, even one without a column list, states how to read the topic."""
         self.max_ahead_ms: int | None = None
@@ -489,12 +493,15 @@ class TopicSource:
 
     def _rows(self, fields: set[str], read: Read) -> Iterator[Columns]:
         """Read the latest record of each key. That depends on its own timestamp, not on its event time."""
-        fields = fields | {"key", "value"} | ({"timestamp"} if self.partitions > 1 else set())
+        expired = range(0)
+        if self.cluster is not None and not self._layout.values.is_result:
+            expired = replica_of(self.cluster, self.name).limits.expired_times()
+        fields = fields | {"key", "value"} | ({"timestamp"} if self.partitions > 1 or expired else set())
         fields |= {"headers"} if "key" in self._parts_with_schemas else set()
         parts = self._timed_parts(fields, read, keeps_timestamps=True)
         if (table := self.captured_table()) is not None:
             parts = captured_rows(self.declared_name, table, self.partitions, parts)
-        for part in latest_records(self.name, self.partitions, parts, self._identities):
+        for part in latest_records(self.name, self.partitions, parts, self._identities, expired):
             if self.event_time is not None:
                 part = replace(part, timestamps=self._times(self.event_time, part)[1])
             yield part
@@ -538,6 +545,18 @@ class TopicSource:
         return self._timed_parts({"key", "value", "timestamp", "headers"}, self._parts)
 
     def _parts(self, fields: set[str], count: int | None = None, follows: bool = False) -> Iterator[Columns]:
+        parts = self._polled(fields, count, follows)
+        return self.without_copies(parts if follows else self.with_later_rows(parts, fields), fields)
+
+    def with_later_rows(self, parts: Generator[Columns, None, None], fields: set[str]) -> Iterator[Columns]:
+        """Extend the scan of a table, which has not begun, to the committed records after an open transaction."""
+        if self.cluster is None or not self._has_rows:
+            return parts
+        return with_later_records(
+            self.cluster, self.name, self.partitions, parts, frozenset({*fields, COPY_HEADERS})
+        )
+
+    def _polled(self, fields: set[str], count: int | None, follows: bool) -> Generator[Columns, None, None]:
         partitions = [TopicPartition(self.name, number) for number in range(self.partitions)]
         with self._make_consumer(stop_at_end=not follows, isolation_level="read_committed") as consumer:
             consumer.assign(partitions)
@@ -546,7 +565,7 @@ class TopicSource:
             while not consumer.at_end:
                 check_cancelled()
                 parts = consumer.poll_columns(max_records=count, fields={*fields, COPY_HEADERS})
-                yield from self.without_copies(parts, fields)
+                yield from parts
                 if added is not None:
                     added.assign(bool(parts))
 

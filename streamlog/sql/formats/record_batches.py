@@ -26,8 +26,9 @@ def latest_records(
     partitions: int,
     parts: Iterable[Columns],
     identify: Callable[[Columns], Sequence[bytes | None] | None],
+    expired: range,
 ) -> Iterator[Columns]:
-    """Yield the latest record for each key, omitting deleted keys. See `LatestRecords`."""
+    """Yield the latest record of each key, omitting tombstones and `expired` timestamps. See `LatestRecords`."""
     latest = LatestRecords(partitions)
     keyless = 0
     for part in parts:
@@ -37,6 +38,8 @@ def latest_records(
         warn_by_name(*missing_keys_warning(topic, keyless), topic)
     for partition, entries in latest.by_partition():
         rows = [entry for entry in entries if entry[3] is not None]
+        if expired:
+            rows = [entry for entry in rows if entry[1] not in expired]
         if rows:
             offsets, times, keys, values, headers = map(list, zip(*rows, strict=True))
             yield Columns(

@@ -143,11 +143,12 @@ class KeyLookup:
             return list(topic.without_copies(_by_partition(self._events(keys), fields | {"headers"}), fields))
         if topic.captured_table() is not None:
             return None
-        records, _, is_regular = replica_of(self._cluster, topic.name).find(keys, self.spelling, check)
+        found = replica_of(self._cluster, topic.name).find(keys, self.spelling, check)
+        records = found.records
         parts = _by_partition(records, fields)
         if any(len(part) > 1 and topic.has_equal_keys(part) for part in parts):
             parts = _by_partition(sorted(records, key=attrgetter("partition", "offset")), fields)
-        return parts if is_regular else None
+        return parts if found.is_regular else None
 
     def _events(self, keys: set[bytes | None]) -> list[Record]:
         """Read the index of every partition, because producers can put a key in any of them."""
@@ -156,7 +157,7 @@ class KeyLookup:
             views = LogFollower(cluster, name).views()[1]
             stored = [(number, key) for number in range(len(views)) for key in keys if key is not None]
         else:  # The index has only bytes. The last event of each key shows how it is spelled, such as 042 for 42.
-            lasts, views, _ = replica_of(cluster, name).find(keys, self.spelling)
+            lasts, views, *_ = replica_of(cluster, name).find(keys, self.spelling)
             stored = [(record.partition, record.key) for record in lasts]
         records: list[Record] = []
         for number, key in stored:

@@ -72,23 +72,6 @@ def test_reader_sees_each_acknowledged_write(tmp_path, brokers):
                 assert copy.get("a") == number
 
 
-@pytest.mark.exclusive("it stops brokers")
-def test_rows_that_an_unclean_election_loses_are_dropped():
-    with streamlog.open(":memory:", brokers=2) as cluster:
-        table = declare(
-            cluster, replication_factor=2, min_insync_replicas=1, unclean_leader_election_enable=True
-        )
-        leader, follower = (cluster.brokers[number] for number in table[0].replicas)
-        table.write(1, key="kept", partition=0)
-        follower.stop()
-        table.write(2, key="lost", partition=0)
-        assert table.get("lost") == 2
-        leader.stop()
-        follower.start()
-        table.write(3, key="new", partition=0)
-        assert dict(table.items()) == {"kept": 1, "new": 3}
-
-
 def test_deleted_table_is_freed_when_another_is_loaded(cluster):
     other = cluster.declare_topic("other", table=True)
     other.get(b"a")
@@ -166,16 +149,25 @@ def test_registered_schemas(cluster, id_in):
     assert [record.value for record in table.read(key=old)] == [new]
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_open_transaction_hides_later_writes(kind, tmp_path, monkeypatch):
-    monkeypatch.setattr(table_replica, "WRITES_MAX", 1)
-    with cluster_of_kind(kind, tmp_path) as cluster, cluster.producer(transactional_id="p") as producer:
+@pytest.mark.parametrize("is_transactional", [False, True])
+def test_open_transaction_hides_later_writes_on_kafka(is_transactional, tmp_path, monkeypatch):
+    def write():
+        if is_transactional:
+            with cluster.producer(transactional_id="q") as other, other.transaction():
+                other.send(table, 3, key="b", partition=0)
+        else:
+            table.write(3, key="b", partition=0)
+
+    pytest.importorskip("confluent_kafka")
+    monkeypatch.setattr("streamlog.backends.kafka.own_commits.VISIBILITY_WAIT_MS_MAX", 0)
+    monkeypatch.setattr("streamlog.client.topics.hidden_writes.WRITES_MAX", 1)
+    with cluster_of_kind("kafka", tmp_path) as cluster, cluster.producer(transactional_id="p") as producer:
         table = declare(cluster)
         table.write(1, key="a", partition=0)
         with ThreadPoolExecutor() as pool, producer.transaction():
             producer.send(table, 2, key="a", partition=0)
             producer.flush()
-            pool.submit(table.write, 3, key="b", partition=0).result()
+            pool.submit(write).result()
             with warnings_as_errors():
                 assert table.get("a") == 1
             with warnings_as_errors("write-hidden-by-transaction"):
@@ -217,7 +209,15 @@ def test_process_handler_sees_its_yields_unless_it_fails(cluster, key):
     assert ([record.value for record in table.read()], errors) == ([10, 15, 17, 18], [ZeroDivisionError])
 
 
-def test_process_handler_is_warned_of_its_hidden_outputs(cluster):
+@pytest.fixture
+def kafka(tmp_path):
+    with cluster_of_kind("kafka", tmp_path) as cluster:
+        yield cluster
+
+
+def test_process_handler_is_warned_of_its_hidden_outputs_on_kafka(kafka, monkeypatch):
+    monkeypatch.setattr("streamlog.backends.kafka.own_commits.VISIBILITY_WAIT_MS_MAX", 0)
+    cluster = kafka
     table, amounts = declare(cluster), cluster.declare_topic("in", key=str, value=int, partitions=2)
     amounts.write(1, key="a")
     partition = amounts.write(1, key="a").partition

@@ -1,0 +1,116 @@
+"""A leader's decision on the batch of `Topic.update`.
+
+The leader reads its log from the offset that the caller had reached. That includes the records that are not
+replicated yet and those of the same turn. The caller catches up just before it sends, so the range is short and
+needs no index.
+
+A conflict is a promise that the batch is not in the log and never will be, because the caller then computes another.
+A resent batch that is in the log is recognized by its sequence number before it gets here.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from streamlog.broker.partitions.reading import corrupt_at
+from streamlog.errors import (
+    CorruptRecordError,
+    InvalidRecordError,
+    OffsetNotAvailableError,
+    StreamlogError,
+    VersionConflictError,
+)
+from streamlog.storage import log
+
+if TYPE_CHECKING:
+    from streamlog.broker.partitions.drafts import PartitionDraft
+    from streamlog.broker.requests.update_batches import RowCondition
+    from streamlog.broker.turns.pending import Turn
+    from streamlog.format.batch import Batch
+
+READ_BYTES: Final = 1 << 20
+_KEYS: Final = frozenset({"key"})
+
+
+def update_rejection(turn: Turn, draft: PartitionDraft, condition: RowCondition) -> StreamlogError | None:
+    """Return the error for an update, or None if it may be appended. Raises StorageError."""
+    partition = draft.partition
+    if _is_changing_leader(draft, condition):
+        return OffsetNotAvailableError(
+            f"the leader of {partition.name} is changing", topic=partition.topic, partition=partition.number
+        )
+    claims = partition.home.key_claims
+    key = partition.log_id, condition.keys[0]
+    if claims.must_wait(key, condition.ticket, condition.waited_ms, turn.now_ms):
+        return VersionConflictError("an earlier update of the row goes first", must_wait=True)
+    try:
+        if is_row_unchanged(turn, draft, condition):
+            claims.release(key)
+            return None
+    except (CorruptRecordError, InvalidRecordError) as error:
+        corruption = corrupt_at(partition.topic, partition.number, None, error)
+        corruption.retriable = False  # type: ignore[misc]
+        return corruption
+    if condition.claim_ms:
+        claims.claim(key, condition.ticket, condition.claim_ms, turn.now_ms)
+    return VersionConflictError("the row may have changed")
+
+
+def is_row_unchanged(turn: Turn, draft: PartitionDraft, condition: RowCondition) -> bool:
+    """Return whether the log is the one that the caller has read, and any later records of its key were aborted."""
+    partition = draft.partition
+    state = draft.state
+    topic = partition.home.topics.get(partition.topic)
+    if (
+        topic is None
+        or partition.topic_id != condition.topic_id
+        or len(topic.partitions) != condition.partitions
+        or state.leader_epoch != condition.leader_epoch
+        or not state.log_start_offset <= condition.read_offset <= state.log_end_offset
+    ):
+        return False
+    offset = condition.read_offset
+    while offset < state.log_end_offset:
+        reader = turn.transaction or partition.home.transaction(turn)
+        batches = log.read(reader, partition.log_id, offset, state.log_end_offset, READ_BYTES)
+        if not batches:
+            return False
+        for batch in batches:
+            if batch.record_count < batch.next_offset - offset:
+                return False  # compaction has removed a record, which may have been the key's tombstone
+            if _has_key(batch, condition.keys) and not _is_aborted(reader, partition.log_id, batch):
+                return False
+            offset = batch.next_offset
+    return True
+
+
+def _has_key(batch: Batch, keys: list[bytes]) -> bool:
+    return not batch.is_control and not set(keys).isdisjoint(batch.columns(_KEYS).keys)
+
+
+def _is_aborted(reader: log.Reader, log_id: int, batch: Batch) -> bool:
+    if not batch.is_transactional:
+        return False
+    from streamlog.storage.aborted import aborted_between
+
+    aborted = aborted_between(reader, log_id, batch.base_offset, batch.next_offset)
+    return any(transaction.producer_id == batch.producer_id for transaction in aborted)
+
+
+def _is_changing_leader(draft: PartitionDraft, condition: RowCondition) -> bool:
+    """Return whether another replica may have an earlier transmission of the batch, and could still be elected.
+
+    A follower has dropped the records that its leader lacks once it has fetched from that leader.
+    """
+    leadership = draft.leadership
+    epoch = draft.state.leader_epoch
+    if (
+        leadership is None
+        or epoch == condition.leader_epoch
+        or draft.partition.topic_id != condition.topic_id
+    ):
+        return False
+    in_sync = (
+        progress for follower, progress in leadership.followers.items() if follower in leadership.maximal_isr
+    )
+    return epoch < condition.leader_epoch or any(progress.log_end_offset < 0 for progress in in_sync)

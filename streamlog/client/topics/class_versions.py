@@ -1,0 +1,92 @@
+"""The fields of a table's rows that only its other declarations know: `update` keeps them, and `write` warns."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from streamlog import pitfalls
+from streamlog.client.declarations.descriptions import declarations_of
+from streamlog.client.declared_formats import encoding_of
+from streamlog.client.reading.log_follower import LogFollower
+from streamlog.core.cluster.cluster_image import FLOW_TOPIC
+from streamlog.errors import AuthorizationError, UnknownTopicOrPartitionError
+from streamlog.values.accepted_types import Types, implied_by
+from streamlog.values.foreign_fields import may_drop_fields, with_foreign_fields
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.handles import Formats
+    from streamlog.values.descriptions import Encoding
+
+
+class _Others(NamedTuple):
+    """The value types of a topic's other declarations."""
+
+    every: list[Types]
+    later: list[Types]
+
+
+class ClassVersions:
+    """One declaration of a table among the others. Thread-safe."""
+
+    def __init__(self, cluster: Cluster, topic: str, formats: Formats) -> None:
+        self._cluster = cluster
+        self._topic = topic
+        self._formats = formats
+        self._descriptions = LogFollower(cluster, FLOW_TOPIC)
+        self._cached: tuple[object, _Others] = None, _Others([], [])
+
+    @cached_property
+    def _own(self) -> Encoding:
+        return encoding_of(self._formats.value)
+
+    def merged(self, old: bytes, new: bytes) -> bytes:
+        """Return a new value with the fields of the old one that this declaration does not know."""
+        others = self._others(old, new).every
+        return with_foreign_fields(old, new, _types_of(self._own), others).data if others else new
+
+    def check_replacement(self, old: bytes, new: bytes) -> None:
+        """Warn if a new value lacks a value of the old one that only a later declaration knows."""
+        later = self._others(old, new).later
+        names = with_foreign_fields(old, new, _types_of(self._own), later).valued_names if later else []
+        if names:
+            pitfalls.warn(
+                "lost-update",
+                f"topic {self._topic!r}",
+                f"a row was read with get() and written back without its field {names[0]!r}, which only a later "
+                "declaration of the topic knows",
+                remedy="Change the row with update(), which keeps such fields, or add the field to this class",
+            )
+
+    def _others(self, old: bytes, new: bytes) -> _Others:
+        """Return the other declarations, or none if the two values show that they cannot matter."""
+        if b"{" not in old or self._own.format != "json" or not may_drop_fields(old, new):
+            return _Others([], [])
+        try:
+            version = self._descriptions.views()
+        except (UnknownTopicOrPartitionError, AuthorizationError):
+            return _Others([], [])
+        cached = self._cached
+        if cached[0] != version:
+            cached = self._cached = version, self._read_others()
+        return cached[1]
+
+    def _read_others(self) -> _Others:
+        declared = [stored.value for stored in declarations_of(self._cluster, self._topic) if stored.value]
+        # A stored description has been through JSON, which turns the tuples of its defaults into lists.
+        own = msgspec.json.encode(self._own)
+        others = _Others([], [])
+        for encoding in declared:
+            if msgspec.json.encode(encoding) == own:
+                others.later.clear()
+            else:
+                others.every.append(_types_of(encoding))
+                others.later.append(_types_of(encoding))
+        return others
+
+
+def _types_of(encoding: Encoding) -> Types:
+    return encoding.accepted or [implied_by(encoding.shape)]

@@ -1,0 +1,198 @@
+"""One call of `Topic.update`. The blocking and asyncio methods drive it, and do the waiting and calling themselves.
+
+    read the row --> call the function --> read it again --the same--> send --accepted--> done
+                            ^------------------changed--+ ^---conflict--+
+
+The second read keeps the range that the leader checks short, however slow the function is. It also sees the key's
+other partitions and spellings, which the leader does not.
+
+Invariants:
+ 1. A batch is sent only if no record of its key that the caller has read past is undecided.
+ 2. Only a conflict leads to another batch. After any other error, the `Appender` resends the same one or raises.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+from inspect import iscoroutine
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.broker.requests.update_batches import OUTDATED, RowCondition, update_batch
+from streamlog.client.producing.producer import place_alone
+from streamlog.client.services.appender import Appender
+from streamlog.client.services.internals import component_of, runtime_of
+from streamlog.client.services.record_sizes import explained
+from streamlog.errors import RecordTooLargeError, StreamlogTimeoutError, VersionConflictError
+from streamlog.errors.wording import invalid_argument
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.producing.producer import Producer
+    from streamlog.client.topics.table_rows import CurrentRow
+    from streamlog.client.topics.topic_records import TopicRecords
+    from streamlog.record import Record
+
+PAUSE_MS_MAX: Final = 32
+CLAIM_CONFLICTS: Final = 2
+"""The number of conflicts after which a caller claims its key."""
+CLAIM_MS: Final = 10
+"""A claim lasts this long for each conflict so far, plus twice the time of the last attempt."""
+
+
+class RowUpdate:
+    """The state of one call.
+
+    Attributes:
+        key: The canonical key.
+        value: The argument for the function if `needs_call`, and otherwise its last result.
+        needs_call: Whether the driver must call the function and pass its result to `propose`.
+        pause_ms: The time that the driver must wait before the next step.
+        conflicts: The number of attempts that have failed.
+    """
+
+    def __init__(
+        self, cluster: Cluster, records: TopicRecords, producer: Producer, key: Any, default: Any
+    ) -> None:
+        self._cluster = cluster
+        self._records = records
+        self._rows = records.rows
+        self._producer = producer
+        self._given_key = key
+        self._default = default
+        self._runtime = runtime_of(cluster)
+        self._timeout_ms = producer.config.delivery_timeout_ms
+        self._begun_ms = self._called_ms = self._runtime.clock.monotonic_ms()
+        self._ticket = self._runtime.clock.wall_ns(), self._runtime.random.getrandbits(32)
+        self._basis: CurrentRow | None = None
+        """The row that the function was last given."""
+        self._proposed: Record | None = None
+        self._attempt_ms = self._waited_ms = 0
+        self._has_claimed = False
+        self.key = self._rows.canonical_key(key)
+        self.value: Any = None
+        self.needs_call = False
+        self.pause_ms = self.conflicts = 0
+
+    def run(self, function: Callable[[Any], Any]) -> Any:
+        """Drive the update in this thread, and return the new value."""
+        while True:
+            if self.needs_call:
+                result = function(self.value)
+                if iscoroutine(result):
+                    result.close()
+                    raise invalid_argument("function", repr(function), "a function that is not async")
+                self.propose(result)
+            elif self.pause_ms:
+                self._runtime.waiter().wait(self.pause_ms)
+            if self.step():
+                return self.value
+
+    def propose(self, value: Any) -> None:
+        """Accept the function's result."""
+        self.value = value
+        self._proposed = None
+        self._has_claimed = False
+
+    def restart(self) -> None:
+        """Discard the row that was read, after the driver has waited for its turn."""
+        self._basis = None
+        self.needs_call = False
+
+    def step(self) -> bool:
+        """Continue as far as possible without the driver. Return whether the new row is stored."""
+        basis = self._basis
+        if self.needs_call:
+            assert basis is not None
+            record = self._records.serialized(self.value, self._given_key, None)
+            self._proposed = self._rows.with_foreign_fields(basis.row, record)
+            self._attempt_ms = self._runtime.clock.monotonic_ms() - self._called_ms
+        self.needs_call = False
+        self.pause_ms = 0
+        current = self._rows.for_update(self.key)
+        if current.found.is_undecided:
+            self._pause("a transaction that is still open has written to it")
+            return False
+        if basis is not None:
+            if basis.row == current.row:
+                return self._send(current, is_outdated=False)
+            if not self._has_claimed:
+                if self.conflicts >= CLAIM_CONFLICTS:
+                    return self._send(current, is_outdated=True)
+                self._note_conflict()
+        self._basis = current
+        self._waited_ms = 0
+        self._called_ms = self._runtime.clock.monotonic_ms()
+        self.value = _fresh(self._default) if current.row is None else self._rows.value_of(current.row)
+        self.needs_call = True
+        return False
+
+    def _send(self, current: CurrentRow, *, is_outdated: bool) -> bool:
+        """Send the proposed record, and return whether it is stored. An outdated one only claims the key."""
+        record = self._proposed
+        assert record is not None
+        found = current.found
+        buffer, number, timestamp_ms = place_alone(self._producer, record, None, None)
+        if buffer.count != len(found.views):
+            self._pause("the number of partitions is changing")
+            return False
+        if current.latest is not None:
+            # Between partitions, the later timestamp wins.
+            timestamp_ms = max(timestamp_ms, current.latest.timestamp + (current.latest.partition != number))
+        claims = self.conflicts >= CLAIM_CONFLICTS
+        condition = RowCondition(
+            found.topic_id,
+            buffer.count,
+            found.views[number].leader_epoch,
+            OUTDATED if is_outdated else found.views[number].high_watermark,
+            [record.key, *[stored.key for stored in found.records if stored.key != record.key]],
+            self._ticket,
+            2 * self._attempt_ms + CLAIM_MS * self.conflicts if claims else 0,
+            self._waited_ms,
+        )
+        appender = component_of(self._cluster, Appender, Appender)
+        try:
+            appender.append(
+                record.topic, number, update_batch(record, timestamp_ms, condition), self._timeout_ms
+            )
+        except RecordTooLargeError as error:
+            raise error if error.indefinite else explained(self._cluster, error) from None
+        except VersionConflictError as conflict:
+            must_wait = conflict.facts.get("must_wait")
+        else:
+            return True
+        if must_wait:
+            self._pause("earlier calls were still updating it")
+        else:
+            self._has_claimed = claims
+            self._note_conflict()
+        return False
+
+    def _note_conflict(self) -> None:
+        self.conflicts += 1
+        self._check_deadline("it changed during each attempt")
+
+    def _pause(self, reason: str) -> None:
+        self._check_deadline(reason)
+        self.pause_ms = min(1 + self._waited_ms // 2, PAUSE_MS_MAX)
+        self._waited_ms += self.pause_ms
+
+    def _check_deadline(self, reason: str) -> None:
+        if self._runtime.clock.monotonic_ms() - self._begun_ms >= self._timeout_ms:
+            raise StreamlogTimeoutError(
+                f"the row {self._given_key!r:.80} of {self._rows.topic!r} was not updated within "
+                f"{self._timeout_ms} ms, because {reason}",
+                topic=self._rows.topic,
+                timeout_ms=self._timeout_ms,
+                indefinite=False,
+            )
+
+
+def _fresh(default: Any) -> Any:
+    """Copy a default, which the function may change in place and then get again. A sentinel keeps its identity."""
+    if default is None or type(default) is object:
+        return default
+    try:
+        return deepcopy(default)
+    except TypeError:  # such as a read-only view of a dict
+        return default

@@ -1,0 +1,119 @@
+"""The keys that a producer's open transaction has sent to tables, which lookups do not see.
+
+A producer reports each batch that it opens. The keys are examined only if the transaction's caller reads the table.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Hashable
+from typing import TYPE_CHECKING, Final
+
+from streamlog import pitfalls
+from streamlog.record import Record
+
+if TYPE_CHECKING:
+    from streamlog.client.producing.producer_batch import ProducerBatch
+    from streamlog.client.reading.record_decoder import Spelling
+    from streamlog.core.cluster.cluster_image import TopicImage
+    from streamlog.runtime import Lock
+
+declared_tables: Final[set[str]] = set()
+"""The names that this process has declared as tables, in any cluster. Other topics cannot have lookups."""
+
+
+class _Batches:
+    """The batches for one table. One that has been sent is replaced by its keys, to free its values."""
+
+    def __init__(self, topic: str) -> None:
+        self.topic = topic
+        self.items: list[ProducerBatch | list[bytes | None]] = []
+        self._replaced = 0
+
+    def add(self, batch: ProducerBatch | list[bytes | None]) -> None:
+        self.items.append(batch)
+        for index in range(self._replaced, len(self.items)):
+            item = self.items[index]
+            if not isinstance(item, list):
+                if not item.is_sent:
+                    return
+                self.items[index] = item.keys
+            self._replaced = index + 1
+
+
+class _KeyCounts:
+    """The number of records of each canonical key in some batches."""
+
+    def __init__(self, batches: _Batches, identify: Callable[[Record], bytes]) -> None:
+        self.batches = batches
+        self.missed: dict[bytes, int] = {}
+        """The count of each key when a lookup first missed its records."""
+        self._identify = identify
+        self._counts: Counter[bytes] = Counter()
+        self._known_batches = 0
+        self._growing: dict[int, int] = {}
+        """By the index of each batch that may get more records, the number that have been counted."""
+
+    def current(self) -> Counter[bytes]:
+        total = len(self.batches.items)
+        self._growing.update(dict.fromkeys(range(self._known_batches, total), 0))
+        self._known_batches = total
+        for index, counted in list(self._growing.items()):
+            batch = self.batches.items[index]
+            is_complete = isinstance(batch, list) or batch.is_sent
+            keys = batch[counted:] if isinstance(batch, list) else batch.keys_from(counted)
+            records = (Record(self.batches.topic, key=key) for key in keys if key is not None)
+            self._counts.update(map(self._identify, records))
+            self._growing[index] += len(keys)
+            if is_complete:
+                del self._growing[index]
+        return self._counts
+
+
+class SentKeys:
+    """The keys of one producer's current transaction, by topic ID. Thread-safe."""
+
+    def __init__(self, lock: Lock) -> None:
+        self._lock = lock
+        self._batches: dict[str, _Batches] = {}
+        self._counts: dict[tuple[str, Hashable], _KeyCounts] = {}
+
+    def clear(self) -> None:
+        """Forget the transaction."""
+        self._batches = {}
+        self._counts = {}
+
+    def add(self, topic: TopicImage, batch: ProducerBatch | list[bytes | None]) -> None:
+        """Note a new batch, or the keys of some records."""
+        if topic.name in declared_tables:
+            self._batches.setdefault(topic.topic_id, _Batches(topic.name)).add(batch)
+
+    def has(self, topic_id: str, key: bytes, spelling: Spelling, *, is_lookup: bool = False) -> bool:
+        """Return whether a canonical key was sent. With `is_lookup`, note that the caller has missed its record."""
+        batches = self._batches.get(topic_id)
+        if batches is None:
+            return False
+        with self._lock:
+            counts = self._counts.get((topic_id, spelling.name))
+            if counts is None:
+                counts = self._counts[topic_id, spelling.name] = _KeyCounts(batches, spelling.identify)
+            count = counts.current()[key]
+            if count and is_lookup:
+                counts.missed.setdefault(key, count)
+        return count > 0
+
+    def warn_of_lost_updates(self) -> None:
+        """Warn of the keys that were sent again after a lookup had missed them."""
+        for counts in list(self._counts.values()):
+            with self._lock:
+                current = counts.current()
+                keys = [key for key, count in counts.missed.items() if current[key] > count]
+            if keys:
+                pitfalls.warn(
+                    "lost-update",
+                    f"a transaction on topic {counts.batches.topic!r}",
+                    f"it sent the key {keys[0]!r:.80} again after get() had missed its earlier record, which was "
+                    "not committed yet",
+                    count=len(keys),
+                    remedy="Keep the transaction's rows in a dict, and call get() only for the keys that it lacks",
+                )

@@ -1,0 +1,50 @@
+"""Let a caller that keeps losing conflicts on a key go first (sans-I/O).
+
+Without this, a slow update would never succeed among fast ones. A caller claims its key for the time of one attempt,
+and younger callers must wait. The oldest caller can always claim, so each succeeds in turn. Claims affect only the
+order of updates, so they are neither stored nor replicated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import NamedTuple
+
+Ticket = tuple[int, int]
+"""The time at which a call began, and a number that distinguishes it from others. The lower ticket goes first."""
+
+
+class _Claim(NamedTuple):
+    ticket: Ticket
+    duration_ms: int
+    until_ms: int
+
+
+class KeyClaims:
+    """The claims at one leader."""
+
+    def __init__(self) -> None:
+        self._claims: dict[Hashable, _Claim] = {}
+
+    def must_wait(self, key: Hashable, ticket: Ticket, waited_ms: int, now_ms: int) -> bool:
+        """Return whether an older caller has claimed a key.
+
+        `waited_ms` is the time that this caller has waited without a change of the row. It ends an abandoned claim
+        even if a test has stopped the clock.
+        """
+        claim = self._claims.get(key)
+        if claim is None:
+            return False
+        if now_ms >= claim.until_ms or waited_ms > claim.duration_ms:
+            del self._claims[key]
+            return False
+        return claim.ticket < ticket
+
+    def claim(self, key: Hashable, ticket: Ticket, duration_ms: int, now_ms: int) -> None:
+        """Claim a key for a caller that need not wait."""
+        self._claims = {other: claim for other, claim in self._claims.items() if now_ms < claim.until_ms}
+        self._claims[key] = _Claim(ticket, duration_ms, now_ms + duration_ms)
+
+    def release(self, key: Hashable) -> None:
+        """End the claim on a key that has been updated."""
+        self._claims.pop(key, None)

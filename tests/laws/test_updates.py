@@ -1,0 +1,283 @@
+"""`update` loses no change, and the other ways to lose one give a warning."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+
+import pytest
+
+from streamlog import aio
+from streamlog.client.services.appender import Appender
+from streamlog.client.topics.row_update import RowUpdate
+from streamlog.errors import IllegalStateError
+from tests.laws.cells import cells
+from tests.support.open_transactions import OtherTransaction
+
+KEY = 7
+SELECTED_ON_KAFKA = ["test_transaction_that_misses_its_own_record_is_reported"]
+
+
+def declare(cluster, value=int, **options):
+    options = {"partitions": 2, "min_cleanable_dirty_ratio": 0, "delete_retention_ms": 0, **options}
+    return cluster.declare_topic("counts", key=int, value=value, table=True, **options)
+
+
+def in_a_directory(backend, **names):
+    return backend != "kafka"
+
+
+def increment(count):
+    return count + 1
+
+
+def partition_of(table):
+    return next(table.read(key=KEY)).partition
+
+
+def transaction(commits):
+    def write(cluster, table):
+        with OtherTransaction(cluster) as other:
+            other.send(table, 20, KEY)
+            other.end(commits)
+
+    return write
+
+
+def cleaned_tombstone(cluster, table):
+    table.alter_config(cleanup_policy="compact")
+    table.write(0, key=8, partition=table.write(None, key=KEY).partition)
+    cluster.clean()
+    cluster.clean()
+    assert not list(table.read(key=KEY))
+
+
+def trimmed(cluster, table):
+    table.alter_config(cleanup_policy="delete")
+    table[table.write(None, key=KEY).partition].delete_records(-1)
+
+
+def recreated(cluster, table):
+    table.delete()
+    declare(cluster).write(20, key=KEY)
+
+
+def moved(cluster, table):
+    old = next(table.read(key=KEY))
+    table.add_partitions(5)
+    assert table.write(20, key=KEY, timestamp=old.timestamp + 60_000).partition != old.partition
+
+
+def compressed_batch(cluster, table):
+    with cluster.producer(compression_type="gzip") as producer:
+        producer.send_many(table, [(key, 20) for key in range(20)])
+
+
+# Something that happens to a row of 10 during an update, and the values that the function must then get.
+RIVALS = {
+    "write": (lambda cluster, table: table.write(20, key=KEY), [10, 20]),
+    "update": (lambda cluster, table: table.update(KEY, increment), [10, 11]),
+    "delete": (lambda cluster, table: table.write(None, key=KEY), [10, 0]),
+    "batch": (compressed_batch, [10, 20]),
+    "other_key": (lambda cluster, table: table.write(20, key=8, partition=partition_of(table)), [10]),
+    "commit": (transaction(True), [10, 20]),
+    "abort": (transaction(False), [10]),
+    "cleaned": (cleaned_tombstone, [10, 0]),
+    "trimmed": (trimmed, [10, 0]),
+    "recreated": (recreated, [10, 20]),
+    "moved": (moved, [10, 20]),
+}
+# The method before which it happens. Only the leader can notice what happens just before the batch is sent.
+STAGES = {"in_function": (RowUpdate, "propose"), "before_sending": (Appender, "append")}
+
+
+def before_next_call(monkeypatch, owner, name, action):
+    original = getattr(owner, name)
+
+    def intercept(*arguments):
+        monkeypatch.setattr(owner, name, original)
+        action()
+        return original(*arguments)
+
+    monkeypatch.setattr(owner, name, intercept)
+
+
+@cells(
+    rival=RIVALS,
+    stage=STAGES,
+    policy={"compact": "compact", "delete": "delete"},
+    where=in_a_directory,
+    sample=44,
+)
+def test_update_overwrites_only_what_it_has_seen(cluster, rival, stage, policy, monkeypatch):
+    interfere, expected = rival
+    table = declare(cluster, cleanup_policy=policy)
+    table.write(10, key=KEY)
+    before_next_call(monkeypatch, *stage, lambda: interfere(cluster, table))
+    seen = []
+    result = table.update(KEY, lambda count: seen.append(count) or count + 1, default=0)
+    assert seen == expected
+    assert result == table.get(KEY) == expected[-1] + 1
+    assert not any(record.headers for record in table.read())
+
+
+@cells(
+    stage={"before": (RowUpdate, "step"), **STAGES},
+    commits={"commit": True, "abort": False},
+    memory={"in_memory": "512", "scanned": "0"},
+    where=in_a_directory,
+    sample=12,
+)
+def test_update_waits_for_a_transaction_on_its_key(cluster, stage, commits, memory, monkeypatch):
+    monkeypatch.setenv("STREAMLOG_TABLE_MEMORY_MB", memory)
+    table = declare(cluster)
+    table.write(10, key=KEY)
+    with OtherTransaction(cluster) as other:
+        before_next_call(monkeypatch, *stage, lambda: other.send(table, 20, KEY))
+        before_next_call(monkeypatch, RowUpdate, "_pause", lambda: other.end(commits))
+        assert table.update(KEY, increment) == table.get(KEY) == (21 if commits else 11)
+
+
+def in_threads(cluster, count):
+    table = declare(cluster)
+    with ThreadPoolExecutor(6) as pool:
+        return list(pool.map(lambda _: table.update(KEY, increment, default=0), range(count)))
+
+
+def in_tasks(cluster, count):
+    async def add(old):
+        calls.append(old)
+        await asyncio.sleep(0)
+        return old + 1
+
+    async def main():
+        async with aio.open(":memory:") as own:
+            table = await declare(own)
+            return await asyncio.gather(*(table.update(KEY, add, default=0) for _ in range(count)))
+
+    calls = []
+    results = asyncio.run(main())
+    assert len(calls) < 4 * count
+    return results
+
+
+@cells(
+    callers={"threads": in_threads, "tasks": in_tasks},
+    where=lambda callers, backend: backend == "owner" or (callers, backend) == ("threads", "guest"),
+)
+def test_each_caller_gets_another_count(cluster, callers):
+    assert sorted(callers(cluster, 150)) == list(range(1, 151))
+
+
+SENDS = {
+    "send": lambda producer, table, key, value: producer.send(table, value, key=key),
+    "flushed": lambda producer, table, key, value: producer.send(table, value, key=key).result(),
+    "send_many": lambda producer, table, key, value: producer.send_many(table, [(key, value)]),
+    "by_name": lambda producer, table, key, value: producer.send(table.name, b"%d" % value, b"%d" % key),
+}
+
+
+@cells(send=SENDS, where=in_a_directory)
+def test_update_is_not_part_of_its_callers_transaction(cluster, send, warned):
+    table = declare(cluster)
+    with cluster.producer(transactional_id="own", linger_ms=10_000) as producer:
+        with producer.transaction() as own:
+            send(producer, table, KEY, 10)
+            with pytest.raises(IllegalStateError, match="after the commit"):
+                table.update(KEY, increment, default=0)
+            table.update(8, increment, default=0)
+            own.abort()
+        with producer.transaction():
+            table.update(KEY, increment, default=0)
+    assert dict(table.items()) == {KEY: 1, 8: 1}
+    [warning] = warned.take()
+    assert "write-outside-transaction" in warning
+
+
+@cells(send=SENDS)
+def test_transaction_that_misses_its_own_record_is_reported(cluster, send, warned):
+    table = declare(cluster)
+    with cluster.producer(transactional_id="own") as producer:
+        for _ in range(2):
+            with producer.transaction():  # this follows the warning's advice
+                rows = {}
+                for key in 1, 2, 1:
+                    rows[key] = (rows[key] if key in rows else table.get(key, 0)) + 1
+                    send(producer, table, key, rows[key])
+                table.get(1)
+        assert (dict(table.items()), warned.take()) == ({1: 4, 2: 2}, [])
+        with producer.transaction():
+            for key in 1, 2, 1:
+                send(producer, table, key, table.get(key, 0) + 1)
+    [warning] = warned.take()
+    assert "lost-update" in warning and "b'1'" in warning
+
+
+@cells(
+    workers={"1_worker": 1, "3_workers": 3},
+    row_of={"same_key": lambda key: key, "derived_key": lambda key: key + 100, "one_row": lambda key: KEY},
+    partitions={"1_partition": 1, "3_partitions": 3},
+    where=in_a_directory,
+    sample=12,
+)
+def test_process_counts_exactly_or_warns(cluster, workers, row_of, partitions, warned):
+    def count(sale):
+        return row_of(sale.key), table.get(row_of(sale.key), 0) + sale.value
+
+    table = declare(cluster, partitions=partitions)
+    sales = cluster.declare_topic("sales", key=int, value=int, partitions=4)
+    with cluster.producer() as producer:
+        producer.send_many(sales, [(number % 8, 1) for number in range(200)])
+    group = cluster.consumer_group("count", [sales], max_poll_records=5)
+    cluster.process(group, count, to=table, workers=workers, stop_at_end=True)
+    if workers > 1 and row_of(1) == row_of(2):
+        [warning] = warned.take()
+        assert "lost-update" in warning
+    else:
+        assert sum(total for _, total in table.items()) == 200
+
+
+@dataclass
+class Old:
+    price: int
+
+
+@dataclass
+class New:
+    price: int
+    operator: str | None = None
+
+
+def edit_with_write(cluster, table, cls):
+    table.write(cls(table.get(KEY).price + 1), key=KEY)
+
+
+def edit_in_process(cluster, table, cls):
+    edits = cluster.declare_topic("edits", key=int, value=int, partitions=2)
+    edits.write(1, key=KEY)
+    group = cluster.consumer_group("edit", [edits])
+    cluster.process(group, lambda edit: cls(table.get(KEY).price + 1), to=table, stop_at_end=True)
+
+
+EDITS = {
+    "write": edit_with_write,
+    "process": edit_in_process,
+    "blind_write": lambda cluster, table, cls: table.write(cls(2), key=KEY),
+    "update": lambda cluster, table, cls: table.update(KEY, lambda row: cls(row.price + 1)),
+}
+
+
+@cells(
+    edit=EDITS,
+    order={"field_added": (Old, New), "field_removed": (New, Old)},
+    operator={"value": "city", "default": None},
+    where=in_a_directory,
+    sample=16,
+)
+def test_field_of_another_release_is_kept_or_its_loss_is_reported(cluster, edit, order, operator, warned):
+    tables = {cls: declare(cluster, cls) for cls in order}
+    tables[New].write(New(1, operator), key=KEY)
+    edit(cluster, tables[Old], Old)
+    assert tables[New].get(KEY) == New(2, operator if edit is EDITS["update"] else None)
+    if operator and order == (Old, New) and edit in (edit_with_write, edit_in_process):
+        [warning] = warned.take()
+        assert "lost-update" in warning and "'operator'" in warning
