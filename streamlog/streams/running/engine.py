@@ -192,7 +192,7 @@ class Engine:
             pitfalls.warn(name, f"{program.subject}, topic {topic!r}", message, count=0)
         make_topics(program, cluster, plans)
         logs = {program.log_topic(spec) for spec, _ in program.topology.stores.values()}
-        program.run.note_logs([backend_of(cluster).topic(topic) for topic in logs])
+        program.run.note_logs(cluster, logs)
         self._known_topics = {*program.outputs, *timing.moves}
         self._trimming = TopicPurger(cluster, timing.moves)
         if self._deployment is not None:

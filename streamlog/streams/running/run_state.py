@@ -12,10 +12,9 @@ from streamlog.errors import IllegalStateError, TopologyChangedError
 from streamlog.runtime.hooks import forks
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable
 
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.streams.program import Program
     from streamlog.streams.running.engine import Engine
     from streamlog.streams.running.profiler import Profile
@@ -52,8 +51,9 @@ class RunState(Struct):
     failure: BaseException | None = None
     substitute: Program | None = None
 
-    def note_logs(self, logs: Sequence[TopicImage]) -> None:
+    def note_logs(self, cluster: Cluster, topics: Iterable[str]) -> None:
         """Record the versions of the topics from which a new engine restores its stores."""
+        logs = [backend_of(cluster).topic(topic) for topic in topics]
         self.log_ids = {log.name: log.topic_id for log in logs}
         self.log_epochs = {
             (log.name, number): partition.leader_epoch
