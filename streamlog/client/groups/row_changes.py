@@ -8,6 +8,7 @@ partition's member is in another process, it sees instead that the row differs f
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
+from zlib import crc32
 
 from streamlog import pitfalls
 from streamlog.client.consuming.consumer import engine_of
@@ -52,7 +53,7 @@ class RowChanges:
         self._generation = -1
         self._has_other_members: bool | None = None
         self._written: dict[Row, int] = {}
-        """The hash of the value that this worker last gave each row, since the last rebalance or abort."""
+        """The checksum of the value that this worker last gave each row, since the last rebalance or abort."""
 
     def forget_writes(self) -> None:
         """Forget the values that were written, because they may not have been committed."""
@@ -81,7 +82,7 @@ class RowChanges:
                 table.check_replacement(row[1], output.value)
                 self._check_row(record, row, self._reads.pop(row))
             if self._has_other_members and output.key != record.key and row in self._sources:
-                self._written[row] = hash(output.value)
+                self._written[row] = crc32(output.value or b"")
             else:
                 self._written.pop(row, None)
         self._reads = {}
@@ -105,7 +106,7 @@ class RowChanges:
         self._sources[row] = source
         if earlier != source and not self._is_copartitioned(earlier, record.partition):
             self._warn(row, f"for records of both {earlier[0]}-{earlier[1]} and {source[0]}-{source[1]}")
-        elif old is not None and self._written.get(row, hash(old)) != hash(old):
+        elif old is not None and self._written.get(row, crc32(old)) != crc32(old):
             self._warn(row, "for records with other keys, and another writer changes it too")
 
     def _lacks_partitions(self) -> bool:

@@ -128,11 +128,14 @@ class LogFollower:
         for number, offsets in spans:
             start = offsets.start
             while start is not None and start < offsets.stop:
-                part, start, _ = self._fetch((self._topic, number), start, offsets.stop, fields)
+                arguments = (self._topic, number), start, offsets.stop, fields
+                try:
+                    part, start, _ = self._fetch(*arguments)
+                except TRANSIENT_ERRORS:  # as in `views`
+                    part, start, _ = retried(LogFollower._fetch)(self, *arguments)
                 if part := part and _before(part, offsets.stop):
                     yield part
 
-    @retried
     def _fetch(self, tp: tuple[str, int], start: int, end: int, fields: frozenset[str]) -> Any:
         backend = cast("LogBackend", self._backend)
         partition = backend.partition(*tp)

@@ -34,6 +34,7 @@ class RetentionLimits:
         self._backend: Any = backend_of(cluster)
         self._clock = runtime_of(cluster).clock
         self._is_remote = is_remote(cluster)
+        self._views: object = None
         self._cached: tuple[object, int, Limits] | None = None
         """The version of the topic's metadata, the time of the next refresh, and the limits."""
 
@@ -46,9 +47,18 @@ class RetentionLimits:
             cached = self._cached = version, now_ms + REFRESH_MS, self._read()
         return cached[2]
 
-    def expired_times(self) -> range:
-        """Return the timestamps of the rows that have expired. The range is empty if none can."""
-        row_ms = self.current().row_ms
+    def expired_times(self, views: object = None) -> range:
+        """Return the timestamps of the rows that have expired. The range is empty if none can.
+
+        A lookup passes the topic's `views`. A shared directory returns the same object until anything is committed,
+        which saves a check of the metadata that would double the time of the lookup.
+        """
+        cached = self._cached
+        if cached and views is not None and views is self._views and self._clock.monotonic_ms() < cached[1]:
+            row_ms = cached[2].row_ms
+        else:
+            row_ms = self.current().row_ms
+            self._views = views
         return _NEVER if row_ms is None else range(self._clock.wall_ms() - row_ms)
 
     def _read(self) -> Limits:

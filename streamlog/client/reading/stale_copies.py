@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import msgspec
 
 
-class LogPosition(NamedTuple):
+class LogPosition(msgspec.Struct, frozen=True, gc=False):
     """An offset, and the version of the partition's log to which it refers."""
 
     topic_id: str

@@ -77,21 +77,25 @@ class StoredRows:
 
     def find(self, keys: Collection[bytes | None], spelling: Spelling) -> list[Record]:
         """Return the records of some canonical keys, in the order in which a scan first meets them."""
-        stored = {key for key in keys if key is not None}
+        stored = set(keys)
         if spelling is not AS_STORED and (aliases := self._aliases_of(spelling)):
             stored.update(*(aliases.get(key, ()) for key in keys))
-        found = [
-            (number, _PREFIX.unpack_from(rows[key]), key, rows[key][_PREFIX.size :])
-            for number, rows in self._partitions.items()
-            for key in stored
-            if key in rows
-        ]
-        return [
-            Record(
-                self._topic, number, offset, time, key, None if is_deleted else value, self._headers[headers]
-            )
-            for number, (_, offset, time, headers, is_deleted), key, value in sorted(found)
-        ]
+        found = []
+        for number, rows in self._partitions.items():
+            for key in stored:
+                if key in rows:
+                    row = rows[key]
+                    _, offset, time, headers, is_deleted = _PREFIX.unpack_from(row)
+                    value = None if is_deleted else row[_PREFIX.size :]
+                    found.append(
+                        Record(self._topic, number, offset, time, key, value, self._headers[headers])
+                    )
+        if len(found) > 1:
+            found.sort(key=self._first_position)
+        return found
+
+    def _first_position(self, record: Record) -> tuple[int, int]:
+        return record.partition, _PREFIX.unpack_from(self._partitions[record.partition][record.key])[0]
 
     def passes(self, check: Check) -> bool:
         """Return whether a check accepts the rows that existed at its first use, and all later records."""

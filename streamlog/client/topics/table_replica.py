@@ -12,7 +12,9 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
 
 from streamlog import pitfalls
 from streamlog.client.cancellation import check_cancelled
@@ -45,7 +47,7 @@ ROUNDS_MAX: Final = 3
 """The number of times that one lookup catches up, if it meets gaps in the offsets."""
 
 
-class Found(NamedTuple):
+class Found(Struct, frozen=True):
     """The result of a lookup."""
 
     records: list[Record]
@@ -152,6 +154,9 @@ class TableReplica:
         except UnknownTopicOrPartitionError:
             self._rows = None
             raise
+        if self._rows is not None and views is self._views:
+            self._updated_ms = now_ms
+            return self._rows
         rows, self._rows = self._rows, None  # an exception must not leave rows that are partly updated
         if topic_id != self._topic_id:
             self._follower.close()

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from streamlog import pitfalls
@@ -36,7 +37,7 @@ READ_BYTES_MAX: Final = 1 << 22
 """The limits of the results of `get` that are remembered, to compare them with a later `write`."""
 
 
-class CurrentRow(NamedTuple):
+class CurrentRow(Struct, frozen=True):
     """The stored state of one key."""
 
     row: Record | None
@@ -162,7 +163,11 @@ class TableRows:
         if not records:
             return None, None, found
         latest = records[0] if len(records) == 1 else self._latest(records, len(found.views)).get(canonical)
-        if latest is None or latest.value is None or latest.timestamp in replica.limits.expired_times():
+        if (
+            latest is None
+            or latest.value is None
+            or latest.timestamp in replica.limits.expired_times(found.views)
+        ):
             return None, latest, found
         return latest, latest, found
 

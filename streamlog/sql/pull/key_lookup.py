@@ -157,8 +157,9 @@ class KeyLookup:
             views = LogFollower(cluster, name).views()[1]
             stored = [(number, key) for number in range(len(views)) for key in keys if key is not None]
         else:  # The index has only bytes. The last event of each key shows how it is spelled, such as 042 for 42.
-            lasts, views, *_ = replica_of(cluster, name).find(keys, self.spelling)
-            stored = [(record.partition, record.key) for record in lasts]
+            lasts = replica_of(cluster, name).find(keys, self.spelling)
+            views = lasts.views
+            stored = [(record.partition, record.key) for record in lasts.records]
         records: list[Record] = []
         for number, key in stored:
             check_cancelled()
