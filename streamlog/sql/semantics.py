@@ -47,6 +47,7 @@ class Semantics(Struct, frozen=True, eq=False):
     typed_group_values: bool = False  # a grouping value that the state holds as a string regains its type
     divides_integers_as_decimals: bool = False  # if their type is DECIMAL, as in COALESCE(price, 1) / 4
     rounds_near_halves: bool = False  # ROUND takes the DOUBLE 0.11499999999999999 for 0.115
+    versioned_lookups: bool = False  # FOR SYSTEM_TIME AS OF gives a late record the row of its time
 
 
 VERSION_1: Final = Semantics(1)
@@ -93,6 +94,7 @@ VERSION_10: Final = replace(
 VERSION_11: Final = replace(
     VERSION_10,
     version=11,
+    versioned_lookups=True,
 )
 RELEASED: Final = {
     semantics.version: semantics

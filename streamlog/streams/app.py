@@ -258,22 +258,48 @@ class Streams(SuggestsNames):
         return stream
 
     @overload
-    def table(self, topic: Handle[K, V | None], *, store: str | None = None) -> Table[K, V]: ...
+    def table(
+        self, topic: Handle[K, V | None], *, store: str | None = None, versioned: bool = False
+    ) -> Table[K, V]: ...
     @overload
     def table(
-        self, topic: str | Handle, *, value: type[V], key: object = None, store: str | None = None
+        self,
+        topic: str | Handle,
+        *,
+        value: type[V],
+        key: object = None,
+        store: str | None = None,
+        versioned: bool = False,
     ) -> Table[Any, V]: ...
     @overload
     def table(
-        self, topic: str | Handle, *, value: Serde[V], key: object = None, store: str | None = None
+        self,
+        topic: str | Handle,
+        *,
+        value: Serde[V],
+        key: object = None,
+        store: str | None = None,
+        versioned: bool = False,
     ) -> Table[Any, V]: ...
     @overload
     def table(
-        self, topic: str | Handle, *, value: Literal["str"], key: object = None, store: str | None = None
+        self,
+        topic: str | Handle,
+        *,
+        value: Literal["str"],
+        key: object = None,
+        store: str | None = None,
+        versioned: bool = False,
     ) -> Table[Any, str]: ...
     @overload
     def table(
-        self, topic: str | Handle, *, value: object = None, key: object = None, store: str | None = None
+        self,
+        topic: str | Handle,
+        *,
+        value: object = None,
+        key: object = None,
+        store: str | None = None,
+        versioned: bool = False,
     ) -> Table[Any, Any]: ...
     def table(
         self,
@@ -282,6 +308,7 @@ class Streams(SuggestsNames):
         key: object = None,
         value: object = None,
         store: str | None = None,
+        versioned: bool = False,
         **others: NoReturn,
     ) -> Table[Any, Any]:
         """Read a topic as a table that holds the latest value of each key.
@@ -293,6 +320,8 @@ class Streams(SuggestsNames):
             key: The format of the keys, as for `stream`.
             value: The format of the values, as for `stream`.
             store: The name of the table's store. Defaults to the name of the topic.
+            versioned: Whether a stream's late record is joined with the row of its time instead of a newer one.
+                The topic's `min_compaction_lag_ms` must keep that version.
 
         Returns:
             The table.
@@ -305,12 +334,18 @@ class Streams(SuggestsNames):
         if others:
             raise unknown_argument(Streams.table, others)
         _check_topic(topic)
+        if versioned not in (True, False):
+            allowed = "True or False; the topic's min_compaction_lag_ms sets how long versions are kept"
+            raise invalid_argument("versioned", versioned, allowed)
         program = self.program
         format, key_format = program.input_formats(topic, key, value)
         topic = name_of(topic)
         spec = StoreSpec(store or topic, format, key_format, source_topic=topic, table_topic=topic)
         read = program.add(source(topic, format, key_format, None))
-        return program.table(program.add(kept(read, spec, "table")), key_format, format)
+        node = program.add(kept(read, spec, "table"))
+        if versioned:
+            program.versioned_tables.add(node)
+        return program.table(node, key_format, format)
 
     def global_table(
         self,

@@ -74,6 +74,12 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Take its date after `CONVERT_TZ`.",
     ),
     Pitfall(
+        "lookup-misses-changes",
+        "A table looks up an aggregated view, in which a row appears or changes after its lookup.",
+        "To follow the changes, DROP the table with DELETE TOPIC and create it with `JOIN (SELECT * FROM name)`. "
+        "To keep the row of each record's time, create it with `FOR SYSTEM_TIME AS OF`.",
+    ),
+    Pitfall(
         "star-omits-field",
         "The input of a persistent `SELECT *` has gained a field, which its results lack.",
         "To include it in later results, repeat the statement with CREATE OR REPLACE. To leave it out, list "

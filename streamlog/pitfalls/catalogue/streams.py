@@ -86,7 +86,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "rows-newer-than-events",
         "Records find no row in a table, because the rows for their keys have later timestamps. Or a "
-        "late record finds a row that was updated after its time.",
+        "late record finds a row that was updated after its time, or compaction has removed the row of that time.",
         "Write the rows first, or with the timestamps from which they apply. To match the latest rows, join a "
         "`global_table`, or in SQL create a table that joins `(SELECT * FROM name)`.",
     ),

@@ -40,6 +40,7 @@ from streamlog.sql.persistent.common.inputs import (
     with_key_checks,
 )
 from streamlog.sql.persistent.common.join_keys import check_windowed_keys
+from streamlog.sql.persistent.common.lookups import combines_rows
 from streamlog.sql.persistent.common.rules import KSQLDB, STANDARD
 from streamlog.sql.persistent.common.subquery_order import check_subquery_order
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
@@ -291,7 +292,7 @@ class Planner:
         names: list[str] = []
         for node in nodes:
             if not is_nested or node.name.upper() not in map(str.upper, names):
-                sides.append(self._side(text, node, query, use))
+                sides.append(self._side(text, node, query, use, kind))
                 names.append(node.name)
         if rules is None and any(side.has_current_rows for side in sides):
             rules = STANDARD  # ksqlDB's rules keep emptied groups, and have no MIN or MAX of a table
@@ -359,12 +360,19 @@ class Planner:
             starts = {part.topic_partition: part.high_watermark - SAMPLE_RECORDS for part in partitions}
             source.widen(read_committed(self._cluster, source.name, starts, ("key", "value", "headers")))
 
-    def _side(self, text: str, node: syntax.TableReference, query: syntax.Query, use: _Use) -> QuerySource:
+    def _side(
+        self, text: str, node: syntax.TableReference, query: syntax.Query, use: _Use, kind: str | None
+    ) -> QuerySource:
         side, entry = (
             side_of(node, *self._resolve(text, node, use), query),
             self._catalogue.find(node.name),
         )
+        if kind == "TABLE" and side.is_table and self._is_aggregated(node.name):
+            side.aggregated_view = node.name
         return side if entry is None else replace(side, grace_ms=entry.grace_ms)
+
+    def _is_aggregated(self, name: str) -> bool:
+        return any(combines_rows(query_of(writer)) for writer in self.feeding([name]))
 
     def query(self, entry: CatalogueEntry) -> Continuous:
         """Plan the query of a catalogue entry, which must have one.

@@ -25,7 +25,8 @@ def explain_empty_results(subject: str, tasks: Collection[Task], is_rebuild: boo
     waiting: dict[Node, list[Task]] = {}
     for task in tasks:
         for node, sample in task.lookups.items():
-            samples.setdefault(node, []).append(sample)
+            if not task.lookup_contexts[node].lacks_versions:  # that warning has named the cause
+                samples.setdefault(node, []).append(sample)
         for node in task.plan.nodes:
             if node.holds_results and task.first_ms is not None and not is_rebuild:
                 waiting.setdefault(node, []).append(task)

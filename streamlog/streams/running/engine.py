@@ -42,6 +42,7 @@ from streamlog.streams.running.batch_size import BatchSize
 from streamlog.streams.running.copartitioning import Copartitioning
 from streamlog.streams.running.empty_results import explain_empty_results
 from streamlog.streams.running.held_results import check_held_results
+from streamlog.streams.running.lookups import assign_lookups, lookup_contexts
 from streamlog.streams.running.metrics import EngineMetrics
 from streamlog.streams.running.planning import checked_deployment, plan_topology
 from streamlog.streams.running.reader import InputReader
@@ -69,6 +70,7 @@ from streamlog.streams.tasks.watermarks import DEFAULT_IDLE_MS
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.columns import Columns
     from streamlog.streams.program import Program
 
 POLL_SECONDS: Final = 0.25
@@ -218,13 +220,14 @@ class Engine:
             cluster,
             self._timing,
             self._assign,
-            self._copartitioning.observe,
+            self._on_read,
             self._traffic.profile.extract_times,
             lambda: self.wall_ms(),
             self._resent.failures,
             self._until,
         )
         self._consumer = self._reader.consumer
+        self._lookups = lookup_contexts(program, cluster, self._timing, self._reader, self._resent)
         if self._timing.needs_polling or any(node.kind == EVERY for node in program.topology.nodes):
             engine_of(self._consumer).traffic.timers_checked_us = -1
         self._scheduler = Scheduler(self._timing, self._reader, program, cluster)
@@ -238,6 +241,11 @@ class Engine:
             }
         self._producer = processing_producer(cluster, **options)
         self._recovery = Recovery.NONE
+
+    def _on_read(self, columns: Columns) -> None:
+        self._copartitioning.observe(columns)
+        for context in self._lookups.values():
+            context.on_read(columns)
 
     @property
     def owns_readable(self) -> bool:
@@ -284,6 +292,8 @@ class Engine:
         self._scheduler.close()
         self._producer.close()
         self._globals.close()
+        for context in self._lookups.values():
+            context.close()
 
     def stop(self) -> None:
         self.stopping = True
@@ -466,6 +476,8 @@ class Engine:
         return count
 
     def _process(self, taken: dict[TopicPartition, TakenRecords], wall_ms: int) -> int:
+        for context in self._lookups.values():
+            context.before_batch()
         self.faults.start_batch()
         begun_us = self.clock.monotonic_us()
         if not self._work(taken, wall_ms):
@@ -537,6 +549,7 @@ class Engine:
             self._sorted_topics |= begun  # in offset order, some of their records would be processed again
             raise _TopicsChanged
         self._has_been_assigned = True
+        assign_lookups(self._lookups.values(), self.program, self.cluster, self._reader)
         readers, disks = self._timing.readers, self.program.run.disks
         wanted = {(readers[tp.topic].number, tp.partition) for tp in self._reader.buffers}
         for gone in self.tasks.keys() - wanted:
@@ -557,6 +570,7 @@ class Engine:
                 self._timing,
                 self._traffic.profile.timed,
                 self._resent,
+                self._lookups,
             )
             self.restoring = task
             task.time.before_restoring(inputs[key].values())

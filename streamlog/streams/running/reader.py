@@ -237,25 +237,30 @@ class InputReader:
             self._failures.update(failures_in(program.name, columns))
         if HAS_VALUE in self._fields:  # no step uses the headers
             own = [replace(columns, headers=None) for columns in own]
-        parts = [columns for columns in own if columns]
-        if declared := self._declared:
-            parts = [
-                declared[part.topic].self_contained(part) if part.topic in declared else part
-                for part in parts
-            ]
-        if id_headers := program.id_headers:
-            from streamlog.schemas.frames import self_contained
-
-            parts = [
-                self_contained(part, names) if (names := id_headers.get(part.topic)) else part
-                for part in parts
-            ]
+        parts = self.prepared(own)
         if self._revoked or self.consumer.assignment != self.buffers.keys():
             parts = self._without_revoked(parts)
             self._reassign(parts)
         for columns in parts:
             self._add(TopicPartition(columns.topic, columns.partition), columns)
         return sum(map(len, parts))
+
+    def prepared(self, polled: list[Columns]) -> list[Columns]:
+        """Return records in a form that the steps can decode without their headers."""
+        parts = [columns for columns in polled if columns]
+        if declared := self._declared:
+            parts = [
+                declared[part.topic].self_contained(part) if part.topic in declared else part
+                for part in parts
+            ]
+        if id_headers := self._program.id_headers:
+            from streamlog.schemas.frames import self_contained
+
+            parts = [
+                self_contained(part, names) if (names := id_headers.get(part.topic)) else part
+                for part in parts
+            ]
+        return parts
 
     def _without_revoked(self, polled: Sequence[Columns]) -> list[Columns]:
         """Drop the records of revoked partitions, which may have been fetched before the rebalance."""

@@ -10,11 +10,12 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from streamlog.record import TopicPartition
+from streamlog.streams.rows.reference_tables import reference_time
 from streamlog.streams.rows.topology import reached
 from streamlog.streams.running.topics import all_partitions
 from streamlog.streams.running.writers import Writers, high_watermarks
@@ -35,11 +36,6 @@ if TYPE_CHECKING:
     from streamlog.streams.tasks.task_time import IdleTimeouts
 
 Tasks = Mapping[tuple[int, int], "Task"]
-REPLAY_GAP_MS: Final = 86_400_000
-"""A table is a reference table for a replay only if its first row is this much later than the events."""
-IMPORT_GAP_MS: Final = 60_000
-IMPORT_RATIO: Final = 10
-"""A smaller gap suffices if it is this many times the time between writing the row and writing the events."""
 
 
 class Scheduler:
@@ -327,20 +323,16 @@ class Scheduler:
             if stream.columns.topic in self._timing.moves:  # its timestamps have been replaced
                 written_ms, imported_ms = wall_ms, self._reader.first_written_ms
             table_ms = table.bound_ms if table.time_ms < 0 else table.time_ms
-            gap_ms = table_ms - event_ms if event_ms >= 0 else 0
-            if gap_ms <= max(REPLAY_GAP_MS, written_ms - table_ms):
-                if imported_ms is None or gap_ms <= max(
-                    IMPORT_GAP_MS, IMPORT_RATIO * (imported_ms - table_ms)
-                ):
-                    continue
-                written_ms = imported_ms
+            reference_ms = reference_time(event_ms, table_ms, written_ms, imported_ms)
+            if reference_ms is None:
+                continue
             complete_ms = bounds.get(tp, UNLIMITED)
-            if count := bisect_right(table.times(limit), min(written_ms, complete_ms)):
+            if count := bisect_right(table.times(limit), min(reference_ms, complete_ms)):
                 return {tp: table.take(range(count))}
             if not len(table) and tp in unread:
                 return {}
             # A busy table always has rows that `input_delay` holds back, so the events do not wait for those.
-            is_waiting |= complete_ms <= min(written_ms, wall_ms - self._delay_ms)
+            is_waiting |= complete_ms <= min(reference_ms, wall_ms - self._delay_ms)
         return {} if is_waiting else None
 
     def _is_loading_table(self, plan: Subtopology) -> bool:

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from streamlog.record import Headers
     from streamlog.streams.rows.time_analysis import Timing
     from streamlog.streams.steps.joins.as_of import LookupSample
+    from streamlog.streams.steps.joins.lookup_context import LookupContext
     from streamlog.streams.steps.processor import Timer
     from streamlog.streams.tasks.checkpoint import LoggedStore
     from streamlog.streams.tasks.disk import DiskRegion
@@ -114,6 +115,7 @@ class Task:
         committed_ms: The same before the current batch.
         first_ms: The lowest event time of the first batch, or -1 if the stores had a stream time before it.
         lookups: A sample of the lookups of each join with a table.
+        lookup_contexts: The state that each such join shares with the other tasks of the process.
         next_results: For each step that holds results back, a function that returns when the next one is due.
         last_order: The position of the current batch's last record.
     """
@@ -128,11 +130,13 @@ class Task:
         timing: Timing,
         timed: Callable[[Task, Node, Operate], Operate],
         resent: ResentRecords,
+        lookup_contexts: Mapping[Node, LookupContext],
     ) -> None:
         self.plan = plan
         self.partition = partition
         self.faults = faults
         self.globals = shared or {}
+        self.lookup_contexts = lookup_contexts
         self._open_disk = open_disk
         self._timing = timing
         self._resent = resent

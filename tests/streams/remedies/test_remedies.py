@@ -13,6 +13,7 @@ from tests.streams.remedies import (  # noqa: F401 (they register the scenarios)
     chains,
     findings,
     local_times,
+    lookups,
     operations,
     queries,
     registered,

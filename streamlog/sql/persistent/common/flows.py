@@ -31,6 +31,7 @@ from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
 from streamlog.streams.rows.typedefs import AnyStream, AnyTable, StreamOrTable
 from streamlog.streams.steps.joins.candidates import NewSearch
+from streamlog.streams.steps.joins.lookup_node import LookupRule
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
@@ -135,8 +136,7 @@ class JoinSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The columns of the result."""
     is_lookup: bool = False
     """Whether each row of the left stream is joined only with the right table's row at that time."""
-    wants_latest: bool = False
-    """Whether that time is the time of processing, and not the row's event time."""
+    lookup_rule: LookupRule = LookupRule()
     span_ms: tuple[int, int] | None = None
     """For two streams, how much earlier and how much later than the left record a matching record can be."""
     grace_ms: int = GRACE_MS

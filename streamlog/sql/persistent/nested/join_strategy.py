@@ -16,15 +16,16 @@ from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.functions.types import ANY, BYTES, DOUBLE, TIMESTAMP, SqlType
 from streamlog.sql.parsing.parser import parse_type
 from streamlog.sql.parsing.tree_transforms import conjunction
-from streamlog.sql.persistent.common.flows import JoinSpec, RowFlow, StepContext
+from streamlog.sql.persistent.common.flows import ExpiryTime, JoinSpec, RowFlow, StepContext
 from streamlog.sql.persistent.common.join_keys import MIRRORED_KINDS, have_equal_keys
-from streamlog.sql.persistent.common.volatility import is_clock
 from streamlog.sql.persistent.nested.joins import join
 from streamlog.sql.persistent.nested.range_search import range_search
 from streamlog.sql.persistent.nested.relations import Join, Scan, names_in
 from streamlog.sql.persistent.nested.stateless_steps import compact
+from streamlog.sql.persistent.nested.stored_rows import lifetime_of
 from streamlog.sql.persistent.nested.time_ranges import JoinTimes
 from streamlog.sql.semantics import Semantics
+from streamlog.streams.steps.joins.lookup_node import LookupRule
 
 _Equality = tuple[syntax.Expression, syntax.Expression, syntax.Expression]
 """A condition, and its operands from the left and from the right side."""
@@ -45,7 +46,7 @@ def joined(
     if tables[0] is not None and not right.is_table:
         left, right, kind, tables = right, left, MIRRORED_KINDS[kind], tables[::-1]
     table = None if left.is_table else tables[1]
-    used = {*names, *names_in(*relation.conditions)}
+    used = {*names, *names_in(*relation.expressions)}
     left = compact(step, left, used.intersection(left.schema.columns))
     if table is None:  # A projection of a table would need a store of its own.
         right = compact(step, right, used.intersection(right.schema.columns))
@@ -71,7 +72,7 @@ def joined(
         new_search=None if table is not None else range_search(step, (left, right), rest),
         columns=[name for name in relation.columns if name in names],
         is_lookup=table is not None,
-        wants_latest=clause.source.as_of is not None and is_clock(clause.source.as_of),
+        lookup_rule=_lookup_rule(step, relation, left, table),
         span_ms=times.span_ms,
         grace_ms=grace_ms,
         left_until=times.until(0, grace_ms),
@@ -80,6 +81,15 @@ def joined(
     is_limited = spec.is_lookup or spec.span_ms or (spec.left_until and spec.right_until)
     is_unbounded = not is_limited and not (left.is_table and right.is_table)
     return _with_times(join(step, left, right, spec), left, right, spec), is_unbounded
+
+
+def _lookup_rule(step: StepContext, relation: Join, stream: RowFlow, table: Scan | None) -> LookupRule:
+    if relation.clause.source.as_of is None:
+        return LookupRule(view=None if table is None else table.side.aggregated_view)
+    times = (
+        None if relation.time is None else lifetime_of(step, stream, ExpiryTime(relation.time, 0, 0)).until
+    )
+    return LookupRule(relation.wants_latest, relation.is_versioned, times)
 
 
 def _equalities(

@@ -47,7 +47,7 @@ def join(step: StepContext, left: RowFlow, right: RowFlow, spec: JoinSpec) -> Ro
     if spec.is_lookup:
         stream = program.stream(_by_key(step, left, spec, 0).node, keys, left.of.value_format)
         word = "join" if spec.kind == "INNER" else "left_join"
-        matched = join_table(stream, word, right.table, joiner, schema.type, condition, spec.wants_latest)
+        matched = join_table(stream, word, right.table, joiner, schema.type, condition, spec.lookup_rule)
         return RowFlow(matched, schema, False, spread=spread)
     detail = f"{joiner}{'' if condition is None else f', where {condition}'}"
     if not left.is_table and not right.is_table and (spec.kind == "INNER" or spec.span_ms is not None):

@@ -148,7 +148,7 @@ class NestedQuery:
         relation = self._last_step
         if isinstance(relation, Group):  # its aggregates are compared with those of its store
             relation = replace(relation, columns={}, calls={})
-        return None if isinstance(relation, Scan) else signature(relation, {})
+        return None if isinstance(relation, Scan) else signature(relation, {}, is_of_state=True)
 
     def key_layout(self, is_table: bool, needs_key: bool) -> tuple[list[str], str | None]:
         """Return the columns to declare as the key of the result, or else the value column that equals the key.

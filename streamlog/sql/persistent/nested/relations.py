@@ -141,10 +141,15 @@ class Join(Relation, eq=False):
     conditions: tuple[syntax.Expression, ...]
     tables: tuple[Scan | None, Scan | None] = (None, None)
     """For each input, the table that it names directly. A stream looks rows up in such a table."""
+    wants_latest: bool = False
+    is_versioned: bool = False
+    """See `LookupRule`."""
+    time: syntax.Expression | None = None
+    """The time of a versioned lookup, if it can differ from the timestamps of the stream's records."""
 
     @property
     def expressions(self) -> Sequence[syntax.Expression]:
-        return self.conditions
+        return self.conditions if self.time is None else (*self.conditions, self.time)
 
     @property
     def details(self) -> Hashable:
@@ -204,20 +209,22 @@ class Union(Relation, eq=False):
     """The rows of all inputs, which have the same columns."""
 
 
-def signature(relation: Relation, known: dict[int, Fingerprint]) -> Fingerprint:
+def signature(relation: Relation, known: dict[int, Fingerprint], is_of_state: bool = False) -> Fingerprint:
     """Return a value that is equal for relations that have the same rows and column names.
 
     Args:
         relation: The relation.
         known: Receives the signatures of the relation and of all that it is computed from, by `id()`.
+        is_of_state: Whether to ignore if lookups are versioned, which an edit may change without a rebuild.
     """
 
     def exactly(node: syntax.Node) -> syntax.Node | None:  # `fingerprint` would ignore the case of names.
         return syntax.Literal(("column", node.name)) if isinstance(node, syntax.Name) else None
 
     expressions = fingerprint(changed(tuple(relation.expressions), exactly))
-    inputs = [signature(child, known) for child in relation.inputs]
-    known[id(relation)] = type(relation).__name__, relation.details, expressions, *inputs
+    inputs = [signature(child, known, is_of_state) for child in relation.inputs]
+    is_versioned = isinstance(relation, Join) and relation.is_versioned and not is_of_state
+    known[id(relation)] = type(relation).__name__, relation.details, is_versioned, expressions, *inputs
     return known[id(relation)]
 
 

@@ -48,6 +48,7 @@ from streamlog.sql.persistent.nested.relations import (
     Windows,
     filtered,
     is_processing_time,
+    relations_in,
     renamed,
     with_calls,
 )
@@ -287,9 +288,9 @@ class QueryTranslator:
                 self._text, dict(table.columns), self._parameters, named=dict(table.named)
             )
             conditions = self._on(clause, scope, (aliases[0], alias), tables)
-            if source.as_of is not None:
-                self._check_as_of(source.as_of, scope, relation, tables[1])
             relation = Join(clause, (relation, own), dict(table.columns), clause, conditions, tables)
+            if source.as_of is not None:
+                relation = self._as_of(relation, source.as_of, scope)
         return relation, table
 
     def _on(
@@ -324,15 +325,24 @@ class QueryTranslator:
                 raise self._error(condition, "ON requires a boolean condition")
         return tuple(_resolved(scope, tuple(conditions)))
 
-    def _check_as_of(
-        self, time: syntax.Expression, scope: ExpressionEvaluator, left: Relation, table: Scan | None
-    ) -> None:
+    def _as_of(self, join: Join, time: syntax.Expression, scope: ExpressionEvaluator) -> Join:
+        """Apply FOR SYSTEM_TIME AS OF to a join."""
         scope.check(time)
+        table = join.tables[1]
         if table is None:
             raise self._error(time, "FOR SYSTEM_TIME AS OF requires a table with a primary key")
-        if not _is_now(left, _resolved(scope, time)):
+        resolved = _resolved(scope, time)
+        clocks = _clocks(join.inputs[0], resolved)
+        if not clocks:
             message = "FOR SYSTEM_TIME AS OF takes the event time of the stream before JOIN, or PROCTIME()"
             raise self._error(time, message)
+        if "processing" in clocks or not table.side.source.semantics.versioned_lookups:
+            return replace(join, wants_latest="processing" in clocks)
+        # A pair of two streams' records has the later of their timestamps.
+        has_pairs = any(
+            isinstance(part, Join) and not any(part.tables) for part in relations_in(join.inputs[0])
+        )
+        return replace(join, is_versioned=True, time=resolved if has_pairs else None)
 
     def _without_subqueries(self, query: syntax.Query) -> tuple[syntax.Query, dict[str, NamedRelation]]:
         """Replace the subqueries that WHERE compares values with by columns, and return the rows to join for each."""
@@ -509,12 +519,16 @@ def _has_one_row(relation: Relation) -> bool:
     return is_simple and not getattr(relation, "exploded", ()) and _has_one_row(relation.inputs[0])
 
 
-def _is_now(relation: Relation, time: syntax.Expression) -> bool:
-    """Return whether an expression is the event time of a relation's rows, or the time of their processing."""
+def _clocks(relation: Relation, time: syntax.Expression) -> set[str]:
+    """Return the times of a relation's rows that an expression is: "event", "processing" or neither."""
     if not isinstance(time, syntax.Name):
-        return is_processing_time(relation, time)
+        return {"processing"} if is_processing_time(relation, time) else set()
     if isinstance(relation, Project):
-        return time.name in relation.values and _is_now(relation.inputs[0], relation.values[time.name])
+        return (
+            _clocks(relation.inputs[0], relation.values[time.name]) if time.name in relation.values else set()
+        )
     if isinstance(relation, Scan):
-        return time.name in relation.times
-    return any(_is_now(child, time) for child in relation.inputs if time.name in child.columns)
+        return {"event"} if time.name in relation.times else set()
+    return {
+        clock for child in relation.inputs if time.name in child.columns for clock in _clocks(child, time)
+    }

@@ -28,6 +28,7 @@ from streamlog.streams.rows.copies import read_only
 from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import plain_name
 from streamlog.streams.steps.joins.foreign_key_join import join_foreign
+from streamlog.streams.steps.joins.lookup_node import LookupRule
 from streamlog.streams.steps.joins.table_join import join_tables
 
 _WORDS: Final = {"INNER": "join", "LEFT": "left_join", "FULL": "outer_join"}
@@ -121,6 +122,10 @@ class JoinedSources:
             of = join_tables(of, word, other, joiner, format, self._null_test(second.by))
         else:
             of = getattr(of, word)(other, joiner, **options)
+            if right.is_table:
+                tables = self.sides[:number] if step.is_swapped else [side]
+                views = [table.aggregated_view for table in tables if table.aggregated_view]
+                of.node.rule = LookupRule(view=" or ".join(views) or None)
         partitions = (
             (first.is_key and left.partitions)
             or (second.is_key and right.partitions)

@@ -34,8 +34,9 @@ DISORDER_MS: Final = 300_000
 """An update that is at most this much newer than a record is put down to ordinary disorder."""
 _LATE_REMEDY: Final = (
     "To join records that were only written late again, call `app.reset(store, publish=True)` or REBUILD the query, "
-    "before compaction removes the earlier rows. If the latest rows are meant, join a `global_table`, or in SQL "
-    "write FOR SYSTEM_TIME AS OF PROCTIME()"
+    "before compaction removes the earlier rows. To give late records the rows of their time, set the table's "
+    "`min_compaction_lag_ms`, and pass `versioned=True` to `app.table`, or write FOR SYSTEM_TIME AS OF in a new query. "
+    "If the latest rows are meant, join a `global_table`, or in SQL write FOR SYSTEM_TIME AS OF PROCTIME()"
 )
 
 

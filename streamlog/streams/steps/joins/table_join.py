@@ -34,6 +34,8 @@ from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
 from streamlog.streams.rows.typedefs import AnyStream, AnyTable, Value
 from streamlog.streams.steps.evaluation import filled, kept
 from streamlog.streams.steps.joins.as_of import AsOf, LateLookups, LookupSample
+from streamlog.streams.steps.joins.lookup_node import DEFAULT_RULE, LookupNode, LookupRule
+from streamlog.streams.steps.joins.stale_lookups import StaleLookups
 from streamlog.streams.steps.materialize import materialized
 from streamlog.streams.steps.repartition import settled
 
@@ -152,31 +154,37 @@ def join_table(
     joiner: ValueJoiner,
     value: object,
     condition: ValueJoiner | None = None,
-    wants_latest: bool = False,
+    rule: LookupRule = DEFAULT_RULE,
 ) -> AnyStream:
-    """Add a `join` or `left_join` of a stream and a table to the topology, as `word` specifies.
-
-    If `wants_latest` is true, a late record may find a newer row without a warning.
-    """
+    """Add a `join` or `left_join` of a stream and a table to the topology, as `word` specifies."""
     needs_table = SIDES[word][1]
     stream, table = settled(stream), materialized(table)
     program = stream.program
     format = None if value is None else program.format(value, "value")
 
     def open(task: Task) -> Operate:
-        as_of = AsOf(table, task)
-        is_checked = not (wants_latest or as_of.is_aggregated)  # an aggregate changes with every record
+        as_of = AsOf(table, task, with_timestamps=node.is_versioned)
+        context = task.lookup_contexts.get(node)  # a task that only repeats the steps has none
+        is_checked = not (
+            node.rule.wants_latest or as_of.is_aggregated
+        )  # an aggregate changes with every record
         sample = task.lookups[node] = LookupSample(as_of, drops_misses=needs_table and is_checked)
         late = LateLookups(as_of, task, node, program.cluster) if is_checked else None
+        stale = StaleLookups(node, task, context.earlier_lookups) if context and node.rule.view else None
 
         def operate(rows: RowBatch | None, changes: RowBatch | None) -> RowBatch | None:
-            if late is not None:
+            if stale is not None:
+                stale.check(rows, changes)
+            if late is not None and context is not None and context.history is None:
                 late.check(rows, changes)
             if rows is None or not len(rows):
                 return None
             if has_none(rows.shown):
                 rows = rows.where([value is not None for value in rows.shown])
-            others = as_of.values(rows.keys, rows.order, changes)
+            if context is None:
+                others = as_of.values(rows.keys, rows.order, changes)
+            else:
+                others = context.values(task, as_of, rows, changes)
             sample.add(rows.keys, others)
             task.faults.note_lookups(node, others)
             if condition is not None:
@@ -189,23 +197,23 @@ def join_table(
 
         return operate
 
-    node = program.add(
-        Node(
-            word,
-            [stream.node, table.node],
-            open,
-            detail=joiner if condition is None else f"{joiner}, where {condition}",
-            functions=[joiner, condition],
-            asks=[VALUES, EACH, OLDS],
-            passes=[EACH],
-            meets=True,
-            is_by_row=True,
-            arguments=described(value=format),
-            modifies=joiner.modifies,
-            shares=not joiner.modifies,
-        )
+    node = LookupNode(
+        word,
+        [stream.node, table.node],
+        open,
+        detail=joiner if condition is None else f"{joiner}, where {condition}",
+        functions=[joiner, condition],
+        asks=[VALUES, EACH, OLDS],
+        passes=[EACH],
+        meets=True,
+        is_by_row=True,
+        arguments=described(value=format),
+        modifies=joiner.modifies,
+        shares=not joiner.modifies,
     )
-    return program.stream(node, stream.key_format, format)
+    node.rule = rule
+    node.program = program
+    return program.stream(program.add(node), stream.key_format, format)
 
 
 def _satisfying(

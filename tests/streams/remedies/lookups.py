@@ -1,0 +1,69 @@
+"""Follow the advice about lookups that find another version of a row."""
+
+from tests.streams.pricing import AS_OF, Pricing
+from tests.streams.remedies.shop import follows, quoted
+from tests.streams.scenes import warned
+
+
+@follows("To join the current rows instead", ways="global subquery lag")
+def versions_compacted(shop, way):
+    pricing = Pricing(shop.cluster)
+    pricing.price_all(0, 40)
+    pricing.pickup(0, 2)
+    pricing.price_all(4, 50)
+    shop.cluster.clean()
+    assert pricing.run("sql") == [None]
+    message = shop.warning("rows-newer-than-events")
+    shop.sql("DROP STREAM paid DELETE TOPIC")
+    if way == "global":
+        assert pricing.run("global") == [50]
+    elif way == "subquery":
+        table = quoted(message, r"\(SELECT .*?\)").replace("name", "prices")
+        shop.sql(f"CREATE TABLE paid AS SELECT p.id, r.cents FROM pickups p JOIN {table} r ON p.key = r.key")
+        assert [row.cents for row in shop.sql("SELECT cents FROM paid")] == [50]
+    else:
+        shop.call(message, r"alter_config\(.*?\)", alter_config=pricing.prices.alter_config)
+        pricing.pickup(0, 5)
+        pricing.price_all(6, 60)
+        shop.cluster.clean()
+        assert pricing.query("", source="(SELECT key, id FROM pickups WHERE id > 0)") == [50]
+    assert not warned()
+
+
+@follows("To give late records the rows of their time", ways="python sql")
+def table_becomes_versioned(shop, way):
+    pricing = Pricing(shop.cluster)
+    pricing.price(0, 0, 40)
+    pricing.price(0, 4, 50)
+    pricing.run(way, versioned=way == "sql")
+    pricing.pickup(0, 2)
+    assert pricing.run(way, versioned=way == "sql") == [50]
+    shop.warning("rows-newer-than-events")
+    pricing.prices.alter_config(min_compaction_lag_ms="7d")
+    pricing.pickup(0, 2)
+    assert pricing.run(way, versioned=True) == [50, 40]
+    assert not warned()
+
+
+@follows("[lookup-misses-changes]", ways="subquery temporal")
+def view_changes_after_its_lookup(shop, way):
+    def total():
+        return shop.sql("SELECT n FROM result")[0].n
+
+    pricing = Pricing(shop.cluster)
+    create = "CREATE TABLE result AS SELECT p.id, SUM(v.n) AS n FROM pickups p JOIN {} v ON p.key = v.farm GROUP BY p.id"
+    shop.sql("""CREATE STREAM changes WITH (kafka_topic='prices');
+        CREATE TABLE sums AS SELECT key AS farm, SUM(cents) AS n FROM changes GROUP BY key""")
+    shop.cluster.topic("sums").alter_config(min_compaction_lag_ms="7d")
+    shop.sql(create.format("sums"))
+    pricing.price(0, 0, 40)
+    pricing.pickup(0, 2)
+    assert total() == 40
+    pricing.price(0, 4, 50)
+    assert total() == 40
+    subquery = quoted(shop.warning("lookup-misses-changes"), r"\(SELECT .*?\)").replace("name", "sums")
+    shop.sql("DROP TABLE result DELETE TOPIC")
+    shop.sql(create.format(subquery if way == "subquery" else f"sums {AS_OF}"))
+    pricing.price(0, 6, 60)
+    assert total() == (150 if way == "subquery" else 40)
+    assert "lookup-misses-changes" not in warned()

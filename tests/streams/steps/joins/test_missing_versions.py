@@ -1,0 +1,173 @@
+"""A lookup warns if compaction may have removed its row before the join read it, and only then."""
+
+from contextlib import suppress
+from decimal import Decimal
+from uuid import UUID
+
+import pytest
+
+import streamlog
+from streamlog import Streams, col, sum_
+from tests.streams.pricing import KEY_TYPES, Pickup, Price, Pricing
+from tests.streams.scenes import START, send, warned
+from tests.support.backend_kinds import cluster_of_kind
+
+ROUTES = ["python", "derived", "repartitioned", "sql", "sql_nested"]
+
+
+def blames_compaction():
+    return "compaction" in warned().get("rows-newer-than-events", "")
+
+
+def edited(cluster, *arguments, **options):
+    """Return topics in which the prices of hour 4 have replaced those of hour 0."""
+    pricing = Pricing(cluster, *arguments, **options)
+    pricing.price_all(0, 40)
+    pricing.price_all(4, 50)
+    cluster.clean()
+    return pricing
+
+
+@pytest.mark.parametrize(("hour", "price"), [(2, None), (4, 50)])
+@pytest.mark.parametrize(
+    ("route", "key"), [(route, key) for route in ROUTES for key in KEY_TYPES if key is UUID or "sql" in route]
+)
+def test_new_join(cluster, route, key, hour, price):
+    pricing = edited(cluster, key, stream_partitions=3 if key is int and "sql" in route else 2)
+    pricing.pickup(0, hour)
+    assert pricing.run(route) == [price]
+    assert blames_compaction() == (price is None)
+
+
+@pytest.mark.parametrize("route", ["python", "sql"])
+def test_one_record_among_many(cluster, route):
+    pricing = Pricing(cluster)
+    pricing.price_all(0, 40)
+    pricing.price(0, 4, 50)
+    pricing.price(0, 5, 50)
+    with cluster.producer() as producer:
+        for number in range(24_000):
+            farm = 0 if number == 23_456 else 1 + number % 7
+            producer.send(pricing.pickups, Pickup(number), key=f"farm-{farm}", timestamp=pricing.time_ms(2))
+    cluster.clean()
+    assert pricing.run(route).count(None) == 1
+    assert blames_compaction()
+
+
+@pytest.mark.parametrize("keeps_up", [False, True])
+@pytest.mark.parametrize("route", ROUTES)
+def test_compaction_that_does_not_wait(cluster, route, keeps_up):
+    pricing = Pricing(cluster, min_compaction_lag_ms="7d")
+    for hour in (0, 2, 4):
+        pricing.price_all(hour, 40 + hour)
+        pricing.pickup(0, hour + 1)
+        if not hour or (keeps_up and hour == 2):
+            pricing.run(route)
+    pricing.prices.alter_config(min_compaction_lag_ms=0, max_compaction_lag_ms=1)
+    cluster.clean()
+    assert pricing.run(route) == [40, 42 if keeps_up else 40, 44]
+    assert blames_compaction() != keeps_up
+
+
+@pytest.mark.parametrize("kind", ["guest", "kafka"])
+def test_gap_of_one_record_on_other_backends(tmp_path, kind):
+    with streamlog.open(tmp_path) as owner:
+        pricing = Pricing(owner)
+        pricing.price(0, 0, 40)
+        pricing.pickup(0, 2)
+        pricing.price_all(4, 50)
+        owner.clean()
+    with cluster_of_kind(kind, tmp_path) as cluster:
+        assert Pricing(cluster).run("python") == [None]
+    assert blames_compaction()
+
+
+def test_unedited_rows_of_a_repartitioned_table(cluster):
+    pricing = Pricing(cluster, Decimal, hours_ago=100)
+    pricing.price_all(0, 40)
+    for farm in range(1, 8):
+        pricing.pickup(farm, 1)
+    for hour in (2, 3, 4):
+        pricing.price(0, hour, 50)
+    cluster.clean()
+    assert pricing.run("sql") == [40] * 7
+    assert not warned()
+
+
+def test_rows_that_no_gap_could_have_held(cluster):
+    pricing = Pricing(cluster)
+    for farm in range(10, 18):
+        pricing.price(farm, 1, 30)
+    pricing.price_all(2, 40)
+    pricing.price_all(4, 50)
+    cluster.clean()
+    pricing.pickup(10, 0)  # its row precedes the gap
+    pricing.pickup(0, 0)  # it precedes the gap itself
+    pricing.pickup(99, 3)  # a tombstone would still be there
+    pricing.query("", pauses=False)
+    pricing.pickup(20, 5)  # its row is written after the compaction
+    pricing.price(20, 6, 60)
+    pricing.query("")
+    assert not blames_compaction()
+
+
+@pytest.fixture(params=["owner", "kafka"])
+def any_cluster(request, tmp_path):
+    with cluster_of_kind(request.param, tmp_path) as cluster:
+        yield cluster
+
+
+def test_transactions_leave_no_gap(any_cluster):
+    pricing = Pricing(any_cluster, min_compaction_lag_ms="7d")
+    with any_cluster.producer(transactional_id="prices") as producer:
+        for hour in range(12):
+            with suppress(LookupError), producer.transaction():
+                time_ms = pricing.time_ms(hour)
+                producer.send(pricing.prices, Price(40), key=f"farm-{hour}", timestamp=time_ms).result()
+                if hour % 3 == 0:
+                    raise LookupError
+    pricing.pickup(11, 10)
+    assert pricing.run("python") == [None]
+    assert not blames_compaction()
+
+
+@pytest.mark.parametrize("delete_retention_ms", [0, "1d"])
+def test_deleted_row(cluster, delete_retention_ms):
+    pricing = Pricing(cluster, delete_retention_ms=delete_retention_ms)
+    pricing.price(9, 0, 40)
+    pricing.pickup(9, 1)
+    pricing.price(9, 2, None)
+    pricing.price_all(3, 50)
+    cluster.clean()
+    cluster.clean()
+    assert pricing.run("python") == [None]
+    assert blames_compaction()
+
+
+@pytest.mark.parametrize("hour", [2, 5])
+def test_table_with_computed_keys(cluster, hour):
+    pricing = edited(cluster)
+    pricing.pickup(0, hour)
+    app = Streams(cluster, "paid")
+    total = app.table(pricing.prices).group_by(lambda price: "all").aggregate("total", sum_(col.cents))
+    app.stream(pricing.pickups).rekey(lambda pickup: "all").join(total).to("paid")
+    app.run(stop_at_end=True)
+    assert blames_compaction() == (hour == 2)
+
+
+def test_processing_time_needs_no_earlier_version(cluster):
+    pricing = edited(cluster)
+    pricing.pickup(0, 2)
+    pricing.query("FOR SYSTEM_TIME AS OF PROCTIME() AS")
+    assert not blames_compaction()
+
+
+@pytest.mark.parametrize("is_repartitioned", [False, True])
+def test_old_events_that_are_imported_after_the_last_edit(cluster, is_repartitioned):
+    pricing = edited(cluster)
+    send(cluster, "imported", [("farm-0", START)])
+    app = Streams(cluster, "paid")
+    events = app.stream("imported", key="str", value="json", timestamp=col)
+    (events.repartition() if is_repartitioned else events).join(app.table(pricing.prices)).to("paid")
+    app.run(stop_at_end=True)
+    assert not warned()
