@@ -120,6 +120,17 @@ def forget_abandoned_transactions() -> None:
         queue._context_entries.set(())
 
 
+@pytest.fixture(scope="module", autouse=True)
+def observe_writes_only_for_drain(request: pytest.FixtureRequest) -> None:
+    """Test producers as applications have them, although collecting another module has imported `drain`."""
+    from streamlog.client.producing import write_hooks
+
+    uses_drain = hasattr(request.module, "drain")
+    write_hooks.observer = (
+        getattr(sys.modules.get("streamlog.testing.write_order"), "WRITES", None) if uses_drain else None
+    )
+
+
 @pytest.fixture(autouse=True)
 def check_signal_handlers() -> Generator[None]:
     """Fail a test that leaves a handler behind. Otherwise a later test's signal would end its worker."""

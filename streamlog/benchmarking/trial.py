@@ -19,6 +19,7 @@ from streamlog.benchmarking.outside_writes import TRIAL_PREFIX
 from streamlog.benchmarking.pipelines import Command, Pipeline
 from streamlog.benchmarking.registries import InputSchemas
 from streamlog.benchmarking.threads import Background
+from streamlog.client.producing.write_hooks import unobserved
 from streamlog.client.services.internals import runtime_of
 from streamlog.client.services.record_sizes import RECORD_BYTES_MAX
 from streamlog.errors import BenchmarkError, InvalidReplicationFactorError
@@ -58,7 +59,7 @@ class Trials:
         """Measure `count` records at a rate, or as a backlog."""
         warmup = self._settings.warmup
         count = self._inputs.fitting(warmup, count)
-        with ExitStack() as stack:
+        with unobserved(), ExitStack() as stack:
             self._start(warmup + count, stack)
             setup_counts = self._pipeline.setup_counts()
             if self._pipeline.needs_samples:

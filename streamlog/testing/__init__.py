@@ -4,7 +4,7 @@
 - `wait_for_records` waits for records to arrive in a topic, and `read_records` returns its current records.
 - `assert_records` checks a topic's contents and reports missing, extra and out-of-order records.
 - `wait_until` waits for any other condition, such as a row in a database.
-- `drain` runs the due jobs of a queue in the test's thread.
+- `drain` runs the due jobs of a queue, or the records of a consumer group, in the test's thread.
 - `Faults` makes client requests fail, delays them or drops their connections.
 - `MovingClock` lets a test skip ahead in time.
 - `Simulation` runs a cluster and its clients deterministically, in virtual time.

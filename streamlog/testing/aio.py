@@ -11,25 +11,29 @@ from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from streamlog.aio.cluster import with_blocking
 from streamlog.aio.waiting import Workers
 from streamlog.client.cluster.cluster import Cluster as BlockingCluster
 from streamlog.client.groups.worker import current_worker
 from streamlog.client.handles import Handle
+from streamlog.client.queues.share_group import ShareGroup as BlockingQueue
 from streamlog.client.services.internals import AsyncCluster, blocking_of
 from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
 from streamlog.record import Record
 from streamlog.testing import assertions, conditions, draining, records, settling
+from streamlog.testing.group_drain import GroupDrain
+from streamlog.testing.queue_drain import QueueDrain
 
 if TYPE_CHECKING:
-    from streamlog.aio import Cluster, ShareGroup
+    from streamlog.aio import Cluster, ConsumerGroup, ShareGroup
+    from streamlog.client.groups.consumer_group import ConsumerGroup as BlockingGroup
     from streamlog.client.queues.job import Job
-    from streamlog.client.queues.share_group import ShareGroup as BlockingGroup
     from streamlog.client.report import Report
     from streamlog.record import K_co, V_co
+    from streamlog.testing.drain_run import DrainRun
 
 __all__ = ["assert_records", "drain", "read_records", "settle", "wait_for_records", "wait_until"]
 
@@ -172,14 +176,33 @@ async def assert_records(
     )
 
 
+@overload
 async def drain(
-    queue: ShareGroup[K_co, V_co, Any] | BlockingGroup[K_co, V_co, Any],
+    queue: ShareGroup[K_co, V_co, Any] | BlockingQueue[K_co, V_co, Any],
     handler: Callable[[Job[K_co, V_co]], object],
     retries: int = 0,
     *,
     max_jobs: int = draining.JOBS_MAX,
+    on_error: str | Callable[[Job[K_co, V_co], Exception], object] = "raise",
+) -> Report: ...
+@overload
+async def drain(
+    queue: ConsumerGroup[K_co, V_co] | BlockingGroup[K_co, V_co],
+    handler: Callable[[Record[K_co, V_co]], object],
+    retries: int = 0,
+    *,
+    max_jobs: int = draining.JOBS_MAX,
+    on_error: str | Callable[[Record[K_co, V_co], Exception], object] = "raise",
+) -> Report: ...
+async def drain(
+    queue: Any,
+    handler: Callable[[Any], object],
+    retries: int = 0,
+    *,
+    max_jobs: int = draining.JOBS_MAX,
+    on_error: str | Callable[[Any, Exception], object] = "raise",
 ) -> Report:
-    """Run a queue's jobs in this task until none is due. The handler may be async.
+    """Run the handler of a queue or consumer group in this task until nothing is due. It may be async.
 
     See `streamlog.testing.drain` for the arguments, the result and the errors.
     """
@@ -187,15 +210,18 @@ async def drain(
     # With one thread, closing comes after any call that a cancellation has left running.
     thread, stack, outer = ThreadPoolExecutor(1, "streamlog-drain"), ExitStack(), current_worker.set(None)
     call: Callable[..., Awaitable[Any]] = partial(asyncio.get_running_loop().run_in_executor, thread)
+    group = getattr(queue, "_blocking", queue)
+    base: Any = QueueDrain if isinstance(group, BlockingQueue) else GroupDrain
 
-    class TaskWorker(draining.DrainWorker):
+    class TaskWorker(base):  # type: ignore[misc]
         awaited = (Awaitable,)
 
         async def _call(self, function: Callable[[], T]) -> Any:
             return await call(function)
 
     try:
-        worker = await call(TaskWorker, getattr(queue, "_blocking", queue), handler, retries, max_jobs, stack)
+        run: DrainRun = await call(draining.start_run, group, handler, retries, max_jobs, on_error, stack)
+        worker = await call(TaskWorker, run, group, stack)
         if (failure := await worker.work()) is not None:
             raise failure
     finally:
@@ -203,7 +229,7 @@ async def drain(
         closing = call(stack.close)
         thread.shutdown(wait=False)
         await asyncio.shield(closing)
-    return queue.report()
+    return run.recorder.report()
 
 
 async def _in_thread(cluster: Cluster | BlockingCluster, work: Callable[[BlockingCluster], Any]) -> Any:

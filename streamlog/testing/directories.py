@@ -11,6 +11,7 @@ from streamlog.backends.local import opening_hooks
 from streamlog.client.services.internals import runtime_of
 from streamlog.runtime import call_all
 from streamlog.testing.moving_clock import MovingClock, MovingRuntime
+from streamlog.testing.write_order import observe_writes
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -52,6 +53,7 @@ class DirectoryRuntime(MovingRuntime):
 @contextmanager
 def directory_runtime(path: Path, clock: MovingClock) -> Iterator[DirectoryRuntime]:
     """Give a directory a clock during the block. Then close the clusters that the application has kept open."""
+    observe_writes()
     location = os.path.realpath(path)
     runtime = opening_hooks.runtimes[location] = DirectoryRuntime(clock)
     opening_hooks.observers[runtime.observe] = None

@@ -22,6 +22,7 @@ from streamlog.errors import ConfigError, StreamlogError
 from streamlog.errors.wording import did_you_mean, plural
 from streamlog.testing.leaks import QUEUES_MS, all_brokers_running
 from streamlog.testing.observing import observing
+from streamlog.testing.write_order import observe_writes
 
 if TYPE_CHECKING:
     from streamlog.client.groups.consumer_group import ConsumerGroup
@@ -36,6 +37,7 @@ PARTITIONS_SHOWN: Final = 16
 @contextmanager
 def fresh_cluster(options: dict[str, Any], clock: MovingClock, seed: int) -> Iterator[Cluster]:
     """Open an in-memory cluster for tests, with the options of their markers."""
+    observe_writes()
     given = {"sync": "off", **options}
     given.pop("leaks", None)
     cluster = open_cluster(":memory:", runtime=clock.runtime(seed), **given)

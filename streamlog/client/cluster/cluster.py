@@ -454,6 +454,7 @@ class Cluster(
 
     def _make_producer(self, config: ProducerConfig, loop: CallersLoop | None = None) -> Producer:
         """Create a producer from parsed options. `loop` is the caller's event loop, which must not block."""
+        from streamlog.client.producing import write_hooks
         from streamlog.client.producing.producer import Producer  # lazy: speeds up programs that only read
         from streamlog.client.producing.tombstones import TombstoneCheck
         from streamlog.client.record_serdes import RecordSerializer
@@ -462,8 +463,9 @@ class Cluster(
         serializer = RecordSerializer(config.key_serializer, config.value_serializer, without_handle(self))
         backend, lifeline = self._clients.producer(config, loop), Lifeline()
         tombstones = TombstoneCheck(without_handle(self), config.partitioner, may_block=loop is None)
-        producer = Producer(backend, self._producers.remove, None, serializer, tombstones)
-        handle = Producer(
+        kind = getattr(write_hooks.observer, "producer_class", Producer)
+        producer = kind(backend, self._producers.remove, None, serializer, tombstones)
+        handle: Producer = kind(
             backend, lambda _: self._producers.remove(producer), lifeline, serializer, tombstones
         )
         self._producers.add(producer, handle, lifeline)
@@ -561,6 +563,7 @@ class Cluster(
             lambda: OffsetHistory(self, group_id).forget(),
             lambda: self._consumers.runs,
             partial(warn_of_queue_reset, self),
+            self,
         )
 
     @typed_as(signatures.process)

@@ -161,7 +161,7 @@ class Handled(NamedTuple):
     """The monotonic time before the first record, and after each."""
 
 
-class _Retry(NamedTuple):
+class NextAttempt(NamedTuple):
     """The next attempt for a record whose handler has raised."""
 
     offset: int
@@ -191,7 +191,7 @@ class GroupWorker:
         self._until_ms = 0
         self._skipped = 0
         self._attempts = 1
-        self._retries: dict[tuple[str, int], _Retry] = {}
+        self._retries: dict[tuple[str, int], NextAttempt] = {}
         self._copies: dict[tuple[str, int, int], bool] = {}
         """Whether the resent copies of the current poll are committed, as far as that is known."""
         self._indexed: list[Record] = []
@@ -452,7 +452,7 @@ class GroupWorker:
     async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
         await self._call(partial(letters.write, record, error, self))
 
-    async def _retry(self, record: Record, retry: _Retry | None) -> Any:
+    async def _retry(self, record: Record, retry: NextAttempt | None) -> Any:
         """Call the handler until it succeeds or the record is skipped. Return its result, if any."""
         while retry is not None:
             while (left_ms := retry.due_ms - self._now_ms()) > 0:
@@ -475,7 +475,7 @@ class GroupWorker:
             record, key=key(stored) if key else stored.key, value=value(stored) if value else stored.value
         )
 
-    def _end_poll_if_due(self, record: Record, retry: _Retry) -> None:
+    def _end_poll_if_due(self, record: Record, retry: NextAttempt) -> None:
         """Postpone a retry and raise PollEnded if the worker has to stop or to poll first."""
         membership = engine_of(self.consumer).membership
         assert membership is not None
@@ -484,7 +484,7 @@ class GroupWorker:
             self._retries[record.topic, record.partition] = retry
             raise PollEnded
 
-    async def _after_error(self, record: Record, error: Exception, attempts: int) -> _Retry | None:
+    async def _after_error(self, record: Record, error: Exception, attempts: int) -> NextAttempt | None:
         """Return the next attempt for a record that has failed, or give up on the record and return None."""
         delay_ms = self._run.retry_delay_ms(error, attempts)
         if delay_ms is None:
@@ -499,7 +499,7 @@ class GroupWorker:
             describe_error(error),
             exc_info=unless_deliberate(error),
         )
-        retry = _Retry(
+        retry = NextAttempt(
             record.offset, self._now_ms() + delay_ms, attempts if uses_attempt(error) else attempts - 1
         )
         self._end_poll_if_due(record, retry)

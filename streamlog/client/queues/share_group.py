@@ -522,11 +522,12 @@ def queue_policy(
 
 
 def prepare_run(
-    group: ShareGroup, policy: ErrorPolicy, options: dict[str, Any]
+    group: ShareGroup, policy: ErrorPolicy, options: dict[str, Any], *, is_endless: bool = False
 ) -> Callable[[], ShareConsumer]:
     """Declare the group, reconcile the policy with its options, and return a function that creates a worker."""
     dotted = options.pop("config", None)
-    options["stop_at_end"] = options["stop_at_end"] or group._consumer_config.stop_at_end
+    if not is_endless:
+        options["stop_at_end"] = options["stop_at_end"] or group._consumer_config.stop_at_end
     parsed = group._consumer_config.replaced(options, dotted)
     _prepare_reading(group)
     if policy.dead_letters is not None:

@@ -20,6 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog import errors
+from streamlog.client.producing import write_hooks
 from streamlog.client.scheduling.index import find_topic, unreadable
 from streamlog.client.scheduling.recurrence import datetime_of
 from streamlog.client.scheduling.stored import (
@@ -196,6 +197,9 @@ class Transfer:
         for due in chosen:
             if due.job:
                 offset = offsets[due.job.topic, due.job.partition] = written[due.entry.key]
+                if (observer := write_hooks.observer) is not None:
+                    place = due.entry.due_us, due.entry.offset
+                    observer.on_written(due.job.topic_id, due.job.partition, offset, due=place)
                 if due.job.skip_if_unfinished:
                     self._store_occurrence(producer, due, due.job, offset)
         return offsets

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from streamlog.broker.requests.api import Produce, Produced, Retrying
 from streamlog.broker.requests.producer_identity import ProducerIdentity
 from streamlog.broker.turns.pending import Pending
+from streamlog.client.producing import write_hooks
 from streamlog.client.services.internals import backend_of, is_shared
 from streamlog.client.timeouts import DELIVERY_GRACE_MS
 from streamlog.errors import (
@@ -65,6 +66,8 @@ class Appender:
                     timeout_ms=timeout_ms,
                     indefinite=False,
                 ) from produced.error
+        if (observer := write_hooks.observer) is not None and (image := self._backend.topics.get(topic)):
+            observer.on_written(image.topic_id, number, produced.base_offset, batch.record_count)
         appended = self._backend.metrics.produced.appended
         appended[topic] = appended.get(topic, 0) + batch.record_count
         return produced
