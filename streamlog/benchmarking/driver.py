@@ -8,6 +8,7 @@ from contextlib import nullcontext
 from math import ceil
 from typing import TYPE_CHECKING, Final
 
+from streamlog.benchmarking.settings import ACKS
 from streamlog.client.producing.partitioner import Crc32Partitioner
 from streamlog.client.services.internals import internal_producer, runtime_of
 from streamlog.client.services.record_sizes import any_size, explaining_sizes
@@ -88,7 +89,11 @@ class Driver:
         with (
             explaining_sizes(self._cluster),
             internal_producer(
-                self._cluster, linger_ms=LINGER_MS, transactional_id=name, **any_size(self._cluster)
+                self._cluster,
+                acks=ACKS,
+                linger_ms=LINGER_MS,
+                transactional_id=name,
+                **any_size(self._cluster),
             ) as producer,
             producer.transaction() if self._is_atomic else nullcontext(),
         ):

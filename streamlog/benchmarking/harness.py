@@ -43,6 +43,7 @@ def benchmark_pipeline(
     topic: str | Handle | None = None,
     output: str | Handle | None = None,
     partitions: int = 2,
+    brokers: int = 1,
     sync: str = "off",
     setup: Callable[[Cluster], object] | None = None,
     timeout: float = 30.0,
@@ -77,6 +78,8 @@ def benchmark_pipeline(
             topic to measure up to, instead of its commits. It must then write one record per input with the
             same key; inputs without a key get one.
         partitions: The number of partitions of each topic.
+        brokers: The number of brokers. Topics get as many replicas, up to three, unless `setup` creates them
+            with another number. The input is written with `acks="all"`.
         sync: The durability of the cluster, as for `streamlog.open`. It is stored in the temporary directory.
         setup: A function that is called with each new cluster, for example to fill a table.
         timeout: How many seconds the pipeline may take to start, to make progress, and to catch up with a
@@ -104,6 +107,7 @@ def benchmark_pipeline(
         warmup=warmup,
         partitions=partitions,
         sync=sync,
+        brokers=brokers,
     )
     check_number("repeats", repeats)
     check_number("timeout", timeout)
@@ -137,6 +141,7 @@ def benchmark_pipeline(
         settings=settings,
         machine=f"{platform.system()} {platform.machine()}, {os.cpu_count()} CPUs, Python {platform.python_version()}",
         trials=tuple(trials),
+        replicas=runner.replicas,
         capacities=tuple(capacities),
         notes=tuple(dict.fromkeys(notes)),
     )

@@ -11,7 +11,7 @@ import msgspec
 from streamlog.benchmarking.comparison import TOLERANCE, Comparison, change
 from streamlog.benchmarking.figures import Trial
 from streamlog.benchmarking.search import RESOLUTION, holds
-from streamlog.benchmarking.settings import Settings, check_number
+from streamlog.benchmarking.settings import ACKS, Settings, check_number
 from streamlog.client.recording import BUCKETS_PER_LOG
 from streamlog.client.report import StepReport, rate_text, steps_text, text_table
 from streamlog.errors import BenchmarkError
@@ -29,6 +29,8 @@ class BenchmarkResult(msgspec.Struct, frozen=True, kw_only=True):
         trials: The figures of each run of the pipeline.
         capacities: For a search, the highest rate that each repeat found.
         notes: Anything that qualifies the figures, such as skipped records.
+        replicas: The replication factor of the input topic.
+        acks: The acknowledgements with which the input was written.
     """
 
     name: str
@@ -37,6 +39,8 @@ class BenchmarkResult(msgspec.Struct, frozen=True, kw_only=True):
     trials: Annotated[tuple[Trial, ...], msgspec.Meta(min_length=1)]
     capacities: tuple[float, ...] = ()
     notes: tuple[str, ...] = ()
+    replicas: int = 1
+    acks: str = ACKS
 
     @property
     def records_per_second(self) -> float:
@@ -181,7 +185,8 @@ def _summary(result: BenchmarkResult) -> Summary:
         headline += f" with a p99 of {result.p99_ms:,.1f} ms"
     conditions = (
         f"median of {plural(len(rates), 'repeat')} ({rate_text(min(rates))} to {rate_text(max(rates))} "
-        f"records/s), {plural(settings.partitions, 'partition')}, sync={settings.sync}"
+        f"records/s), {plural(settings.partitions, 'partition')}, sync={settings.sync}, "
+        f"{plural(settings.brokers, 'broker')}, {plural(result.replicas, 'replica')}, acks={result.acks}"
     )
     header = ("rate", "offered/s", "achieved/s", "p50 ms", "p99 ms", "max ms", "max lag", "outcome")
     rows = [

@@ -15,11 +15,14 @@ RECORDS_MAX: Final = 2_000_000
 BYTES_MAX: Final = 512 * 1024 * 1024
 """The limit for the records of a trial, and separately for its warm-up."""
 BACKLOG_RECORDS: Final = 10_000
+REPLICAS_MAX: Final = 3
+ACKS: Final = "all"
 _INTEGERS: Final = {
     "backlog": (RECORDS_MIN, RECORDS_MAX),
     "warmup": (0, RECORDS_MAX),
     "repeats": (1, 1_000),
     "partitions": (1, 1_000),
+    "brokers": (1, 100),
 }
 _NUMBERS: Final = {
     "rate": (0.001, 10**12),
@@ -40,6 +43,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     warmup: int
     partitions: int
     sync: str
+    brokers: int = 1
 
     def __post_init__(self) -> None:
         loads = [name for name in ("rate", "backlog", "p99_ms") if getattr(self, name) is not None]
@@ -47,7 +51,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             raise ConfigError(
                 f"expected one of rate, backlog and p99_ms, but got {' and '.join(loads) or 'none'}"
             )
-        for name in (*loads, "seconds", "warmup", "partitions"):
+        for name in (*loads, "seconds", "warmup", "partitions", "brokers"):
             check_number(name, getattr(self, name))
         if self.rate is not None and not RECORDS_MIN <= self.records_at(self.rate) <= RECORDS_MAX:
             raise ConfigError(

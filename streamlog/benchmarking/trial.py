@@ -18,6 +18,7 @@ from streamlog.benchmarking.omissions import omission_notes
 from streamlog.benchmarking.outside_writes import TRIAL_PREFIX
 from streamlog.benchmarking.pipelines import Command, Pipeline
 from streamlog.benchmarking.registries import InputSchemas
+from streamlog.benchmarking.settings import REPLICAS_MAX
 from streamlog.benchmarking.threads import Background
 from streamlog.client.producing.write_hooks import unobserved
 from streamlog.client.services.internals import runtime_of
@@ -51,6 +52,8 @@ class Trials:
     ) -> None:
         self._pipeline, self._inputs, self._settings = pipeline, inputs, settings
         self._setup, self._timeout = setup, timeout
+        self.replicas = 1
+        """The replication factor of the input topic."""
         self._is_command = isinstance(pipeline, Command)
         sources = [] if inputs.cluster is None else [inputs.cluster]
         self._schemas = InputSchemas([*sources, *pipeline.schema_clusters])
@@ -95,6 +98,8 @@ class Trials:
             open_cluster(
                 directory / "cluster",
                 sync=settings.sync,
+                brokers=settings.brokers,
+                default_replication_factor=min(settings.brokers, REPLICAS_MAX),
                 num_partitions=settings.partitions,
                 auto_create_topics=True,
                 log_retention_ms=-1,
@@ -132,12 +137,13 @@ class Trials:
                 self._setup(cluster)
             except InvalidReplicationFactorError as error:
                 raise BenchmarkError(
-                    f"setup failed: {describe_error(error)}. A benchmark has one broker, so declare the topics "
-                    "with replication_factor=min(3, len(cluster.brokers))"
+                    f"setup failed: {describe_error(error)}. A benchmark has one broker by default; pass "
+                    "brokers=3, or declare the topics with replication_factor=min(3, len(cluster.brokers))"
                 ) from error
             except Exception as error:
                 raise BenchmarkError(f"setup failed: {describe_error(error)}") from error
         topic = cluster.create_topic(pipeline.topic, exist_ok=True)
+        self.replicas = topic.replication_factor
         if len(topic) != self._settings.partitions:
             raise BenchmarkError(
                 f"setup created the topic {topic.name!r} with {plural(len(topic), 'partition')}, but the "
