@@ -5,17 +5,28 @@ Each is an event for the group's coordinator, so it applies to all clients and t
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
 
 from streamlog.backends.local.admin import brokers_of
 from streamlog.client.groups.consumer_group import GroupMember
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS, call_any_coordinator
 from streamlog.core.group.group_events import ForceRebalance, LeaveGroup, LeavingMember
-from streamlog.errors import UnknownMemberIdError, UnsupportedOperationError
+from streamlog.errors import (
+    CommitFailedError,
+    IllegalGenerationError,
+    StreamlogError,
+    UnknownMemberIdError,
+    UnsupportedOperationError,
+)
 from streamlog.testing.observing import observing
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.cluster.cluster import BrokerCluster
+
+MEMBER_ERRORS: Final = (UnknownMemberIdError, IllegalGenerationError, CommitFailedError)
+"""The errors after which a client may rejoin under a new member ID."""
 
 
 def force_rebalance(cluster: Cluster, group: str) -> None:
@@ -28,6 +39,16 @@ def remove_members(cluster: Cluster, group: str, members: list[GroupMember]) -> 
     """Remove members from their group, unless they have left in the meantime."""
     leaving = tuple(LeavingMember(member.member_id) for member in members)
     _send(cluster, group, LeaveGroup(token=0, members=leaving))
+
+
+def removal_of(member_id: str) -> LeaveGroup:
+    return LeaveGroup(token=0, members=(LeavingMember(member_id),))
+
+
+def remove_rejected_member(brokers: BrokerCluster, group: str, member_id: str) -> None:
+    """Make one of `MEMBER_ERRORS` true. Otherwise the next rebalance would wait for the old ID's session to end."""
+    with suppress(StreamlogError), observing():  # the member or the cluster may have ended meanwhile
+        call_any_coordinator(brokers, group, removal_of(member_id), DEFAULT_TIMEOUT_MS)
 
 
 def all_members(cluster: Cluster, group: str) -> list[GroupMember]:

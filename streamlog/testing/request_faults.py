@@ -10,7 +10,8 @@ cluster's own objects, so a cluster without faults runs no extra code.
 Invariants:
  1. A request is matched against the rules once, and not again when a listener forwards it to a broker.
  2. A failed or dropped request has no effect. The exception is `drop_next(after=True)`, which executes the
-    request and drops only the response.
+    request and drops only the response. An error that makes a client rejoin its group under a new ID also
+    removes the old one.
  3. Clients behave as they would with Kafka: they retry retriable errors and raise the others to the user.
 
 Requests between brokers are not affected. Use `cluster.network` and `cluster.brokers[i]` for those.
@@ -44,11 +45,18 @@ from streamlog.errors import (
     NetworkError,
     NotLeaderOrFollowerError,
     StreamlogError,
+    UnknownMemberIdError,
     UnsupportedOperationError,
 )
 from streamlog.errors.protocol import error_class
 from streamlog.errors.wording import closest
-from streamlog.testing.group_faults import all_members, find_member, force_rebalance, remove_members
+from streamlog.testing.group_faults import (
+    all_members,
+    find_member,
+    force_rebalance,
+    removal_of,
+    remove_members,
+)
 from streamlog.testing.observing import is_observing
 from streamlog.wire.protocol.codec import APIS
 
@@ -63,7 +71,8 @@ if TYPE_CHECKING:
     from streamlog.wire.server.listener import Listener
 
 API_NAMES: Final = {known.name.lower(): known.name for known in APIS.values()}
-GROUP_APIS: Final = ("JoinGroup", "SyncGroup", "Heartbeat", "LeaveGroup", "OffsetCommit", "TxnOffsetCommit")
+MEMBERSHIP_APIS: Final = ("JoinGroup", "SyncGroup", "Heartbeat")
+GROUP_APIS: Final = (*MEMBERSHIP_APIS, "LeaveGroup", "OffsetCommit", "TxnOffsetCommit")
 IN_PROCESS: Final[dict[type, str]] = {
     api.Produce: "Produce",
     api.CreateTopic: "CreateTopics",
@@ -459,11 +468,19 @@ class FaultyInbox:
             )
         elif isinstance(pending.request, api.Produce):
             self._reject_entries(pending, pending.request, fault)
+        elif isinstance(fault.error, UnknownMemberIdError) and fault.api in MEMBERSHIP_APIS:
+            self._reject_member(pending, fault.error)
         else:
             self._reject(pending, fault.error or connection_lost(fault))
 
     def _reject(self, pending: Pending, error: StreamlogError) -> None:
         self._handler.answer(pending, None, error)
+
+    def _reject_member(self, pending: Pending, error: StreamlogError) -> None:
+        """Remove the sender from its group, and then respond."""
+        request: Any = pending.request
+        removal = msgspec.structs.replace(request, event=removal_of(request.event.member_id))
+        self._put(Pending(removal, pending.cost_bytes, lambda _: self._reject(pending, error)))
 
     def _reject_entries(self, pending: Pending, produce: api.Produce, fault: Fault) -> None:
         """Fail only the entries for the fault's topic, since each entry of a Produce has its own result."""

@@ -11,7 +11,8 @@ from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.errors import StreamlogError
+from streamlog.errors import CommitFailedError, StreamlogError, UnknownMemberIdError
+from streamlog.testing.group_faults import MEMBER_ERRORS, remove_rejected_member
 from streamlog.wire.handlers.administration import alter_log_dirs_response
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.protocol.codec import APIS, Message
@@ -77,12 +78,30 @@ class FaultyRequests:
             return
         if fault is None:
             self._handle(exchange)
+        elif isinstance(fault.error, MEMBER_ERRORS):
+            self._reject_member(exchange, fault.error, fault.topic)
         elif fault.error is not None:
             self._reject(exchange, fault.error, fault.topic)
         elif fault.kind == "drop":
             exchange.drop("injected fault")
         else:
             self._handle(ExchangeProxy(exchange, lambda _: exchange.drop("injected fault: response lost")))
+
+    def _reject_member(self, exchange: Exchange, error: StreamlogError, topic: str | None) -> None:
+        """Remove the sender from its group and then respond. The removal must not block the listener's thread."""
+        if isinstance(error, CommitFailedError):  # it has no code, since clients derive it from this error
+            error = UnknownMemberIdError(str(error))
+        brokers = exchange.listener.cluster
+        member_id = exchange.message.get("member_id")
+        if not member_id or APIS[exchange.api_key].name.startswith("Share"):
+            return self._reject(exchange, error, topic)
+
+        def remove() -> None:
+            remove_rejected_member(brokers, exchange.message["group_id"], member_id)
+            self._reactor.soon(lambda: self._reject(exchange, error, topic))
+
+        brokers.runtime.spawn("streamlog-fault", remove)
+        return None
 
     def _reject(self, exchange: Exchange, error: StreamlogError, topic: str | None) -> None:
         if exchange.api_key == PRODUCE and exchange.message["acks"] == 0:
