@@ -30,6 +30,10 @@ MARKER = (
     "streamlog(**options): cluster options for the `streamlog_cluster` fixture, such as brokers=3 or num_partitions=4; "
     "leaks=False allows the test to leave consumers and clusters open and threads running"
 )
+PATH_MARKER = (
+    "streamlog_path(brokers): the default number of brokers for the clusters in the `streamlog_path` fixture, "
+    "whose topics then get up to three replicas"
+)
 BENCHMARK = "pipeline benchmark"
 WARNINGS = "streamlog warnings"
 StashKey: Any = getattr(pytest, "StashKey", object)
@@ -121,6 +125,7 @@ def _options(config: pytest.Config, node: Any = None) -> dict[str, Any]:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", MARKER)
+    config.addinivalue_line("markers", PATH_MARKER)
     if config.option.streamlog_seed is None:
         shared_seed = getattr(config, "workerinput", {}).get("streamlog_seed")
         config.option.streamlog_seed = shared_seed or int.from_bytes(os.urandom(4), "big")
@@ -267,11 +272,18 @@ def streamlog_path(
 
     `streamlog_clock` and `streamlog_faults` act on every cluster that this process opens in it, or in a
     directory inside it. Those that are still open after the test are closed.
+    `@pytest.mark.streamlog_path(brokers=3)` gives them three brokers and three replicas by default.
     """
-    from streamlog.testing.directories import directory_runtime
+    from streamlog.testing.directories import directory_runtime, marked_variables
+    from streamlog.testing.fixtures import marked_options
 
     path = tmp_path_factory.mktemp("streamlog")
-    with directory_runtime(path, streamlog_clock) as request.node.stash[DIRECTORY]:
+    with (
+        pytest.MonkeyPatch.context() as environment,
+        directory_runtime(path, streamlog_clock) as request.node.stash[DIRECTORY],
+    ):
+        for name, value in marked_variables(path, marked_options(request.node, "streamlog_path")).items():
+            environment.setenv(name, value)
         yield path
     del request.node.stash[DIRECTORY]
 
@@ -340,7 +352,9 @@ def _share(request: Any, shared: SharedCluster | None) -> SharedCluster:
 
 
 def pytest_runtest_call(item: pytest.Item) -> None:
-    """Warn if a test's markers have options that its shared cluster was not opened with."""
+    """Warn if a test's markers have options that do not reach its cluster."""
+    if DIRECTORY not in item.stash and any(marker.name == "streamlog_path" for marker in item.own_markers):
+        item.warn(pytest.PytestWarning("@pytest.mark.streamlog_path needs the fixture streamlog_path"))
     if item.get_closest_marker("streamlog") is None or (shared := _shared_of(item)) is None:
         return
     names = [*getattr(item, "fixturenames", ()), *(marker.name for marker in item.own_markers)]

@@ -42,6 +42,7 @@ from streamlog.cluster.dynamic_config import apply_stored_config, effective, rem
 from streamlog.cluster.group_coordinator_client import GroupCoordinatorClient
 from streamlog.cluster.heartbeats import Heartbeats
 from streamlog.cluster.housekeeping import Housekeeping
+from streamlog.cluster.marked_directory import default_factor, marked_brokers
 from streamlog.cluster.metrics import measure, measure_broker
 from streamlog.cluster.sole_broker import resume_leading
 from streamlog.cluster.store_recovery import open_stores, stamp_stopped
@@ -278,6 +279,8 @@ class BrokerCluster:
 
     def _join_brokers(self, brokers: int | None) -> None:
         """Register the brokers of a new directory, or check `brokers` against an existing one."""
+        marked = marked_brokers(self.directory.location)
+        self.metadata.assigns_inactive = marked is not None
         known = self.metadata.image.brokers
         if known:
             if brokers is not None and brokers != len(known):
@@ -291,7 +294,7 @@ class BrokerCluster:
             return
         if self.directory.brokers():
             raise metadata_lost(self.directory)  # with a new metadata log, their logs would be orphans
-        count = 1 if brokers is None else brokers
+        count = (marked or 1) if brokers is None else brokers
         if isinstance(count, bool) or not isinstance(count, int) or count < 1:
             raise invalid_argument("brokers", brokers, "an integer >= 1", allowed="an int >= 1")
         records: list[Any] = [BrokerRegistered(broker_id, self.incarnation) for broker_id in range(count)]
@@ -360,9 +363,8 @@ class BrokerCluster:
         return broker
 
     def _default_counts(self) -> tuple[int, int]:
-        return self.config.num_partitions, min(
-            self.config.default_replication_factor, len(self.metadata.image.brokers)
-        )
+        factor = default_factor(self.directory.location, self.config.default_replication_factor)
+        return self.config.num_partitions, min(factor, len(self.metadata.image.brokers))
 
     def check_usable(self) -> None:
         """Raise ClosedError if the cluster is closed, or StoreForkedError in a forked child."""

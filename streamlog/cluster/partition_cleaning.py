@@ -18,6 +18,7 @@ from streamlog.broker.partitions.partition import Partition, is_untrimmed
 from streamlog.broker.partitions.reading import aborted_of
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
 from streamlog.errors import CorruptStoreError, StreamlogError
+from streamlog.pitfalls.clock_skew import check_expiry
 from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
@@ -68,6 +69,8 @@ def try_to_retain(
         )
     if start <= view.log_start_offset:
         return False
+    deleted = range(view.log_start_offset, start)
+    check_expiry(broker.clock, partition.topic, partition.topic_id, partition.number, deleted, retention_ms)
     broker.call(RaiseLogStart(partition, start, view.truncation_count), INTERNAL_WAIT_MS)
     return True
 

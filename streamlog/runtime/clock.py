@@ -45,6 +45,11 @@ def monotonic_seconds() -> float:
     return seconds
 
 
+def applications_wall_ms() -> int:
+    """Return the time as the application sees it, which a test may have frozen."""
+    return time.time_ns() // 1_000_000
+
+
 def thread_cpu_seconds() -> float:
     """Return the CPU time that the current thread has used."""
     seconds: float = _time.thread_time()

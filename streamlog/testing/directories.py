@@ -8,7 +8,10 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from streamlog.backends.local import opening_hooks
+from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.services.internals import runtime_of
+from streamlog.cluster.marked_directory import VARIABLE
+from streamlog.errors import ConfigError
 from streamlog.runtime import call_all
 from streamlog.testing.moving_clock import MovingClock, MovingRuntime
 from streamlog.testing.write_order import observe_writes
@@ -48,6 +51,18 @@ class DirectoryRuntime(MovingRuntime):
         if runtime_of(cluster) is self:
             self._opened.append(cluster)
             self.on_open(cluster)
+
+
+def marked_variables(path: Path, options: dict[str, Any]) -> dict[str, str]:
+    """Return the environment variables for the options of the marker `streamlog_path`. Raises ConfigError."""
+    for option in sorted(options.keys() - {"brokers"}):
+        raise ConfigError(
+            f"@pytest.mark.streamlog_path takes only brokers, not {option}; pass other options to streamlog.open",
+            option=option,
+        )
+    if not options:
+        return {}
+    return {VARIABLE: f"{checked_count('brokers', options['brokers'])}:{os.path.realpath(path)}"}
 
 
 @contextmanager

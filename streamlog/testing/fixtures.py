@@ -80,15 +80,15 @@ def configured_options(entries: Iterable[str]) -> dict[str, Any]:
     return options
 
 
-def marked_options(node: Any) -> dict[str, Any]:
-    """Merge the options of a test's `streamlog` markers; the closest marker wins. Raises ConfigError."""
+def marked_options(node: Any, name: str = "streamlog") -> dict[str, Any]:
+    """Merge the options of a test's markers with a name; the closest marker wins. Raises ConfigError."""
     options: dict[str, Any] = {}
-    for marker in node.iter_markers("streamlog"):
+    for marker in node.iter_markers(name):
         if marker.args:
             raise ConfigError(
-                f"invalid marker @pytest.mark.streamlog{marker.args!r}: expected keyword arguments, "
-                "as in @pytest.mark.streamlog(brokers=3)",
-                option="streamlog",
+                f"invalid marker @pytest.mark.{name}{marker.args!r}: expected keyword arguments, "
+                f"as in @pytest.mark.{name}(brokers=3)",
+                option=name,
                 value=marker.args,
                 allowed="keyword arguments",
             )

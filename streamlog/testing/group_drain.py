@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.groups.consumer_group import prepare_outputs
 from streamlog.client.groups.error_policy import uses_attempt
-from streamlog.client.groups.worker import GroupWorker, NextAttempt, PollEnded, describe_record
+from streamlog.client.groups.worker import GroupWorker, NextAttempt, describe_record
 from streamlog.client.services.internals import backend_of
 from streamlog.record import Record, TopicPartition
 from streamlog.testing.drain_run import POLL_MS, DrainRun
@@ -71,9 +71,8 @@ class GroupDrain(GroupWorker):
             return await super()._after_error(record, error, attempts)
         due_ms = self._run.clock.wall_ms() + (self._run.retry_delay_ms(error, attempts) or 0)
         self._postponed[self._key_of(record.topic, record.partition, record.offset)] = due_ms
-        self._retries[record.topic, record.partition] = NextAttempt(record.offset, 0, attempts - 1)
         self._ranks.pop(TopicPartition(record.topic, record.partition), None)
-        raise PollEnded
+        self.end_poll(record, NextAttempt(record.offset, 0, attempts - 1))
 
     def _key_of(self, topic: str, partition: int, offset: int) -> tuple[str, str, int, int]:
         return self.group_id, self._backend.topic(topic).topic_id, partition, offset

@@ -67,6 +67,11 @@ class MovingClock:
         """Return the wall-clock time in milliseconds since the epoch."""
         return self.wall_ns() // 1_000_000
 
+    @property
+    def wall_ahead_ms(self) -> int:
+        """How far the wall-clock time is ahead of the system's. For internal use."""
+        return (self._ahead_ns + self._wall_ahead_ns) // 1_000_000
+
     def advance(self, seconds: Seconds) -> None:
         """Move the monotonic and wall-clock times ahead immediately, and wake the clusters' timers.
 

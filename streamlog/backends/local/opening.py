@@ -20,6 +20,7 @@ from streamlog.client.cluster.registry import MEMORY, OpenCluster, identity, reg
 from streamlog.client.cluster.worker_exit import worker_exit
 from streamlog.client.services.internals import backend_of, is_shared, stop_queries
 from streamlog.cluster.dynamic_config import check_second_opening
+from streamlog.cluster.marked_directory import keep_own_factor
 from streamlog.config import ClusterConfig
 from streamlog.config.cluster_config import REMEMBERED_OPTIONS
 from streamlog.core.cluster.cluster_image import OPEN_OPTIONS
@@ -110,7 +111,10 @@ def open(
     else:
         cluster = _open_exclusive(text, brokers, sync, parsed, runtime, remembered)
     pitfalls.ignore(cluster, ignored)
-    if "auto.create.topics.enable" in parsed.dotted_names([*(config or ()), *options]):
+    given = parsed.dotted_names([*(config or ()), *options])
+    if "default.replication.factor" in given:
+        keep_own_factor(text)
+    if "auto.create.topics.enable" in given:
         cluster._listener_defaults = {"auto_create_topics": parsed.auto_create_topics}
     return announced(cluster)
 

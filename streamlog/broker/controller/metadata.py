@@ -134,6 +134,8 @@ class MetadataLog(RequestHandler):
         super().__init__("the metadata log", environment, runtime, requests_max)
         self.image = ClusterImage()
         self.state = ReplicaState()
+        self.assigns_inactive = False
+        """Whether a new topic gets replicas on brokers that are down, if there are too few others."""
         self.default_counts = default_counts
         self._producer_ids: Iterator[int] = iter(())
         self.transactional_ids: dict[str, str | None] = {}
@@ -262,7 +264,13 @@ class MetadataLog(RequestHandler):
     def _created(self, request: api.CreateTopic) -> cluster_image.TopicCreated:
         counts, topic_id = self.counts_of(request), request.topic_id or self.new_topic_id()
         return topic_changes.decide_create_topic(
-            self.image, request.name, topic_id, *counts, request.config, request.assignments
+            self.image,
+            request.name,
+            topic_id,
+            *counts,
+            request.config,
+            request.assignments,
+            assigns_inactive=self.assigns_inactive,
         )
 
     def counts_of(self, request: api.CreateTopic) -> tuple[int, int]:

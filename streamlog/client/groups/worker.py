@@ -21,7 +21,7 @@ from contextvars import ContextVar
 from functools import partial
 from inspect import GEN_CREATED, getgeneratorstate
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, TypeVar
 
 from msgspec.structs import replace
 
@@ -481,8 +481,12 @@ class GroupWorker:
         assert membership is not None
         membership.last_poll_ms = now_ms = self._now_ms()
         if self._run.is_stopping or now_ms >= self._until_ms or membership.must_rejoin:
-            self._retries[record.topic, record.partition] = retry
-            raise PollEnded
+            self.end_poll(record, retry)
+
+    def end_poll(self, record: Record, retry: NextAttempt) -> NoReturn:
+        """End the poll at a record, whose attempts continue if it is polled again."""
+        self._retries[record.topic, record.partition] = retry
+        raise PollEnded
 
     async def _after_error(self, record: Record, error: Exception, attempts: int) -> NextAttempt | None:
         """Return the next attempt for a record that has failed, or give up on the record and return None."""

@@ -31,6 +31,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.errors.kept_errors import fresh_copy
+from streamlog.pitfalls.clock_skew import check_due_time
 from streamlog.runtime import call_all
 from streamlog.runtime.hooks import forks
 
@@ -122,6 +123,8 @@ class Schedule:
                 due_us = declared.due_us or due_us  # the job's progress still applies
         topic_id = self._backend.topic(job.topic).topic_id if ends_with_topic else ""
         self._writer.write(job_key, replace(job, topic_id=topic_id, due_us=due_us, recurrence=recurrence))
+        if at is not None:
+            check_due_time(self._runtime.clock, self._group_id, due_us // 1000)
         if due_us < wall_us(self._runtime) + 1000 * POLL_MS:
             self._wake()
         return job_id

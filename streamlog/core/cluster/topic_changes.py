@@ -94,11 +94,14 @@ def decide_create_topic(
     replication_factor: int,
     config: Mapping[str, str],
     assignments: Mapping[int, Sequence[int]] | None = None,
+    *,
+    assigns_inactive: bool = False,
 ) -> TopicCreated:
     """Return the record that creates a topic.
 
     The replicas are spread over the active brokers, unless `assignments` is given, in which case
     `partitions` and `replication_factor` must be -1. The caller must have validated `config`.
+    With `assigns_inactive`, inactive brokers get replicas too if there are too few active ones.
 
     Raises InvalidTopicError, TopicAlreadyExistsError, InvalidRequestError (both assignments and counts),
     InvalidReplicaAssignmentError, InvalidReplicationFactorError or InvalidPartitionsError.
@@ -112,7 +115,7 @@ def decide_create_topic(
         )
     _check_collision(image, name)
     if assignments is None:
-        replica_lists = _spread_replicas(image, name, partitions, replication_factor)
+        replica_lists = _spread_replicas(image, name, partitions, replication_factor, assigns_inactive)
     else:
         if partitions != NOT_GIVEN or replication_factor != NOT_GIVEN:
             raise InvalidRequestError(
@@ -304,10 +307,12 @@ def validate_assignment(
         )
 
 
-def _spread_replicas(image: ClusterImage, name: str, partitions: int, factor: int) -> list[list[int]]:
+def _spread_replicas(
+    image: ClusterImage, name: str, partitions: int, factor: int, assigns_inactive: bool = False
+) -> list[list[int]]:
     active = image.active_brokers()
     factor_is_int = isinstance(factor, int) and not isinstance(factor, bool)
-    if name in INTERNAL_TOPICS and factor_is_int and 0 < len(active) < factor:
+    if (assigns_inactive or name in INTERNAL_TOPICS) and factor_is_int and 0 < len(active) < factor:
         # Internal topics are created on demand, possibly while brokers are down. As in KRaft, those brokers
         # get replicas too and catch up later.
         active = [*active, *image.inactive_brokers()][:factor]

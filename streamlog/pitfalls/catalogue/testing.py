@@ -24,6 +24,12 @@ PITFALLS: tuple[Pitfall, ...] = (
         'Pass `partitions="declared"` to the driver, or state the counts, as in `partitions={topic: 1}`.',
     ),
     Pitfall(
+        "test-clock-ahead",
+        "A test has advanced the cluster's clock but not the application's, so a job for later runs immediately, or "
+        "a Kafka client's new record expires.",
+        "Schedule with `delay=` instead of `at=`, or move both clocks with time-machine instead of `advance`.",
+    ),
+    Pitfall(
         "reset-keeps-state",
         "`reset(keep_topics=True)` leaves a running service its stores and periodic jobs, which affect the next test.",
         "Stop the service before the reset, or pass `keep_state=True` if the tests expect this.",

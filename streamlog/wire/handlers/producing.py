@@ -24,6 +24,7 @@ from streamlog.errors import (
     TransactionalIdAuthorizationError,
 )
 from streamlog.format.batch import MAGIC_V2, Batch, parse_batch
+from streamlog.pitfalls import clock_skew
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.handlers.metadata import leader_hint
 from streamlog.wire.handlers.topic_ids import check_known
@@ -79,6 +80,8 @@ def produce(exchange: Exchange) -> Message | None:
             return exchange.drop(f"the broker failed to process a request: {error!r}")
         results: Sequence[Produced] = pending.reply or [Produced(-1, -1, -1, error)] * len(entries)
         _count(exchange, entries, results)
+        if clock_skew.ahead_ms(exchange.broker.clock):
+            _note_timestamps(exchange, entries, results)
         _answer(exchange, entries, results, rejected)
 
     def put() -> None:
@@ -116,6 +119,17 @@ def _count(
     for (topic, _, batch), produced in zip(entries, results, strict=True):
         if produced.error is None:
             counts.add(client_id, topic, batch.record_count)
+
+
+def _note_timestamps(
+    exchange: Exchange, entries: Sequence[tuple[str, int, Batch]], results: Sequence[Produced]
+) -> None:
+    for (topic, number, batch), produced in zip(entries, results, strict=True):
+        image = exchange.listener.cluster.topics.get(topic)
+        if image is not None and produced.error is None and produced.log_append_time < 0:
+            clock_skew.note_arrival(
+                exchange.broker.clock, image.topic_id, number, produced.base_offset, batch.max_timestamp
+            )
 
 
 def _put_in_transaction(
