@@ -9,25 +9,18 @@ from __future__ import annotations
 import itertools
 import os
 import random
-import subprocess
 import sys
-import threading
 import time
-from collections import Counter
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 import streamlog
-from streamlog.errors import StreamlogError, VersionConflictError
+from streamlog.errors import VersionConflictError
 from streamlog.testing.fuzz.transfers import Ledger
-from tests.support.waiting import until
+from tests.acceptance.crashing_processes import notes_of, open_notes, run_and_kill, start_failing_brokers
 
 KEYS = [f"counter-{number}" for number in range(6)]
-PROCESSES = 4
-SECONDS_MAX = 60
-ROOT = Path(__file__).resolve().parents[2]
 
 
 def open_counters(cluster, **options):
@@ -35,12 +28,12 @@ def open_counters(cluster, **options):
 
 
 def increment_for_ever(folder, name, brokers):
-    notes = os.open(Path(folder, f"{name}.notes"), os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+    notes = open_notes(folder, name)
     cluster = streamlog.open(Path(folder, "data"), shared=True, brokers=brokers)
     store = open_counters(cluster, replication_factor=brokers)
     ledger = Ledger(cluster, replication_factor=brokers)
     if brokers > 1:
-        threading.Thread(target=fail_brokers, args=(cluster, notes), daemon=True).start()
+        start_failing_brokers(cluster, notes)
     for number in itertools.count():
         key, attempt = random.choice(KEYS), f"{name}.{number}"
         last = store.last(key)
@@ -57,63 +50,14 @@ def increment_for_ever(folder, name, brokers):
         time.sleep(0.002)
 
 
-def fail_brokers(cluster, notes):
-    while True:
-        time.sleep(random.uniform(0.05, 0.3))
-        with suppress(StreamlogError):  # this process is not the owner
-            broker = random.choice(cluster.brokers)
-            broker.crash()
-            os.write(notes, f"crashed {broker.id}\n".encode())
-            time.sleep(random.uniform(0, 0.2))
-            broker.start()
-
-
-def notes_of(folder, kind, name="*"):
-    lines = (line for path in folder.glob(f"{name}.notes") for line in path.read_text().split("\n")[:-1])
-    return [line.split()[1] for line in lines if line.startswith(kind)]
-
-
 @pytest.mark.storm
 @pytest.mark.parametrize("brokers", [1, 3])
 @pytest.mark.parametrize("kills", [6, pytest.param(100, marks=pytest.mark.long)])
 def test_counters_and_transfers_are_stored_once(tmp_path, brokers, kills):
-    rng, names, running, killed = random.Random(1), itertools.count(), {}, Counter()
+    def check(reader):
+        assert set(notes_of(tmp_path, "returned")) <= stored_attempts(reader)
 
-    def start():
-        name = f"process-{next(names)}"
-        command = [sys.executable, "-m", "tests.acceptance.test_event_store", tmp_path, name, str(brokers)]
-        running[name] = subprocess.Popen(command, cwd=ROOT)
-
-    def progress():
-        assert [name for name, process in running.items() if process.poll() is not None] == [], "it failed"
-        return [len(notes_of(tmp_path, "returned", name)) for name in running]
-
-    def await_progress():
-        before = progress()
-        until(
-            lambda: time.sleep(0.05) or all(map(int.__gt__, progress(), before)), "one is stuck", SECONDS_MAX
-        )
-
-    try:
-        for _ in range(PROCESSES):
-            start()
-        for number in range(kills):
-            await_progress()
-            time.sleep(rng.uniform(0, 0.4))
-            with streamlog.open(tmp_path / "data", mode="r") as reader:
-                returned, owner = set(notes_of(tmp_path, "returned")), reader.owner
-                assert returned <= stored_attempts(reader)
-            owners = [name for name, process in running.items() if owner and process.pid == owner.pid]
-            victim = rng.choice(owners if owners and number % 3 < 2 else list(running))
-            killed[victim in owners] += 1
-            running[victim].kill()
-            running.pop(victim).wait()
-            start()
-        await_progress()
-    finally:
-        for process in running.values():
-            process.kill()
-            process.wait()
+    killed_owners = run_and_kill("tests.acceptance.test_event_store", tmp_path, [str(brokers)], kills, check)
     returned, conflicts = set(notes_of(tmp_path, "returned")), set(notes_of(tmp_path, "conflict"))
     paid, unpaid = notes_of(tmp_path, "paid"), notes_of(tmp_path, "unpaid")
     for mode in ("r", "rw"):
@@ -126,11 +70,11 @@ def test_counters_and_transfers_are_stored_once(tmp_path, brokers, kills):
         assert reader.verify().problems == []
     crashes = len(notes_of(tmp_path, "crashed"))
     print(
-        f"{len(returned)} appends, {len(conflicts)} conflicts, {killed[True]} owners killed, {crashes} crashes"
+        f"{len(returned)} appends, {len(conflicts)} conflicts, {killed_owners} owners killed, {crashes} crashes"
     )
     print(f"{len(paid)} transfers, {len(unpaid)} conflicts")
     assert paid and unpaid
-    assert killed[True] and conflicts and (crashes or brokers == 1)
+    assert killed_owners and conflicts and (crashes or brokers == 1)
 
 
 def stored_attempts(cluster):
