@@ -93,6 +93,7 @@ static PyObject *decode_fields(PyObject *module, PyObject *const *args, Py_ssize
     const unsigned char *bytes = (const unsigned char *)PyBytes_AS_STRING(args[0]);
     Encoded found;
     RETURN_NONE_UNLESS(find_columns((Reader){bytes + start, bytes + PyBytes_GET_SIZE(args[0])}, count, &found));
+    RETURN_NONE_UNLESS(!found.headers.count);
     int64_t first = found.first_offset;
     RETURN_NONE_UNLESS(first >= 0 && first <= last_delta && count - 1 <= last_delta - first);
     PyObject *keys = bytes_column(found.keys, found.has_keys, found.key, found.key_size, count, (int)key_mode, args[8]);

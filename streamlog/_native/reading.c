@@ -2,13 +2,14 @@
 
        cursor --header, CRC and columns, read in place--> list[Record] --next batch--> ...
 
-   This is the fast path of `storage/records.py`, for the uncompressed columnar batches that in-process
+   This is the fast path of `storage/records.py`, for the columnar batches that in-process
    producers write. It skips transaction markers and aborted batches. The py-lmdb cursor is used through its
    Python methods. The memory that it returns is valid until its transaction ends. */
 #include "speedups.h"
 
 enum { KEY_BYTES = 12, BATCH_START = 8 }; /* storage/keys.py */
-enum { MAGIC_V2 = 2, CONTROL = 0x20 };    /* format/batch_header.py */
+enum { MAGIC_V2 = 2, CONTROL = 0x20, CODEC_MASK = 7 }; /* format/batch_header.py */
+enum { ZSTD = 4 }; /* format/compression.py: the highest codec */
 enum { SMALL_BYTES_MAX = 4096 };
 enum { UNVERIFIED_MAX = 64, COLUMN_RECORDS_MAX = 64 };
 
@@ -89,7 +90,7 @@ static int64_t stored_offset(const LogRead *read) {
 
 /* Discard the records that `read->now` does not count. Returns -1 on error. */
 static int discard_uncounted(LogRead *read) {
-    for (int index = 0; index < 3; index++) {
+    for (int index = 0; index < 4; index++) {
         PyObject *column = read->columns[index];
         if (column != NULL && column != Py_None && PyList_SetSlice(column, read->now.records, PY_SSIZE_T_MAX, NULL) < 0) return -1;
     }
@@ -124,7 +125,7 @@ static int has_valid_crc(Reader batch) {
     return found < 0 ? -1 : found == (int64_t)big_endian(batch.at + CRC_START - 4, 4);
 }
 
-/* Parse the header. Returns 0 if this is neither an uncompressed columnar data batch nor a marker. */
+/* Parse the header. Returns 0 if this is neither a columnar data batch nor a marker. */
 static int read_header(Reader batch, Decoded *found) {
     if (batch.at > batch.end || left(&batch) <= HEADER_BYTES) return 0;
     uint64_t attributes = big_endian(batch.at + 21, 2), last_delta = big_endian(batch.at + 23, 4), count = big_endian(batch.at + 57, 4);
@@ -133,7 +134,8 @@ static int read_header(Reader batch, Decoded *found) {
     found->base_offset = (int64_t)big_endian(batch.at, 8);
     found->last_offset_delta = (int64_t)last_delta;
     found->count = (Py_ssize_t)count;
-    return batch.at[16] == (attributes & CONTROL ? MAGIC_V2 : MAGIC_COLUMNAR) && !(attributes & ~(uint64_t)(LOG_APPEND_TIME | TRANSACTIONAL | CONTROL))
+    return batch.at[16] == (attributes & CONTROL ? MAGIC_V2 : MAGIC_COLUMNAR) && !(attributes & ~(uint64_t)(LOG_APPEND_TIME | TRANSACTIONAL | CONTROL | CODEC_MASK))
+           && (attributes & CODEC_MASK) <= ZSTD
            && big_endian(batch.at + 8, 4) == left(&batch) - LENGTH_END && count && count <= last_delta + 1 && last_delta <= INT32_MAX
            && found->base_offset >= 0 && found->base_offset <= INT64_MAX - INT32_MAX;
 }
@@ -152,18 +154,21 @@ static int add_columns(LogRead *read, Reader body, const Decoded *batch) {
     Encoded found;
     if (!find_columns(body, batch->count, &found) || found.first_offset < 0 || found.first_offset > batch->last_offset_delta - batch->count + 1)
         return 0;
-    PyObject *times = read->columns[0], *keys = read->columns[1], *values = read->columns[2];
+    PyObject *times = read->columns[0], *keys = read->columns[1], *values = read->columns[2], *headers = read->columns[3];
+    if (headers == Py_None && found.headers.has_copies) return 0; /* the read may have requested COPY_HEADERS */
     for (Py_ssize_t index = 0; index < batch->count; index++) {
         if (found.has_times) take_int(&found.times, &found.time);
         if (found.has_keys) take_bytes(&found.keys, &found.key, &found.key_size);
         if (found.has_values) take_bytes(&found.values, &found.value, &found.value_size);
+        if (headers != Py_None && !next_headers(&found.headers, index, &read->headers)) return 0;
         int64_t time, offset = batch->base_offset + found.first_offset + index;
         if (offset < read->start_offset) continue;
         if (__builtin_add_overflow(batch->timestamp, batch->has_append_time ? 0 : found.time, &time)
             || !append_new(read->records, PyLong_FromLongLong(offset))
             || (times != Py_None && !append_new(times, PyLong_FromLongLong(time)))
             || (keys != Py_None && !append_new(keys, bytes_or_none(found.key, found.key_size)))
-            || (values != Py_None && !append_new(values, bytes_or_none(found.value, found.value_size))))
+            || (values != Py_None && !append_new(values, bytes_or_none(found.value, found.value_size)))
+            || (headers != Py_None && PyList_Append(headers, read->headers) < 0))
             return 0;
     }
     return 1;
@@ -182,6 +187,39 @@ static int is_aborted(PyObject *aborted, int64_t producer_id, int64_t last_offse
     return PyErr_Occurred() ? -1 : (int)(low % 2);
 }
 
+static int add_body(LogRead *read, Reader body, const Decoded *batch, int is_single) {
+    if (read->columns[0] != NULL) return add_columns(read, body, batch);
+    if (is_single) return append_new(read->records, single_record(body, batch, &read->headers));
+    return add_columnar_records(&read->records, body, batch, read->start_offset, &read->headers);
+}
+
+/* zstd stores a body that it cannot shrink, as with most short records, in one raw block (RFC 8878, 3.1.1).
+   If this is such a frame, of up to 255 bytes and without a checksum, advance to its content and return 1. */
+static int skip_raw_zstd_header(Reader *frame) {
+    enum { PREFIX_BYTES = 9, SINGLE_SEGMENT = 0x20, LAST_RAW_BLOCK = 1 };
+    if (left(frame) <= PREFIX_BYTES || left(frame) > PREFIX_BYTES + 255) return 0;
+    unsigned size = (unsigned)left(frame) - PREFIX_BYTES;
+    unsigned block = size << 3 | LAST_RAW_BLOCK;
+    const unsigned char expected[PREFIX_BYTES] = {0x28, 0xb5, 0x2f, 0xfd, SINGLE_SEGMENT, size, block & 255, block >> 8, 0};
+    if (memcmp(frame->at, expected, PREFIX_BYTES)) return 0;
+    frame->at += PREFIX_BYTES;
+    return 1;
+}
+
+static int add_compressed(LogRead *read, int codec, Reader body, const Decoded *batch, int is_single) {
+    if (codec == ZSTD && skip_raw_zstd_header(&body)) return add_body(read, body, batch, is_single);
+    /* A batch with offset gaps needs the fallback, which would decompress it again. */
+    if (read->decompress == NULL || batch->count <= batch->last_offset_delta) return 0;
+    PyObject *plain = PyObject_CallFunction(read->decompress, "iy#", codec, (const char *)body.at, (Py_ssize_t)left(&body));
+    int is_added = 0;
+    if (plain != NULL && PyBytes_CheckExact(plain)) {
+        const unsigned char *start = (const unsigned char *)PyBytes_AS_STRING(plain);
+        is_added = add_body(read, (Reader){start, start + PyBytes_GET_SIZE(plain)}, batch, is_single);
+    }
+    Py_XDECREF(plain);
+    return is_added;
+}
+
 /* Add the visible records of a validated batch. Returns 0 to fall back to Python, or on error. */
 static int add_batch(LogRead *read, Reader in, const Decoded *batch, int is_single) {
     int attributes = in.at[22];
@@ -191,8 +229,8 @@ static int add_batch(LogRead *read, Reader in, const Decoded *batch, int is_sing
         if (is_hidden) return is_hidden > 0;
     }
     in.at += HEADER_BYTES;
-    if (read->columns[0] != NULL) return add_columns(read, in, batch);
-    return is_single ? append_new(read->records, single_record(in, batch)) : add_columnar_records(&read->records, in, batch, read->start_offset);
+    int codec = attributes & CODEC_MASK;
+    return codec ? add_compressed(read, codec, in, batch, is_single) : add_body(read, in, batch, is_single);
 }
 
 /* Decode the records of the batch at the cursor. */
@@ -274,27 +312,30 @@ int read_log(LogRead *read, int64_t next_offset) {
     if (read->records == NULL) read->records = PyList_New(0);
     read->before = read->records == NULL ? 0 : PyList_GET_SIZE(read->records);
     read->now = read->verified = (Progress){read->before, 0, next_offset, 0};
+    read->headers = Py_NewRef(no_headers);
     Outcome outcome = PyErr_Occurred() ? FAILED : next_offset < read->end_offset ? take_batches(read) : AT_END;
+    Py_CLEAR(read->headers);
     if (outcome == FAILED) Py_CLEAR(read->records);
     return outcome == FAILED ? -1 : outcome == AT_END;
 }
 
 PyDoc_STRVAR(read_batches_doc,
              "read_batches(cursor, log_id, topic, partition, start_offset, next_offset, end_offset, bytes_max, has_records, check_crcs,\n"
-             "             aborted, timestamps=, keys=, values=)\n"
+             "             aborted, decompress, timestamps=, keys=, values=, headers=)\n"
              "    -> (is_complete, batches, (records, next_offset | None, size_bytes))\n\n"
              "Read stored batches; see `records.read_records`. Reading stops before the first batch that needs the\n"
              "Python fallback, and `is_complete` is then False. `has_records` means that other batches were read\n"
-             "earlier, so the first one must also fit in `bytes_max`. If the three columns are given, each an empty\n"
+             "earlier, so the first one must also fit in `bytes_max`. If the four columns are given, each an empty\n"
              "list or None, they receive the records' fields, and offsets are returned in place of records.");
 
 static PyObject *read_batches(PyObject *module, PyObject *const *args, Py_ssize_t nargs) {
     (void)module;
-    if (nargs != 11 && nargs != 14) return PyErr_Format(PyExc_TypeError, "read_batches() takes 11 or 14 arguments");
+    if (nargs != 12 && nargs != 16) return PyErr_Format(PyExc_TypeError, "read_batches() takes 12 or 16 arguments");
     LogRead read = {args[0], args[2], args[3], PyLong_AsUnsignedLongLong(args[1]), PyLong_AsLongLong(args[4]), PyLong_AsLongLong(args[6]),
                     PyLong_AsLongLong(args[7]), PY_SSIZE_T_MAX, args[8] == Py_True, args[9] == Py_True};
     read.aborted = args[10] == Py_None ? NULL : args[10];
-    for (int index = 11; index < nargs; index++) read.columns[index - 11] = args[index];
+    read.decompress = args[11];
+    for (int index = 12; index < nargs; index++) read.columns[index - 12] = args[index];
     int64_t next_offset = PyLong_AsLongLong(args[5]);
     int is_complete = PyErr_Occurred() ? -1 : read_log(&read, next_offset);
     if (is_complete < 0) return NULL;

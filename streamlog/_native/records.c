@@ -133,19 +133,20 @@ static PyObject *bind(PyObject *module, PyObject *type) {
 
 /* ---------------------------------------------------------------- decoding a batch */
 
-PyObject *single_record(Reader body, const Decoded *batch) {
+PyObject *single_record(Reader body, const Decoded *batch, PyObject **headers) {
     Py_ssize_t fields;
+    EncodedHeaders encoded;
     int64_t time, offset_delta;
     const unsigned char *key, *value;
     size_t key_size, value_size;
     if (!take_array(&body, &fields) || fields != 5 || !take_int(&body, &time) || !take_bytes(&body, &key, &key_size)
-        || !take_bytes(&body, &value, &value_size) || !left(&body) || *body.at++ != 0xc0 || !take_int(&body, &offset_delta)
-        || offset_delta || left(&body)
+        || !take_bytes(&body, &value, &value_size) || !find_headers(&body, 1, &encoded) || !take_int(&body, &offset_delta)
+        || offset_delta || left(&body) || !next_headers(&encoded, 0, headers)
         || __builtin_add_overflow(batch->timestamp, batch->has_append_time ? 0 : time, &time))
         return NULL;
     Record *record = blank_record();
     if (record == NULL) return NULL;
-    record->headers = Py_NewRef(no_headers);
+    record->headers = Py_NewRef(*headers);
     record->partition = Py_NewRef(batch->partition);
     record->topic = Py_NewRef(batch->topic);
     if (!put_number(&record->offset, batch->base_offset) || !put_number(&record->timestamp, time)
@@ -168,7 +169,7 @@ static PyObject *with_capacity(PyObject *list, Py_ssize_t more) {
     return longer;
 }
 
-int add_columnar_records(PyObject **records, Reader body, const Decoded *batch, int64_t start_offset) {
+int add_columnar_records(PyObject **records, Reader body, const Decoded *batch, int64_t start_offset, PyObject **headers) {
     Encoded columns;
     Py_ssize_t count = batch->count, known = PyList_GET_SIZE(*records);
     if (!find_columns(body, count, &columns)) return 0;
@@ -191,7 +192,8 @@ int add_columnar_records(PyObject **records, Reader body, const Decoded *batch, 
         if (columns.has_times) take_int(&columns.times, &columns.time);
         if (columns.has_keys) take_bytes(&columns.keys, &columns.key, &columns.key_size);
         if (columns.has_values) take_bytes(&columns.values, &columns.value, &columns.value_size);
-        if (index < skipped) continue;
+        is_ok = next_headers(&columns.headers, index, headers);
+        if (!is_ok || index < skipped) continue;
         int64_t time = batch->timestamp;
         is_ok = batch->has_append_time || !__builtin_add_overflow(time, columns.time, &time);
         if (is_ok && (timestamp == NULL || time != known_time)) {
@@ -205,7 +207,7 @@ int add_columnar_records(PyObject **records, Reader body, const Decoded *batch, 
             break;
         }
         PyList_SET_ITEM(longer, known + index - (Py_ssize_t)skipped, (PyObject *)record);
-        record->headers = Py_NewRef(no_headers);
+        record->headers = Py_NewRef(*headers);
         record->partition = Py_NewRef(batch->partition);
         record->topic = Py_NewRef(batch->topic);
         is_ok = put_number(&record->offset, base + first + index) && put_object(&record->timestamp, timestamp)
@@ -239,8 +241,11 @@ static PyObject *decode_columnar(PyObject *module, PyObject *const *args, Py_ssi
     RETURN_NONE_UNLESS(start >= 0 && start <= PyBytes_GET_SIZE(args[0]) && batch.count > 0);
     const unsigned char *bytes = (const unsigned char *)PyBytes_AS_STRING(args[0]);
     PyObject *records = PyList_New(0);
-    if (records == NULL || add_columnar_records(&records, (Reader){bytes + start, bytes + PyBytes_GET_SIZE(args[0])}, &batch, start_offset))
-        return records;
+    if (records == NULL) return NULL;
+    PyObject *headers = Py_NewRef(no_headers);
+    int is_added = add_columnar_records(&records, (Reader){bytes + start, bytes + PyBytes_GET_SIZE(args[0])}, &batch, start_offset, &headers);
+    Py_DECREF(headers);
+    if (is_added) return records;
     Py_DECREF(records);
     if (PyErr_Occurred()) return NULL;
     Py_RETURN_NONE;

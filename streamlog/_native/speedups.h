@@ -195,6 +195,34 @@ static inline PyObject *bytes_or_none(const unsigned char *from, size_t size) {
 
 static inline int is_bytes_or_none(PyObject *item) { return item == Py_None || PyBytes_CheckExact(item); }
 
+extern PyObject *no_headers; /* () */
+
+/* The position of the headers column (`headers.c`). */
+typedef struct {
+    Reader lists;
+    Py_ssize_t count; /* the number of lists: 0, one for all records, or one for each */
+    int has_copies;   /* whether a record is a resent dead letter */
+} EncodedHeaders;
+
+int find_header_lists(Reader *in, Py_ssize_t count, EncodedHeaders *found);
+PyObject *take_header_list(Reader *in, PyObject *previous);
+
+static inline int find_headers(Reader *in, Py_ssize_t count, EncodedHeaders *found) {
+    *found = (EncodedHeaders){0};
+    if (!left(in) || *in->at != 0xc0) return find_header_lists(in, count, found);
+    in->at++;
+    return 1;
+}
+
+/* Replace `*headers`, which owns the previous record's headers, with those of the record at `index`. Call this for
+   each record in order. Returns 0 if a name is not UTF-8, or on error. */
+static inline int next_headers(EncodedHeaders *column, Py_ssize_t index, PyObject **headers) {
+    if (index && column->count <= 1) return 1;
+    PyObject *found = column->count ? take_header_list(&column->lists, *headers) : Py_NewRef(no_headers);
+    if (found != NULL) Py_SETREF(*headers, found);
+    return found != NULL;
+}
+
 /* The positions of the columns in an encoded body. Each is an array, or one item for all records. */
 typedef struct {
     Reader times, keys, values;
@@ -202,6 +230,7 @@ typedef struct {
     int64_t time, first_offset;
     const unsigned char *key, *value;
     size_t key_size, value_size;
+    EncodedHeaders headers;
 } Encoded;
 
 static inline int find_bytes(Reader *in, Py_ssize_t count, Reader *items, int *is_list, const unsigned char **one, size_t *size) {
@@ -231,7 +260,7 @@ static inline int find_columns(Reader in, Py_ssize_t count, Encoded *found) {
     }
     if (!find_bytes(&in, count, &found->keys, &found->has_keys, &found->key, &found->key_size)) return 0;
     if (!find_bytes(&in, count, &found->values, &found->has_values, &found->value, &found->value_size)) return 0;
-    if (!left(&in) || *in.at++ != 0xc0) return 0; /* headers */
+    if (!find_headers(&in, count, &found->headers)) return 0;
     return take_int(&in, &found->first_offset) && !left(&in)
            && (found->has_times || found->has_keys || found->has_values || count <= CONSTANT_RECORDS_MAX);
 }
@@ -432,7 +461,6 @@ typedef struct {
 } Struct;
 
 extern Struct record_struct, future_struct;
-extern PyObject *no_headers; /* () */
 
 /* Install `dealloc` for a class. Returns 0 with TypeError set if its layout is unexpected, or if another
    class was installed first. */
@@ -463,12 +491,13 @@ typedef struct {
     int has_append_time;
 } Decoded;
 
-/* Decode a columnar body with one record and no headers. Returns NULL for any other body, or on error. */
-PyObject *single_record(Reader body, const Decoded *batch);
+/* Decode a columnar body with one record. Returns NULL for any other body, or on error. For `headers`, see
+   `next_headers`. */
+PyObject *single_record(Reader body, const Decoded *batch, PyObject **headers);
 
 /* Append the records from `start_offset` onward to `*records`, which may be replaced by a new list. Returns 0
-   if the body has headers or offset gaps or is invalid, or on error. */
-int add_columnar_records(PyObject **records, Reader body, const Decoded *batch, int64_t start_offset);
+   if the body has offset gaps or is invalid, or on error. */
+int add_columnar_records(PyObject **records, Reader body, const Decoded *batch, int64_t start_offset, PyObject **headers);
 
 /* ---------------------------------------------------------------- reading a log: reading.c */
 
@@ -493,9 +522,11 @@ typedef struct {
        by 64, the ones in between are consecutive too. */
     Progress verified;
     PyObject *aborted; /* `Reading.aborted`, or NULL if no transaction is skipped */
-    /* To read columns, the lists of timestamps, keys and values, each None unless it is requested. `records`
-       then receives the offsets. */
-    PyObject *columns[3];
+    /* To read columns, the lists of timestamps, keys, values and headers, each None unless it is requested.
+       `records` then receives the offsets. */
+    PyObject *columns[4];
+    PyObject *decompress; /* `compression.try_decompress`, or NULL if the read must not call Python code */
+    PyObject *headers;    /* those of the previous record, during `read_log` */
 } LogRead;
 
 /* Read the records of the batches from `next_offset` onward. Returns 1 if the read is complete, 0 if it

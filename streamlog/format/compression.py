@@ -23,7 +23,7 @@ Not implemented: zstd dictionaries; the broken lz4 header checksums of message f
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
@@ -94,15 +94,15 @@ def decompress(codec: Codec, data: bytes | memoryview, bytes_max: int = DECOMPRE
         InvalidRecordError: The data is invalid for the codec, or decompresses to more than `bytes_max`.
         UnsupportedCompressionTypeError: The codec's optional library is not installed.
     """
-    if codec == Codec.ZSTD:
-        return _decompress_zstd(data, bytes_max)
-    if codec == Codec.NONE:
-        return bytes(data)
-    if codec == Codec.GZIP:
-        return _decompress_gzip(data, bytes_max)
-    if codec == Codec.LZ4:
-        return _decompress_lz4(bytes(data), bytes_max)
-    return _decompress_snappy(bytes(data), bytes_max)
+    return _DECOMPRESS[codec](data, bytes_max) if codec else bytes(data)
+
+
+def try_decompress(codec: int, data: bytes) -> bytes | None:
+    """Decompress like `decompress`, but return None for its errors. Bulk reads leave those to their fallback."""
+    try:
+        return _DECOMPRESS[codec](data, DECOMPRESSED_BYTES_MAX)
+    except (InvalidRecordError, UnsupportedCompressionTypeError):
+        return None
 
 
 def _compress_zstd(data: bytes, level: int) -> bytes:
@@ -181,9 +181,10 @@ def _decompress_gzip(data: bytes | memoryview, bytes_max: int) -> bytes:
         raise _invalid_data(Codec.GZIP, error) from error
 
 
-def _decompress_lz4(data: bytes, bytes_max: int) -> bytes:
+def _decompress_lz4(data: bytes | memoryview, bytes_max: int) -> bytes:
     """Decompress into a buffer that grows until the output fits, because cramjam has no size limit."""
     cramjam = _cramjam(Codec.LZ4)
+    data = bytes(data)
     limit_bytes = min(bytes_max, _LZ4_RATIO_MAX * len(data))
     capacity_bytes = min(limit_bytes, max(4 * len(data), 64 * 1024))
     while True:
@@ -198,8 +199,9 @@ def _decompress_lz4(data: bytes, bytes_max: int) -> bytes:
         capacity_bytes = min(limit_bytes, 4 * capacity_bytes)
 
 
-def _decompress_snappy(data: bytes, bytes_max: int) -> bytes:
+def _decompress_snappy(data: bytes | memoryview, bytes_max: int) -> bytes:
     cramjam = _cramjam(Codec.SNAPPY)
+    data = bytes(data)
     blocks: list[bytes] = []
     if data.startswith(_XERIAL_MAGIC):
         position = len(_XERIAL_HEADER)
@@ -222,6 +224,14 @@ def _decompress_snappy(data: bytes, bytes_max: int) -> bytes:
     except cramjam.DecompressionError as error:
         raise _invalid_data(Codec.SNAPPY, error) from error
     return b"".join(pieces)
+
+
+_DECOMPRESS: Final[Mapping[int, Callable[[bytes | memoryview, int], bytes]]] = {
+    Codec.GZIP: _decompress_gzip,
+    Codec.SNAPPY: _decompress_snappy,
+    Codec.LZ4: _decompress_lz4,
+    Codec.ZSTD: _decompress_zstd,
+}
 
 
 def _cramjam(codec: Codec) -> Any:

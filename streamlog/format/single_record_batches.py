@@ -8,7 +8,7 @@ first is used where possible:
 
     alike     All batches have the same size and the same framing bytes (lengths, types). Keys and values
               are then at fixed positions, and one struct extracts them, in either layout.
-    general   One struct unpacks the headers, and msgpack decodes each columnar body.
+    general   One struct unpacks the headers, and msgpack decodes each columnar body, which may be compressed.
 
 Time per record (CPython 3.11, 16-byte keys, 100-byte values, a run of 256): 0.4 us with the "alike" strategy,
 0.9 us with the "general" one, and 1.0 us with `batch.single_record_of` in a loop.
@@ -38,13 +38,16 @@ from streamlog.errors import InvalidRecordError
 from streamlog.format import batch_v2
 from streamlog.format.batch_columnar import DECODE_ERRORS, Headers, decode_single, encode_columns
 from streamlog.format.batch_header import (
+    CODEC_MASK,
     CRC_START,
     HEADER_BYTES,
     LENGTH_END,
     LOG_APPEND_TIME,
     MAGIC_COLUMNAR,
     MAGIC_V2,
+    TRANSACTIONAL,
 )
+from streamlog.format.compression import Codec, try_decompress
 from streamlog.record import Record
 
 RUN_RECORDS: Final = 256
@@ -59,8 +62,6 @@ _CONSTANTS: Final = (  # bytes that are the same in the header of every single-r
     *((21, 0), (23, 0), (24, 0), (25, 0), (26, 0)),  # attributes (high byte), last offset delta
     *((57, 0), (58, 0), (59, 0), (60, 1)),  # record count
 )
-_CREATE_TIMES: Final = bytes((0x00, 0x10))  # allowed attributes: none, or transactional
-_APPEND_TIMES: Final = bytes((0x08, 0x18))  # the same with LogAppendTime
 
 _HEAD: Final = "qi5xI6x"  # base offset, length, CRC
 _HEAD_BYTES: Final = 27  # the size of _HEAD
@@ -264,8 +265,9 @@ def _general(
     count, crc_start, body_start = len(sizes), position + CRC_START, position + HEADER_BYTES
     copies: Sequence[bytes] = list(map(bytes, values))
     heads = b"".join([copy[position:body_start] for copy in copies])
-    time = _time_code(heads, HEADER_BYTES, 0)
-    if time is None or heads[_MAGIC::HEADER_BYTES].count(MAGIC_COLUMNAR) != count:
+    codec = heads[_ATTRIBUTES_LOW] & CODEC_MASK
+    time = _time_code(heads, HEADER_BYTES, 0, codec)
+    if time is None or codec > Codec.ZSTD or heads[_MAGIC::HEADER_BYTES].count(MAGIC_COLUMNAR) != count:
         return None
     offsets, lengths, crcs, times = _columns(f"{_HEAD}{time}{_HEAD_REST_BYTES}x", heads, count)
     if (
@@ -274,8 +276,11 @@ def _general(
         or (check_crc and crcs != tuple(map(crc32c, [copy[crc_start:] for copy in copies])))
     ):
         return None
+    encoded: Iterable[bytes] = [copy[body_start:] for copy in copies]
+    if codec:
+        encoded = (try_decompress(codec, body) or b"" for body in encoded)  # an empty body is invalid
     try:
-        bodies = list(map(decode_single, [copy[body_start:] for copy in copies]))
+        bodies = list(map(decode_single, encoded))
     except DECODE_ERRORS:
         return None
     deltas, keys, contents, headers, offset_deltas = zip(*bodies, strict=True)
@@ -294,19 +299,20 @@ def _general(
 # Shared helpers
 
 
-def _time_code(data: bytes, stride: int, position: int) -> str | None:
+def _time_code(data: bytes, stride: int, position: int, codec: int = 0) -> str | None:
     """Return the struct code that reads the timestamp, or None if any header does not qualify for a run.
 
-    The headers are `stride` bytes apart.
+    The headers are `stride` bytes apart, and must all have this codec.
     """
     count = len(data) // stride
     for at, byte in _CONSTANTS:
         if data[position + at :: stride].count(byte) != count:
             return None
     attributes = data[position + _ATTRIBUTES_LOW :: stride]
-    if attributes[0] & LOG_APPEND_TIME:
-        return None if attributes.strip(_APPEND_TIMES) else _APPEND_TIME
-    return None if attributes.strip(_CREATE_TIMES) else _CREATE_TIME
+    time_flag = attributes[0] & LOG_APPEND_TIME
+    if attributes.strip(bytes((time_flag | codec, time_flag | codec | TRANSACTIONAL))):
+        return None
+    return _APPEND_TIME if time_flag else _CREATE_TIME
 
 
 def _columns(codes: str, data: bytes, count: int) -> Iterable[Sequence[Any]]:

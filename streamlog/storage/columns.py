@@ -103,11 +103,11 @@ class _ColumnReading(Reading):
         timestamps: list[Any] | None = [] if "timestamp" in fields else None
         keys: list[Any] | None = [] if "key" in fields else None
         values: list[Any] | None = [] if wants_values(fields) else None
-        is_finished, found = self.read_natively(cursor, timestamps, keys, values)
+        headers: list[Any] | None = [] if "headers" in fields else None
+        is_finished, found = self.read_natively(cursor, timestamps, keys, values, headers)
         if found:
             span = range(found[0], found[-1] + 1)
             offsets = span if len(span) == len(found) else found
-            headers = [()] * len(found) if "headers" in fields else None
             self.parts.append(Columns(self.topic, self.partition, offsets, timestamps, keys, values, headers))
         return is_finished
 

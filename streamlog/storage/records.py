@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from streamlog._native import speedups
 from streamlog.errors import CorruptRecordError, InvalidRecordError, UnsupportedCompressionTypeError
 from streamlog.format.batch import parse_batch, parse_header, records_of, single_record_of, single_records_of
+from streamlog.format.compression import try_decompress
 from streamlog.format.single_record_batches import RUN_RECORDS
 from streamlog.record import Record
 from streamlog.storage.env_transactions import EngineError
@@ -155,7 +156,7 @@ class Reading:
     def read_natively(self, cursor: Cursor, *columns: list[Any] | None) -> tuple[bool, list[Any]]:
         """Read as far as the C extension can. Return whether the read is finished, and the records.
 
-        If lists for the timestamps, keys and values are given, fill them and return the offsets instead.
+        If lists for the timestamps, keys, values and headers are given, fill them and return the offsets instead.
         """
         assert speedups is not None
         is_finished, batches, (found, next_offset, size_bytes) = speedups.read_batches(
@@ -170,6 +171,7 @@ class Reading:
             self.batches > 0,
             self.check_crcs,
             self.aborted or None,
+            try_decompress,
             *columns,
         )
         if batches:

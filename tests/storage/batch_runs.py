@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from streamlog.errors import CorruptRecordError
 from streamlog.format.batch import (
     Batch,
     Codec,
     seal_columnar,
     seal_v2_columns,
 )
-from streamlog.storage import log
+from streamlog.storage import columns, log, records
 from streamlog.storage.env import Environment
 
 LOG_ID = 20
@@ -23,6 +24,22 @@ def store(environment: Environment, *batches: Batch) -> int:
         offset += batch.last_offset_delta + 1
     transaction.commit()
     return offset
+
+
+def read_all(environment, start, end, bytes_max, aborted, fields):
+    """Return the records and the columns of each read, or its error."""
+    results = []
+    with environment.snapshot() as snapshot:
+        while start is not None and start < end:
+            arguments = snapshot, LOG_ID, "t", 3, start, end, bytes_max, True, aborted
+            for read, extra in ((records.read_records, ()), (columns.read_columns, (fields,))):
+                try:
+                    results.append(read(*arguments, *extra))
+                    start = results[-1][1]
+                except CorruptRecordError as error:
+                    results.append(str(error))
+                    start = error.facts["last_offset"] + 1
+    return results
 
 
 def single(number: int, **options: object) -> Batch:

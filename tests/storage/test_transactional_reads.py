@@ -7,13 +7,12 @@ import random
 import pytest
 
 from streamlog.columns import FIELDS, columns_of
-from streamlog.errors import CorruptRecordError
 from streamlog.format.batch import ControlType, control_batch, seal_columnar
-from streamlog.storage import columns, records
+from streamlog.storage import records
 from streamlog.storage.cleaned_transactions import AbortedTransaction
 from streamlog.storage.env import Environment
 from streamlog.storage.keys import pack_key
-from tests.storage.batch_runs import LOG_ID, shapes, store
+from tests.storage.batch_runs import LOG_ID, read_all, shapes, store
 
 needs_extension = pytest.mark.skipif(records.speedups is None, reason="needs the C extension")
 
@@ -51,22 +50,6 @@ def write_history(environment, rng, other_share=0.0, marker_share=0.5, counts=(1
         batches.append(batch)
         offset += batch.last_offset_delta + 1
     return store(environment, *batches), aborted, sorted(visible, key=lambda record: record.offset)
-
-
-def read_all(environment, start, end, bytes_max, aborted, fields):
-    """Return the records and the columns of each read, or its error."""
-    results = []
-    with environment.snapshot() as snapshot:
-        while start is not None and start < end:
-            arguments = snapshot, LOG_ID, "t", 3, start, end, bytes_max, True, aborted
-            for read, extra in ((records.read_records, ()), (columns.read_columns, (fields,))):
-                try:
-                    results.append(read(*arguments, *extra))
-                    start = results[-1][1]
-                except CorruptRecordError as error:
-                    results.append(str(error))
-                    start = error.facts["last_offset"] + 1
-    return results
 
 
 @pytest.mark.parametrize("seed", range(12))

@@ -26,6 +26,7 @@ TESTS = [
     "tests/streams/rows/test_copies.py",
     "tests/test_reference_cycles.py",
     "tests/storage/test_records.py",
+    "tests/storage/test_small_batches.py",
     "tests/storage/test_transactional_reads.py",
     "tests/client/consuming/test_iterating.py",
     "tests/backends/local/test_consumer.py",
