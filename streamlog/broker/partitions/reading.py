@@ -127,15 +127,15 @@ def settled_view_of(partition: PartitionLog) -> ReplicaState:
 
 
 def aborted_of(
-    partition: Partition, snapshot: Snapshot, offset: int, end_offset: int
+    partition: Partition, snapshot: Snapshot, offset: int, end_offset: int, bytes_max: int | None = None
 ) -> list[AbortedTransaction]:
     """Return the aborted transactions that `read_committed` consumers skip between two offsets.
 
-    The partition must have producer states.
+    The partition must have producer states. A read that has a size limit passes it as `bytes_max`.
     """
     from streamlog.storage.aborted import aborted_between
 
-    return aborted_between(snapshot, partition.log_id, offset, end_offset)
+    return aborted_between(snapshot, partition.log_id, offset, end_offset, bytes_max)
 
 
 def same_log(before: ReplicaState, after: ReplicaState | None) -> bool:

@@ -207,12 +207,12 @@ class AssignedPartition:
                 end = self.end_offset  # with `stop_at_end`, do not fetch later records
             if offset >= end:
                 return False
-            aborted: Sequence[AbortedTransaction] = ()
-            if partition.producers is not None and isolation_level != READ_UNCOMMITTED:
-                aborted = aborted_of(partition, snapshot, offset, end)
             next_bytes = self.next_fetch_bytes
             if next_bytes < bytes_max:
                 bytes_max, next_bytes = next_bytes, 4 * next_bytes
+            aborted: Sequence[AbortedTransaction] = ()
+            if partition.producers is not None and isolation_level != READ_UNCOMMITTED:
+                aborted = aborted_of(partition, snapshot, offset, end, bytes_max)
             topic, number = self.tp
             arguments = snapshot, partition.log_id, topic, number, offset, end, bytes_max, check_crcs, aborted
             records: Any

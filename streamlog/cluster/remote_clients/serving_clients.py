@@ -117,7 +117,9 @@ def read_encoded(
         size_bytes = sum([len(batch) for batch in batches])
         aborted = None
         if isolation_level != READ_UNCOMMITTED:
-            aborted = [] if partition.producers is None else aborted_of(partition, snapshot, offset, end)
+            aborted = (
+                [] if partition.producers is None else aborted_of(partition, snapshot, offset, end, bytes_max)
+            )
         if batches:  # a waiting fetch rereads often, so empty reads are not counted (as for local consumers)
             messages = sum([int.from_bytes(batch[57:61], "big") for batch in batches])
             meters.fetched(messages, size_bytes, begun_ns)

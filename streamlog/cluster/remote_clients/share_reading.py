@@ -42,6 +42,8 @@ if TYPE_CHECKING:
 
 BATCHES_MAX: Final = 2_000
 """The number of batches of one partition that a plan inspects, so that it does not delay other clients."""
+ABORTED_LOOKUP_OFFSETS: Final = 2_000
+"""Aborted transactions are looked up this far ahead, because a plan rarely reaches the end of the log."""
 
 
 def machine_of(cluster: BrokerCluster, group_id: str) -> ShareMachine:
@@ -219,10 +221,14 @@ def _pieces(
 ) -> Iterator[tuple[int, memoryview | None]]:
     """Split a range by batch. Yield the end of each piece, and its stored batch or None if nothing is visible."""
     bounds: dict[int, list[int]] = {}  # for each producer, the alternating starts and ends of aborted ranges
-    if isolation_level != READ_UNCOMMITTED and partition.producers is not None:
-        for producer_id, first, marker in aborted_of(partition, snapshot, offset, end):
-            bounds.setdefault(producer_id, []).extend((first, marker))
+    bounds_end = offset
+    hides_aborted = isolation_level != READ_UNCOMMITTED and partition.producers is not None
     for last_offset, value in iterate_values(snapshot, partition.log_id, offset):
+        if hides_aborted and last_offset >= bounds_end:
+            bounds = {}
+            bounds_end = min(end, last_offset + ABORTED_LOOKUP_OFFSETS)
+            for producer_id, first, marker in aborted_of(partition, snapshot, offset, bounds_end):
+                bounds.setdefault(producer_id, []).extend((first, marker))
         try:
             header = parse_header(value, BATCH_START)
         except (CorruptRecordError, InvalidRecordError):
