@@ -126,17 +126,20 @@ class LocalShareMembership:
         last = None
         self._failed = {place_of(job): job for job, outcome, _ in outcomes if outcome in (RELEASE, REJECT)}
         for job, outcome, delay_ms in outcomes:
+            offset = job.offset
             if (
-                last is not None
-                and last.end == job.offset
-                and last.outcome == outcome
-                and last.delay_ms == delay_ms
-                and last.partition == (job.topic, job.partition)
+                last is None
+                or last.outcome != outcome
+                or last.delay_ms != delay_ms
+                or last.partition != (job.topic, job.partition)
             ):
+                tp = TopicPartition(job.topic, job.partition)
+                last = self._acknowledge(tp, offset, offset + 1, outcome, min(delay_ms, DELAY_MS_MAX))
+            elif last.end == offset:
                 last.end += 1
             else:
-                tp = TopicPartition(job.topic, job.partition)
-                last = self._acknowledge(tp, job.offset, job.offset + 1, outcome, min(delay_ms, DELAY_MS_MAX))
+                last = Acknowledgement(last.partition, last.topic_id, offset, offset + 1, outcome, delay_ms)
+                self._unsent.append(last)
 
     def _acknowledge(
         self, tp: TopicPartition, first: int, end: int, outcome: int, delay_ms: int = 0

@@ -224,20 +224,30 @@ class ShareDraft:
             return False
         outcomes = [(span, span) for span in partition.held if span.member_id != member_id]
         own = sorted([span for span in partition.held if span.member_id == member_id], key=_first)
+        # Transaction markers split a fetch into many short ranges, so only the final pieces become spans.
+        firsts = [span.first for span in own]
+        ends = [span.end for span in own]
         for given in ranges:
             offset = given.first
             while offset < given.end:
-                index = bisect_right(own, offset, key=_first) - 1
-                if index < 0 or own[index].end <= offset or given.topic_id != partition.topic_id:
+                index = bisect_right(firsts, offset) - 1
+                if index < 0 or ends[index] <= offset or given.topic_id != partition.topic_id:
                     return False
                 span = own[index]
-                end = min(span.end, given.end)
-                rests = (span.first, offset), (end, span.end)
-                own[index : index + 1] = [span.between(*rest) for rest in rests if rest[0] < rest[1]]
+                end = ends[index]
+                ends[index] = offset
+                if given.end < end:
+                    own.insert(index + 1, span)
+                    firsts.insert(index + 1, given.end)
+                    ends.insert(index + 1, end)
+                    end = given.end
                 if given.outcome > events.ACCEPT:
                     outcomes.append((span, self._after(request, given, span.between(offset, end))))
                 offset = end
-        self._settle(tp, outcomes + [(span, span) for span in own])
+        for span, first, end in zip(own, firsts, ends, strict=True):
+            if first < end:
+                outcomes.append((span, span.between(first, end)))
+        self._settle(tp, outcomes)
         return True
 
     def _after(self, request: events.ShareFetch, given: events.Acknowledgement, span: Span) -> Span:

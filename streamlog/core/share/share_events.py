@@ -46,7 +46,7 @@ class LogRange(msgspec.Struct, frozen=True, array_like=True):
     """Whether one acquisition may pass the limit of locks, so that a batch is delivered whole."""
 
 
-class Acknowledgement(msgspec.Struct, array_like=True):
+class Acknowledgement(msgspec.Struct, array_like=True, gc=False):
     """The outcome of consecutive records."""
 
     partition: TopicPartition

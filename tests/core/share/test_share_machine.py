@@ -121,3 +121,29 @@ def test_suspect_does_not_wait_for_a_job_that_never_ends():
     assert group.fetch("a2", 1) == []
     group.now_ms += 5_000
     assert group.fetch("a2", 1) == [(T0, 1, 2)]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_ranges_in_any_order_leave_exactly_the_other_offsets_held(seed):
+    rng = random.Random(seed)
+    group = Group((60, 0))
+    held = {offset for _ in range(6) for _, offset, _ in group.fetch("a", 10)}
+    released = set()
+    for _ in range(60):
+        firsts = rng.choices(range(60), k=rng.randint(1, 3))
+        outcome = rng.choice([events.GAP, events.ACCEPT, events.RELEASE])
+        given = [
+            events.Acknowledgement(T0, "id", first, first + rng.randint(1, 4), outcome) for first in firsts
+        ]
+        offsets = [offset for part in given for offset in range(part.first, part.end)]
+        is_valid = len(held.intersection(offsets)) == len(offsets)
+        assert group.send(events.ShareFetch("a", given)).rejected == (() if is_valid else (T0,))
+        if is_valid:
+            held.difference_update(offsets)
+            released.update(offsets if outcome == events.RELEASE else ())
+        partition = group.machine.state.partitions[T0]
+        for spans, expected in (partition.held, held), (partition.waiting, released):
+            assert all(spans)
+            assert sorted(offset for span in spans for offset in range(span.first, span.end)) == sorted(
+                expected
+            )
