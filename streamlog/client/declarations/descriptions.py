@@ -22,6 +22,7 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.client.services.flow_registry import latest_values, write_values
+from streamlog.client.services.flow_values import current_values
 from streamlog.client.services.internals import backend_of
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import (
@@ -84,8 +85,7 @@ class _Stored:
 
     def _records(self) -> dict[bytes | None, bytes | None]:
         try:
-            backend_of(self._cluster).topic(FLOW_TOPIC)  # `latest_values` would hide a denied permission
-            return latest_values(self._cluster)
+            return current_values(self._cluster, f"topic:{self._topic}".encode())
         except UnknownTopicOrPartitionError:
             return {}
         except AuthorizationError as error:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
+from streamlog.client.services.flow_values import current_values
 from streamlog.client.services.internals import backend_of, internal_producer
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC, SHARE_STATE_TOPIC
 from streamlog.errors import StreamlogError
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 TIMEOUT_MS: Final = 2_000
-RECORDS_MAX: Final = 2**31 - 1
 
 
 class FlowStep(msgspec.Struct, frozen=True):
@@ -137,10 +137,4 @@ def latest_values(cluster: Cluster) -> dict[bytes | None, bytes | None]:
     """Return the latest value of each key in the topic, in the order in which the keys were added."""
     if FLOW_TOPIC not in backend_of(cluster).topics:
         return {}
-    partition = cluster.topic(FLOW_TOPIC)[0]
-    values: dict[bytes | None, bytes | None] = {}
-    for record in partition.read(partition.log_start_offset, RECORDS_MAX):
-        if values.get(record.key) is None:  # a key that was deleted does not keep its position
-            values.pop(record.key, None)
-        values[record.key] = record.value
-    return values
+    return current_values(cluster)
