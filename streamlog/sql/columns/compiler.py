@@ -31,6 +31,7 @@ from streamlog.sql.columns import window_functions
 from streamlog.sql.columns.coercion import Coercion, is_parsed
 from streamlog.sql.columns.counted_casts import PARSING_FUNCTIONS, Conversion, reported
 from streamlog.sql.columns.fast_forms import Variable, fast_form
+from streamlog.sql.columns.in_values import InValues
 from streamlog.sql.columns.scope import CompiledExpression, ParameterValues, Scope
 from streamlog.sql.columns.time_strings import is_time_string, normalized_time
 from streamlog.sql.columns.vectors import operate
@@ -324,7 +325,7 @@ class Compiler:
         if isinstance(node, syntax.Parameter):
             if isinstance(self.scope.parameters, ParameterValues):
                 self.scope.parameters.are_fixed = True
-            return (*self.scope.parameters, None)[min(node.number, len(self.scope.parameters))]
+            return self.scope.parameters[node.number] if node.number < len(self.scope.parameters) else None
         return node.value if isinstance(node, syntax.Literal) else None
 
     def _made(
@@ -407,6 +408,11 @@ class Compiler:
             among = f"{{}} {'not ' * node.is_not}in {self.value(frozenset(constants))}"
             return self._made([operand], among.format, BOOLEAN)
         sources = ", ".join(value.source for value in values)
+        if all(isinstance(value, _CONSTANTS) for value in node.values):
+            members = InValues(eval(f"[{sources}]", self.names))  # The sources include the conversions.
+            return CompiledExpression(
+                f"{self.value(members.contains)}({operand.source}, {node.is_not})", BOOLEAN
+            )
         return CompiledExpression(
             f"{self.value(is_in)}({operand.source}, ({sources},), {node.is_not})", BOOLEAN
         )

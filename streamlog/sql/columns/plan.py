@@ -183,6 +183,8 @@ class ExpressionEvaluator:
 
     def compute(self, expression: syntax.Expression, block: Mapping[str, Column], count: int) -> Column:
         """Evaluate an expression for each row of a block."""
+        if isinstance(expression, syntax.Parameter) and expression.number < len(self._parameters):
+            return [self._parameters[expression.number]] * count
         names = self.used_by(expression)
         if isinstance(expression, syntax.Name) and names:
             return block[names[0]]

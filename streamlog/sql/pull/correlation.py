@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
-from streamlog.sql.columns.membership import InValues
+from streamlog.sql.columns.in_values import InValues
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, ExpressionEvaluator, is_aggregate
 from streamlog.sql.columns.scope import Scope
 from streamlog.sql.formats.inference import actual_type

@@ -19,7 +19,8 @@ from msgspec.structs import replace
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
-from streamlog.sql.columns.membership import InSet, InValues, Lookup
+from streamlog.sql.columns.in_values import InValues
+from streamlog.sql.columns.membership import InSet, Lookup
 from streamlog.sql.columns.plan import ExpressionEvaluator, QueryInput
 from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.ranges import END
