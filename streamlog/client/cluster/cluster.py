@@ -462,7 +462,9 @@ class Cluster(
         self._check_open()
         serializer = RecordSerializer(config.key_serializer, config.value_serializer, without_handle(self))
         backend, lifeline = self._clients.producer(config, loop), Lifeline()
-        tombstones = TombstoneCheck(without_handle(self), config.partitioner, may_block=loop is None)
+        tombstones = TombstoneCheck(
+            without_handle(self), self._admin, config.partitioner, may_block=loop is None
+        )
         kind = getattr(write_hooks.observer, "producer_class", Producer)
         producer = kind(backend, self._producers.remove, None, serializer, tombstones)
         handle: Producer = kind(

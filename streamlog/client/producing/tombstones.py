@@ -15,6 +15,7 @@ from streamlog.client.producing.partitioner import Crc32Partitioner, Murmur2Part
 from streamlog.errors import StreamlogError
 
 if TYPE_CHECKING:
+    from streamlog.client.admin import Admin
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.topic_buffer import TopicBuffer
 
@@ -29,9 +30,10 @@ _HASHES: Final[dict[str, Callable[[bytes], int]]] = {
 class TombstoneCheck:
     """The check of one producer."""
 
-    def __init__(self, cluster: Cluster, partitioner: object, may_block: bool) -> None:
+    def __init__(self, cluster: Cluster, admin: Admin, partitioner: object, may_block: bool) -> None:
         """If sending may not block, as in an event loop, the topics are sampled by `finish` instead."""
         self._cluster, self._partitioner, self._may_block = cluster, str(partitioner), may_block
+        self._admin = admin
         self._is_checked: dict[str, bool] = {}
 
     def note(self, buffer: TopicBuffer) -> None:
@@ -65,6 +67,8 @@ class TombstoneCheck:
             for name, hash_of in _HASHES.items()
             if all(hash_of(key) % len(partitions) == number for key, number in rows)
         ]
+        if not fitting and topic in self._admin.holds([topic]):
+            return  # this cleaner keeps a table's tombstones while they hide such values
         if self._partitioner not in fitting:
             message = (
                 f"some of its keys are not in the partitions that the {self._partitioner} partitioner chooses, so "
