@@ -59,6 +59,7 @@ nav:
       - topics.md
       - reading.md
       - Producing and consuming: guide.md
+      - compaction.md
       - Job queues: queues.md
       - Transactions and exactly-once: transactions.md
       - Multiple processes: processes.md
@@ -152,6 +153,7 @@ nav:
       - internals/replication.md
       - internals/groups.md
       - internals/share-groups.md
+      - internals/holds.md
       - internals/transactions.md
       - internals/sharing.md
       - internals/kafka.md
