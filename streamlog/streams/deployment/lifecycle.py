@@ -27,6 +27,7 @@ from streamlog.streams.deployment.manifest import (
     read_recorded,
     write_recorded,
 )
+from streamlog.streams.deployment.outdated_outputs import delete_stale_rows, note_outdated
 from streamlog.streams.deployment.parts import Parts, parts_of
 from streamlog.streams.deployment.replay_limits import (
     Obstacle,
@@ -138,6 +139,8 @@ class Deployment:
                 if self.parts.is_sql:
                     remedy = f"To compute it again from its input, run REBUILD {self._name}"
                 pitfalls.warn(_WARNINGS[finding.kind], subject, message, count=0, remedy=f"{remedy}.")
+            if finding.kind is Kind.OUTDATED:
+                note_outdated(self._program, self._cluster, [finding.name])
             if finding.kind is Kind.RESTORED:
                 self.restore_offsets()
                 subject, advice = self._program.subject, self._program.hooks.reset_advice
@@ -171,6 +174,7 @@ class Deployment:
         self.parts, recorded = parts_of(self._program, plans), self.facts.recorded
         if not self.parts.has_state and recorded.manifest is None and not recorded.signatures:
             return
+        delete_stale_rows(self._program, self._cluster)
         manifest = next_manifest(self.parts, self.facts)
         for name in self.parts.stores:
             changelog = self._cluster.topic(changelog_topic(self._name, name))

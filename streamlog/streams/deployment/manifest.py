@@ -5,6 +5,7 @@
     swap:        present while rebuilt changelogs replace the old ones (`Swap`)
     grown:ID     present if the input topic with this ID is known to have gained partitions
     evicted:NAME present if this store has evicted windows; by partition, the last start that a shorter retention evicted
+    outdated:TOPIC  present if this output may have rows that the current steps would not have written
 
 The values are JSON. Add fields only with a default. Earlier releases ignore these keys.
 """
@@ -26,6 +27,7 @@ POSITION: Final = "position:"
 SWAP: Final = "swap:"
 GROWN: Final = "grown:"
 EVICTED: Final = "evicted:"
+OUTDATED: Final = "outdated:"
 
 Offsets = dict[str, dict[int, int]]
 """Offsets by topic and partition."""

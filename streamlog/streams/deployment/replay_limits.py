@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
@@ -9,10 +10,22 @@ from typing import TYPE_CHECKING, NamedTuple
 from streamlog import pitfalls
 from streamlog.client.reading.compacted_offsets import is_compacted_after
 from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.internals import is_remote
 from streamlog.errors import StreamlogError
+from streamlog.record import TopicPartition
 from streamlog.streams.deployment.comparison import Facts, known_manifest
-from streamlog.streams.deployment.survey import count_records
-from streamlog.streams.rows.topology import CLOCK, EVERY, Node, RepartitionNode, children_of, reached
+from streamlog.streams.deployment.publishing import result_keys
+from streamlog.streams.deployment.survey import count_records, read_committed
+from streamlog.streams.rows.topology import (
+    CLOCK,
+    EVERY,
+    Node,
+    RepartitionNode,
+    children_of,
+    reached,
+    topics_of,
+    upstream_of,
+)
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -79,7 +92,12 @@ def missing_input(
             max(0, first - known.first_offsets.get(number, 0)) for number, first in enumerate(firsts)
         ):
             return Obstacle(f"up to {deleted:,} of the records of {topic!r} have been deleted", topic)
-        if not known.may_be_compacted and _needs_history(source, nodes, parts) and _has_holes(cluster, topic):
+        needs_history = (
+            _query_needs_history(program, source, nodes)
+            if parts.is_sql
+            else _needs_history(source, nodes, parts)
+        )
+        if needs_history and not known.may_be_compacted and _has_holes(cluster, topic):
             return Obstacle(
                 f"compaction may have removed records of {topic!r} that it was computed from", topic
             )
@@ -106,12 +124,39 @@ def warn_of_compacted_streams(program: Program, cluster: Cluster, facts: Facts) 
                 )
 
 
+def has_lost_rows(program: Program, store: str) -> bool:
+    """Return whether compaction may have removed a row of a query's table in favor of a record that is unread."""
+    cluster = program.cluster
+    (topic,) = topics_of(upstream_of([program.topology.stores[store][1]]))
+    committed = cluster.consumer_group(program.name).offsets()
+    keys = {key for part in read_committed(cluster, topic, committed, ("key",)) for key in part.keys or ()}
+    if not keys or not _has_holes(cluster, topic):
+        return False
+    if store in program.table_stores:  # it has the topic's keys, so new rows can be told apart
+        keys &= result_keys(cluster, program.name, [store])
+    for part in read_committed(cluster, topic, {}, ("key",)):
+        count = bisect_left(part.offsets, committed.get(TopicPartition(topic, part.partition), 0))
+        keys.difference_update((part.keys or [])[:count])
+    return bool(keys)
+
+
 def _has_holes(cluster: Cluster, topic: str) -> bool:
-    """Return whether a compacted topic has offsets without records. Transactions also leave such offsets."""
+    """Return whether compaction may have removed records of a topic."""
     if "compact" not in readable_config(cluster, topic).get("cleanup.policy", ""):
         return False
+    if not is_remote(cluster):
+        return any(is_compacted_after(cluster, part.topic_partition, 0) for part in cluster.topic(topic))
+    # Kafka's clients cannot tell a transaction marker from a removed record.
     offsets = sum(partition.high_watermark - partition.log_start_offset for partition in cluster.topic(topic))
     return count_records(cluster, topic, {}) < offsets
+
+
+def _query_needs_history(program: Program, source: Node, nodes: set[Node]) -> bool:
+    """Return whether some steps of a query read an input as a stream, or look its rows up as of a record's time."""
+    later = reached([source], children_of(nodes).__getitem__)
+    is_table = source.topic in program.table_inputs or any(node.kind == "to_table" for node in later)
+    looked_up = (parent for node in later for parent in node.parents if parent not in node.time_parents)
+    return not is_table or not later.isdisjoint(looked_up)
 
 
 def _needs_history(source: Node, nodes: set[Node], parts: Parts) -> bool:

@@ -161,6 +161,8 @@ class Node:
         """For final results, how long the input must be idle before all windows close."""
         self.wanted: frozenset[str] = frozenset()
         """The requirements of later nodes. This is set when the topology is planned."""
+        self.wrap: Callable[[Operate], Operate] | None = None
+        """Extends its operator during a run that deletes stale rows; see `deployment/outdated_outputs.py`."""
 
     def __repr__(self) -> str:
         return f"{self.kind}({self.detail})" if self.detail else self.kind

@@ -45,6 +45,7 @@ from streamlog.streams.deployment.manifest import (
     read_recorded,
     write_recorded,
 )
+from streamlog.streams.deployment.outdated_outputs import note_outdated, note_published
 from streamlog.streams.deployment.publishing import Publication
 from streamlog.streams.deployment.rebuilt_times import corrected_times, keep_closed, last_valid_ms
 from streamlog.streams.deployment.replay_limits import find_obstacle, rebuilt_together
@@ -205,7 +206,10 @@ def rebuild(
     _check_lookups(program, engine, manifest, names)
     cutoffs = find_cutoffs(program, parts, manifest, names, changes)
     make_computed_outputs(program, cluster, engine.plans, set(publication.writers))
+    if not program.hooks.is_sql:  # only a query's own table counts, which `Replacement` knows
+        note_outdated(program, cluster, names)
     publication.write(manifest, cutoffs)
+    note_published(program, () if cutoffs else publication.writers)
     manifest.outputs.update((name, parts.outputs[name]) for name in parts.outputs.keys() & map(repr, sinks))
     offsets = corrected_times(program, again)
     times = {

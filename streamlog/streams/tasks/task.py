@@ -163,6 +163,8 @@ class Task:
             operate = (
                 node.receive(self) if is_source and isinstance(node, RepartitionNode) else node.open(self)
             )
+            if node.wrap is not None:
+                operate = node.wrap(operate)
             self._steps.append((operate, parents, node.ticks))
             if node.store is not None and node.has_stream_time and timing.lineages[node].has_watermark:
                 self.track_time(node.store.name, self.store(node.store), node)

@@ -20,7 +20,7 @@ from streamlog.sql.persistent.catalogue.status import (
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.worker import QueryHooks
 from streamlog.streams.deployment.findings import ACCEPT, Finding, Kind
-from streamlog.streams.deployment.replay_limits import Obstacle, find_obstacle
+from streamlog.streams.deployment.replay_limits import Obstacle, find_obstacle, has_lost_rows
 from streamlog.streams.rows.topology import upstream_of
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.main_loop import run
@@ -68,6 +68,10 @@ class StoredState:
         return find_obstacle(
             self.program, self._cluster, deployment.parts, deployment.facts, upstream_of(lasts)
         )
+
+    def can_reload(self, store: str) -> bool:
+        """Return whether a table that is looked up can be read again as the unprocessed records must see it."""
+        return self.obstacle([store]) is None and not has_lost_rows(self.program, store)
 
     @property
     def owns_table(self) -> bool:

@@ -33,6 +33,7 @@ from streamlog.sql.persistent.planner import query_of
 from streamlog.streams.deployment.changes import has_other_columns_only
 from streamlog.streams.deployment.comparison import known_manifest
 from streamlog.streams.deployment.findings import ACCEPT, REBUILD, Finding, Kind
+from streamlog.streams.deployment.outdated_outputs import note_outdated
 from streamlog.streams.running.reset import rebuild
 
 if TYPE_CHECKING:
@@ -121,6 +122,9 @@ class Replacement:
         with restoring_on_error(self._context, self._before):
             if any(finding.kind is Kind.WAITING for finding in self._new.refusals()):
                 self._old.drain()
+            if self.changes_rows and self._new.owns_table:
+                program = self._new.program
+                note_outdated(program, program.cluster, program.topology.stores)
             if self.rebuilds:
                 return self._new.rebuild(self._decision.allow_loss)
             if self._old_names:
@@ -235,7 +239,7 @@ class Replacement:
                 and parts.stores[name].layout.startswith("to_table ")
                 and has_other_columns_only(known[name], parts.stores[name])
                 and not any(name in tables for tables in parts.tables.values())
-                and self._new.obstacle([name]) is None
+                and self._new.can_reload(name)
             ):
                 self._reloaded.append(name)
             elif finding.kind in _OF_EDITS and not finding.is_safe:

@@ -1,0 +1,112 @@
+"""Track the outputs that have rows of an earlier version of a program, from an edit until they are published.
+
+Each run reads the keys of such an output, so that `tasks/stale_rows.py` deletes only rows that exist.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from streamlog.errors import AuthorizationError
+from streamlog.streams.deployment.manifest import OUTDATED, read_recorded, write_recorded
+from streamlog.streams.deployment.survey import read_committed
+from streamlog.streams.rows.topology import Node, reached, stores_topic, upstream_of
+from streamlog.streams.tasks.stale_rows import StaleRowDeletion
+from streamlog.streams.tasks.store_signatures import stored_entries
+from streamlog.values.keys import text_of
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.program import Program
+
+_OMITTING: Final = ("filter", "map", "join", "left_join", "outer_join")
+"""The kinds of table steps that omit the changes of rows without a result."""
+_CHANGING_KEYS: Final = ("union", "process", "convert_keys", "as_declared")
+
+
+def note_outdated(program: Program, cluster: Cluster, stores: Iterable[str]) -> None:
+    """Record that the outputs after some stores may have rows that the current steps would not have written."""
+    nodes = {program.topology.stores[name][1] for name in stores}
+    topics = [
+        topic
+        for topic, sink in _table_sinks(program).items()
+        if nodes & upstream_of([sink]) and not _has_other_writer(program, cluster, sink)
+    ]
+    write_recorded(cluster, program.name, {OUTDATED + topic: "true" for topic in topics})
+
+
+def note_published(program: Program, topics: Iterable[str]) -> None:
+    """Record that some outputs agree with the current steps."""
+    entries = stored_entries(program.cluster, program.name).keys() & {OUTDATED + topic for topic in topics}
+    write_recorded(program.cluster, program.name, dict.fromkeys(sorted(entries)))
+
+
+def delete_stale_rows(program: Program, cluster: Cluster) -> None:
+    """Make the steps before each outdated output delete its stale rows during the next run."""
+    sinks = _table_sinks(program)
+    entries = stored_entries(cluster, program.name) if sinks else {}
+    keys_by_step: dict[Node, set[bytes] | None] = {}
+    for topic, sink in sinks.items():
+        if OUTDATED + topic in entries:
+            keys = _output_keys(cluster, topic, sink)
+            for step in filter(_omits_changes, _last_steps(sink)):
+                if step in keys_by_step:  # it leads to several outputs
+                    others = keys_by_step[step]
+                    keys_by_step[step] = None if keys is None or others is None else keys | others
+                else:
+                    keys_by_step[step] = keys
+    for step in program.topology.nodes:
+        step.wrap = (
+            partial(StaleRowDeletion, output_keys=keys_by_step[step]) if step in keys_by_step else None
+        )
+
+
+def _table_sinks(program: Program) -> dict[str, Node]:
+    """Return the only sink of each output that holds a table, if a step before it can omit a deletion."""
+    found = {}
+    for topic in program.outputs:
+        sinks = [node for node in program.topology.nodes if node.kind == "to" and node.detail == repr(topic)]
+        if len(sinks) == 1 and any(map(_omits_changes, _last_steps(sinks[0]))):
+            # The functions of a stream need not expect tombstones, but those of a query do.
+            if program.hooks.is_sql or sinks[0].parents[0].is_table:
+                found[topic] = sinks[0]
+    return found
+
+
+def _last_steps(sink: Node) -> set[Node]:
+    """Return the steps from the stores that decide the keys of a table to its sink."""
+    return reached([sink], lambda step: step.time_parents if not step.store or step.kind == "kept" else ())
+
+
+def _omits_changes(step: Node) -> bool:
+    return step.is_table and step.store is None and step.kind in _OMITTING
+
+
+def _has_other_writer(program: Program, cluster: Cluster, sink: Node) -> bool:
+    """Return whether another application writes a table to the same topic. Its rows would be taken for stale."""
+    topics = set(cluster.topics)
+    for name in cluster.groups:
+        if name != program.name and stores_topic(name) in topics:
+            with suppress(AuthorizationError):
+                manifest = read_recorded(cluster, name).manifest
+                if manifest is not None and repr(sink) in manifest.outputs:
+                    return True
+    return False
+
+
+def _output_keys(cluster: Cluster, topic: str, sink: Node) -> set[bytes] | None:
+    """Return the keys of an output's rows, or None if they cannot be compared with those of the last steps."""
+    has_binary_keys = any(step.key_format and step.key_format.is_binary for step in upstream_of([sink]))
+    if has_binary_keys or any(step.kind in _CHANGING_KEYS for step in _last_steps(sink)):
+        return None
+    rows: set[tuple[int, bytes | None]] = set()
+    try:
+        for part in read_committed(cluster, topic, {}, ("key", "value")):
+            for key, value in zip(part.keys or (), part.values or (), strict=True):
+                (rows.discard if value is None else rows.add)((part.partition, key))
+    except AuthorizationError:  # the application may only write to it
+        return None
+    return {text_of(key) for _, key in rows if key is not None}
