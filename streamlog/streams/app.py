@@ -502,7 +502,9 @@ class Streams(SuggestsNames):
 
         accept_finding(self.program, name, was)
 
-    def reset(self, store: str | None = None, *, publish: bool = False) -> None:
+    def reset(
+        self, store: str | None = None, *, publish: bool = False, include_late: bool | None = None
+    ) -> None:
         """Delete the application's state and offsets, or rebuild one store.
 
         After a full reset, the next run reads the inputs from the beginning and writes all output again.
@@ -512,18 +514,22 @@ class Streams(SuggestsNames):
                 together with the stores that depend on it. The old state is kept until the new one is complete.
             publish: Whether a rebuild corrects the outputs that hold its tables, by writing the rows that differ
                 and deleting those that no longer exist. By default it writes no output.
+            include_late: True makes a rebuild count every stored record, however late. Unread input is first
+                processed as by `run(stop_at_end=True)`. False applies the current grace period to all records.
+                By default, a rebuild keeps the records that this option or a longer grace period has counted.
 
         Raises:
             IllegalStateError: The application is running, in this process or another.
-            ConfigError: The application computes no store with this name.
+            ConfigError: The application computes no store with this name, or `include_late` is invalid.
             TopologyChangedError: The store cannot be rebuilt, because input has been deleted, timers change it or
                 its lookups find no rows.
         """
-        from streamlog.streams.running.reset import reset, warn_of_loss
+        from streamlog.streams.running.reset import check_include_late, reset, warn_of_loss
 
+        check_include_late(store, include_late)
         if store is None:
             warn_of_loss(self.program)
-        reset(self.program, store, publish)
+        reset(self.program, store, publish, include_late)
 
     def describe(self) -> Description:
         """Describe the application's steps, stores and repartition topics.

@@ -21,6 +21,7 @@ from streamlog.sql.persistent.common.rules import PLANNERS, split_rules
 from streamlog.sql.persistent.edits.added_columns import warn_of_partial_columns
 from streamlog.sql.persistent.edits.rebuilding import (
     ALLOW_LOSS,
+    INCLUDE_LATE,
     StoredState,
     describe_loss,
     restoring_on_error,
@@ -101,9 +102,14 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
 
     Return False if a rebuild had nothing to compute.
     """
+    allowed = [ALLOW_LOSS, INCLUDE_LATE] if statement.what == "REBUILD" else [ALLOW_LOSS]
     for option, _ in statement.options:
-        if option != ALLOW_LOSS:
-            raise _unknown_option(text, statement, option, [ALLOW_LOSS])
+        if option not in allowed:
+            raise _unknown_option(text, statement, option, allowed)
+    include_late = dict(statement.options).get(INCLUDE_LATE)
+    if include_late is not None and not isinstance(include_late, bool):
+        message = f"invalid {INCLUDE_LATE}={include_late!r:.80}: expected true or false"
+        raise error_at(text, statement.at, statement.width, message)
     decision, _ = split_decision(text, statement, statement.options)
     state, problem = StoredState(context, entry), None
     if statement.what == "ACCEPT":
@@ -125,7 +131,9 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
         if statement.what == "ACCEPT":
             state.accept(*Kind)
         else:
-            is_done = state.rebuild(decision.allow_loss)
+            if include_late:
+                state.prepare_backfill(decision.allow_loss)
+            is_done = state.rebuild(decision.allow_loss, include_late)
             if not decision.allow_loss:
                 warn_of_partial_columns(context, entry)
     context.catch_up_queries.note_history(entry)

@@ -18,6 +18,7 @@ from streamlog.config.durations import duration_ms, format_duration
 from streamlog.streams.rows.topology import THEN
 from streamlog.streams.rows.windows import TimeWindows, tumbling
 from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
+from streamlog.streams.tasks.deadlines import FOREVER
 from streamlog.streams.tasks.store_signatures import DECODER
 
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ _AGGREGATES: Final = re.compile(rf"(?<={THEN})(aggregate\('[^']*').*?(?={THEN}| 
 _WINDOW: Final = re.compile(r"\b((?:tumbling|hopping|session|sliding)\([^()]*?)(?:, grace=(\w+))?\)")
 _TUMBLING: Final = re.compile(r"tumbling\((\w+)(?:, timezone=(.+))?")
 _KEEP: Final = re.compile(r"\bkeep_ms=(\d+|\[[^]]*])")
+_GRACE: Final = re.compile(r"\b(?:grace|late|delay)_ms=(\d+|\[[^]]*])")
 _LATE: Final = re.compile(r", late='[^']*'")
 _ROWS: Final = "value=json(Row)"
 """The argument of the step that `DECODER` matches."""
@@ -50,6 +52,7 @@ class StoreChange(NamedTuple):
         grace_ms: The increase of the grace period, which can be negative.
         kept_ms: How long the old version kept its windows.
         evicted_ms: A time after their start by which it had certainly evicted them.
+        earlier_grace_ms: The `grace_period_ms` of the old version, even if its state cannot be kept.
     """
 
     was: str
@@ -62,6 +65,7 @@ class StoreChange(NamedTuple):
     grace_ms: int = 0
     kept_ms: int = 0
     evicted_ms: int = 0
+    earlier_grace_ms: int = 0
 
 
 class _Aggregate(NamedTuple):
@@ -82,6 +86,13 @@ def compare_store(
     parts: Parts, name: str, was: str, before: StorePart, renames: Mapping[str, str]
 ) -> StoreChange:
     """Compare a store of the program with an earlier one. `renames` maps old names of stores to new ones."""
+    change = _compare_definitions(parts, name, was, before, renames)
+    return change._replace(earlier_grace_ms=grace_period_ms(was, before))
+
+
+def _compare_definitions(
+    parts: Parts, name: str, was: str, before: StorePart, renames: Mapping[str, str]
+) -> StoreChange:
     store, names = parts.stores[name], {*renames, *renames.values(), *({name, was} if name != was else ())}
     can_read = before.layout in ("", store.layout)
     old_last, new_last = (
@@ -215,6 +226,15 @@ def _projections(signature: str) -> list[str]:
 
 def _graces(signature: str) -> list[int]:
     return [duration_ms(grace, "grace") if grace else 0 for _, grace in _WINDOW.findall(signature)]
+
+
+def grace_period_ms(name: str, store: StorePart) -> int:
+    """Return how long a store's own step waits for late records, or 0 if its definition does not show that."""
+    if of_windows := _graces(store.signature.rpartition(THEN)[2]):
+        return of_windows[-1]
+    own = "".join(item for item in store.arguments.split("; ") if item.startswith(f"store={name!r}"))
+    durations = [int(number) for text in _GRACE.findall(own) for number in re.findall(r"\d+", text)]
+    return max((ms for ms in durations if ms < FOREVER), default=0)
 
 
 def _keeps(arguments: str) -> list[int]:

@@ -5,6 +5,7 @@
     swap:        present while rebuilt changelogs replace the old ones (`Swap`)
     grown:ID     present if the input topic with this ID is known to have gained partitions
     evicted:NAME present if this store has evicted windows; by partition, the last start that a shorter retention evicted
+    backfills:   the offsets up to which stores have accepted late records (a list of `Backfill`)
     outdated:TOPIC  present if this output may have rows that the current steps would not have written
 
 The values are JSON. Add fields only with a default. Earlier releases ignore these keys.
@@ -27,6 +28,7 @@ POSITION: Final = "position:"
 SWAP: Final = "swap:"
 GROWN: Final = "grown:"
 EVICTED: Final = "evicted:"
+BACKFILLS: Final = "backfills:"
 OUTDATED: Final = "outdated:"
 
 Offsets = dict[str, dict[int, int]]
@@ -136,6 +138,16 @@ class Swap(msgspec.Struct, frozen=True):
     """The offsets to commit for repartition topics, whose waiting records the new changelogs include."""
     progress: list[tuple[str, int, int, str]] = []
     """The topic, partition, offset and metadata of further commits, which move stream times."""
+
+
+class Backfill(msgspec.Struct, frozen=True):
+    """A grace period that has applied to the input up to some offsets."""
+
+    store: str | None
+    """None stands for all stores."""
+    grace_ms: int
+    ends: Offsets
+    """By topic ID instead of name."""
 
 
 class Recorded(NamedTuple):

@@ -15,9 +15,11 @@ from msgspec.structs import replace
 from streamlog.client.services.moving import StateEntry, StoredState, Translation
 from streamlog.record import OffsetAndMetadata
 from streamlog.streams.deployment.manifest import (
+    BACKFILLS,
     GROWN,
     MANIFEST,
     POSITION,
+    Backfill,
     InputPart,
     Manifest,
     Position,
@@ -80,6 +82,9 @@ def translated_entry(key: bytes, value: bytes, copies: Translation) -> tuple[byt
             for topic, topic_id, number, offset, metadata in position.offsets
         ]
         return key, msgspec.json.encode(replace(position, offsets=offsets))
+    if name == BACKFILLS:
+        backfills = msgspec.json.decode(value, type=list[Backfill])
+        return key, msgspec.json.encode([_backfill(backfill, copies) for backfill in backfills])
     if name.startswith(GROWN):
         return (GROWN + copies.topic_id(name.removeprefix(GROWN))).encode(), value
     return None
@@ -93,6 +98,16 @@ def translated_metadata(metadata: str, topic_id: str, partition: int, copies: Tr
         for end, time_ms, last in progress.done
     )
     return "" if progress == TimeProgress() else replace(progress, done=done, passed=0).encode()
+
+
+def _backfill(backfill: Backfill, copies: Translation) -> Backfill:
+    ends = {
+        copies.topic_id(topic_id): {
+            number: copies.offset(topic_id, number, end) for number, end in own.items()
+        }
+        for topic_id, own in backfill.ends.items()
+    }
+    return replace(backfill, ends=ends)
 
 
 def _manifest(manifest: Manifest, copies: Translation) -> Manifest:

@@ -69,10 +69,11 @@ def _table_sinks(program: Program) -> dict[str, Node]:
     found = {}
     for topic in program.outputs:
         sinks = [node for node in program.topology.nodes if node.kind == "to" and node.detail == repr(topic)]
-        if len(sinks) == 1 and any(map(_omits_changes, _last_steps(sinks[0]))):
-            # The functions of a stream need not expect tombstones, but those of a query do.
-            if program.hooks.is_sql or sinks[0].parents[0].is_table:
-                found[topic] = sinks[0]
+        if len(sinks) != 1 or not any(map(_omits_changes, _last_steps(sinks[0]))):
+            continue
+        # The functions of a stream need not expect tombstones, but those of a query do.
+        if program.hooks.is_sql or sinks[0].parents[0].is_table:
+            found[topic] = sinks[0]
     return found
 
 

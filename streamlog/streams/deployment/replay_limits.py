@@ -153,10 +153,15 @@ def _has_holes(cluster: Cluster, topic: str) -> bool:
 
 def _query_needs_history(program: Program, source: Node, nodes: set[Node]) -> bool:
     """Return whether some steps of a query read an input as a stream, or look its rows up as of a record's time."""
-    later = reached([source], children_of(nodes).__getitem__)
-    is_table = source.topic in program.table_inputs or any(node.kind == "to_table" for node in later)
+    if source.topic in program.table_inputs:  # it has no other source, and no state
+        return False
+    children = children_of(nodes)
+    streams = reached([source], lambda node: [child for child in children[node] if child.kind != "to_table"])
+    if any(node.store or node.kind == "to" for node in streams):
+        return True
+    later = reached([source], children.__getitem__)
     looked_up = (parent for node in later for parent in node.parents if parent not in node.time_parents)
-    return not is_table or not later.isdisjoint(looked_up)
+    return not later.isdisjoint(looked_up)
 
 
 def _needs_history(source: Node, nodes: set[Node], parts: Parts) -> bool:

@@ -25,7 +25,9 @@ from streamlog.client.services.internals import backend_of, internal_producer, r
 from streamlog.client.services.record_sizes import any_size, size_limit
 from streamlog.errors import ProducerFencedError
 from streamlog.record import OffsetAndMetadata, TopicPartition
+from streamlog.streams.deployment.backfills import Backfills
 from streamlog.streams.deployment.manifest import (
+    BACKFILLS,
     EVICTED,
     MANIFEST,
     EarlierPartials,
@@ -112,6 +114,9 @@ def _upgrade(
     with upgrading(cluster, application) as (producer, offsets):
         if _is_upgraded(cluster, application, parts, changes):
             return
+        committed = cluster.consumer_group(application).offsets()
+        backfills = Backfills(cluster, application, parts, committed)
+        backfills.follow(changes)
         partials = dict(manifest.partials)
         for name, change in changes.items():
             times = stream_times(program, cluster, parts, name, change, offsets)
@@ -124,7 +129,6 @@ def _upgrade(
                 target = changelog_topic(application, name)
                 producer.send_columns(target, values, keys, timestamps=timestamps, partition=partition)
             topic = parts.partial_moves.get(name, "")
-            committed = cluster.consumer_group(application).offsets()
             if change.rearrangement and topic in cluster.topics and count_records(cluster, topic, committed):
                 move = cluster.topic(topic)
                 waiting = EarlierPartials([part.high_watermark for part in move], change.rearrangement)
@@ -135,6 +139,8 @@ def _upgrade(
             **{name: parts.stores[name].signature.encode() for name in changes},
             **dict.fromkeys(renamed),
         }
+        if backfills.entries:
+            entries[BACKFILLS] = msgspec.json.encode(backfills.entries)
         for key, value in entries.items():
             producer.send(stores_topic(application), value, key=key.encode())
     for was in renamed:

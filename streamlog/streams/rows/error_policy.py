@@ -45,9 +45,10 @@ class Faults:
     """An application's error policy, its error counters, and the dead letters of the current batch."""
 
     late_remedy = (
-        "Increase grace to include late records, or set late='topic' to keep those of a window. With a longer "
-        "grace, app.reset(store, publish=True) recovers the dropped ones"
+        "Increase grace to include late records, or set late='topic' to keep those of a window. To count the "
+        "dropped ones, call app.reset(store, include_late=True, publish=True)"
     )
+    warns_of_late = True
     idle_remedy: str | None = None
     future_remedy = (
         "To reject such records, pass max_ahead='5m' to app.stream() and on_error='skip' to Streams. Then call "
@@ -226,7 +227,7 @@ class Faults:
     def drop_late(self, count: int, windows: str, stream_ms: int, are_kept: bool, grace_ms: int = 0) -> None:
         """Count late records. Unless `are_kept` (they go to a `late=` topic), warn once the batch is committed."""
         self.late += count
-        if not are_kept:
+        if self.warns_of_late and not are_kept:
             count += self._dropped_late.get(windows, (0,))[0]
             self._dropped_late[windows] = count, stream_ms, grace_ms
 

@@ -157,6 +157,8 @@ class Node:
         """Whether it relies on the values of its rows being equal to the bytes that they were read from."""
         self.has_stream_time = store is not None and store.keep_ms is not None
         """Whether stream time decides which records it accepts."""
+        self.only_expires = False
+        """Whether its stream time only expires state, unless it holds results."""
         self.idle_ms: int | None = None
         """For final results, how long the input must be idle before all windows close."""
         self.wanted: frozenset[str] = frozenset()
@@ -166,6 +168,11 @@ class Node:
 
     def __repr__(self) -> str:
         return f"{self.kind}({self.detail})" if self.detail else self.kind
+
+    @property
+    def drops_late(self) -> bool:
+        """Whether a record can be too late for it."""
+        return self.has_stream_time and (self.holds_results or not self.only_expires)
 
     @property
     def time_parents(self) -> tuple[Node, ...]:

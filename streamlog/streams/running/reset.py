@@ -4,6 +4,7 @@
     app.reset("store")   runs the steps that lead to the store again, under another application name and
                          without output, up to the application's committed offsets
     publish=True         also corrects the outputs that hold the rebuilt tables; see `deployment/publishing.py`
+    include_late=True    also counts the records that were late; see `deployment/backfills.py`
 
 A rebuild includes every store that must agree with the named one: those after it, and the tables whose changes
 they follow. It checks first that the input is complete, and replaces the old changelogs only at its end.
@@ -14,8 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from copy import copy
-from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -29,6 +29,7 @@ from streamlog.errors import (
 )
 from streamlog.record import TopicPartition
 from streamlog.streams.deployment.acceptance import accept
+from streamlog.streams.deployment.backfills import Backfills
 from streamlog.streams.deployment.changelog_swap import finish_swap, swap_changelogs
 from streamlog.streams.deployment.comparison import known_manifest, rebuild_changes, retire, store_changes
 from streamlog.streams.deployment.findings import Kind, refusal
@@ -47,16 +48,14 @@ from streamlog.streams.deployment.manifest import (
 )
 from streamlog.streams.deployment.outdated_outputs import note_outdated, note_published
 from streamlog.streams.deployment.publishing import Publication
-from streamlog.streams.deployment.rebuilt_times import corrected_times, keep_closed, last_valid_ms
+from streamlog.streams.deployment.rebuilt_times import corrected_times, keep_closed
 from streamlog.streams.deployment.replay_limits import find_obstacle, rebuilt_together
 from streamlog.streams.deployment.survey import count_records, other_owners, repartition_topics
-from streamlog.streams.deployment.upgrade import committed_times, evicted_starts, time_shift_ms
+from streamlog.streams.deployment.upgrade import evicted_starts, time_shift_ms
 from streamlog.streams.rows.topology import (
     Node,
     Operate,
     RepartitionNode,
-    Subtopology,
-    Topology,
     changelog_topic,
     children_of,
     handed_on,
@@ -71,8 +70,16 @@ from streamlog.streams.running.copartitioning import Copartitioning, restore_inp
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.main_loop import run
 from streamlog.streams.running.planning import deployment_of
-from streamlog.streams.running.run_state import RunState
-from streamlog.streams.running.topics import all_partitions, make_computed_outputs
+from streamlog.streams.running.replay import (
+    REBUILD_SUFFIX,
+    PartialTopology,
+    ReplayEngine,
+    end_offsets,
+    lagging_opens,
+    time_lags,
+)
+from streamlog.streams.running.run_state import RunState, open_engine
+from streamlog.streams.running.topics import make_computed_outputs
 from streamlog.streams.tasks.checkpoint import Checkpoints
 from streamlog.streams.tasks.disk_files import delete_unused_files
 from streamlog.streams.tasks.store_signatures import UNFINISHED, meanings_of, recorded
@@ -82,9 +89,6 @@ if TYPE_CHECKING:
     from streamlog.streams.deployment.changes import StoreChange
     from streamlog.streams.program import Program
     from streamlog.streams.tasks.task import Task
-
-_REBUILD: Final = "-__rebuild"
-"""The suffix of the application name under which a rebuild runs. Its group and topics are deleted."""
 
 
 def _check_stopped(program: Program, action: str) -> None:
@@ -98,6 +102,16 @@ def accept_finding(program: Program, name: str, was: str | None) -> None:
     accept(program, deployment_of(program, program.cluster), name, was)
 
 
+def check_include_late(store: str | None, include_late: object) -> None:
+    """Raise ConfigError if this argument of `app.reset` is invalid."""
+    if include_late is not None and not isinstance(include_late, bool):
+        message = f"invalid include_late={include_late!r:.80}: expected True, False or None"
+        raise ConfigError(message, option="include_late", value=include_late, allowed="True, False, None")
+    if include_late and store is None:
+        message = "include_late=True needs the name of a store to rebuild"
+        raise ConfigError(message, option="include_late", value=include_late, allowed="only with a store")
+
+
 def warn_of_loss(program: Program) -> None:
     """Warn if a full reset is about to delete results that cannot be computed again."""
     _check_stopped(program, "reset it")
@@ -108,7 +122,9 @@ def warn_of_loss(program: Program) -> None:
             )
 
 
-def reset(program: Program, store: str | None, publish: bool = False) -> None:
+def reset(
+    program: Program, store: str | None, publish: bool = False, include_late: bool | None = None
+) -> None:
     """Implement `app.reset()` and `app.reset("store")`."""
     cluster = program.cluster
     _check_stopped(program, "reset it")
@@ -121,6 +137,7 @@ def reset(program: Program, store: str | None, publish: bool = False) -> None:
         signature = meanings_of(program).get(store)
         if (
             not publish
+            and include_late is None
             and store in swap.sources
             and signature in (None, swap.manifest.stores[store].signature)
         ):
@@ -133,7 +150,45 @@ def reset(program: Program, store: str | None, publish: bool = False) -> None:
             value=store,
             allowed=known,
         )
-    rebuild(program, [store], publish=publish)
+    if include_late and has_unread_input(program):
+        deployment = deployment_of(program, cluster)
+        if deployment.obstacle([store]) or any(finding.remedies for finding in deployment.plan().findings):
+            rebuild(program, [store], publish=publish, include_late=True)  # raises, or lets this version run
+        process_unread_input(
+            program, _recovers_all(program, rebuilt_together(deployment.parts, store), publish)
+        )
+    rebuild(program, [store], publish=publish, include_late=include_late)
+
+
+def has_unread_input(program: Program) -> bool:
+    """Return whether an input has records after the application's committed offsets."""
+    cluster = program.cluster
+    committed = cluster.consumer_group(program.name).offsets()
+    topics = set(program.topology.inputs).intersection(cluster.topics)
+    return any(count_records(cluster, topic, committed) for topic in topics)
+
+
+def process_unread_input(program: Program, recovers_late: bool) -> None:
+    """Run an application to the end of its input, because a rebuild stops at the committed offsets.
+
+    If the rebuild will recover all late records, as `recovers_late` tells, they are not reported.
+    """
+    engine = open_engine(program)
+    engine.faults.warns_of_late = not recovers_late
+    try:
+        run(program, stop_at_end=True)
+    finally:
+        engine.faults.warns_of_late = True
+    if engine.stopping:
+        raise KeyboardInterrupt(f"{program.subject} was stopped before its rebuild")
+
+
+def _recovers_all(program: Program, stores: list[str], publish: bool) -> bool:
+    """Return whether the rebuild of some stores corrects every store and output that a late record affects."""
+    nodes = program.topology.nodes
+    affected = reached([node for node in nodes if node.drops_late], children_of(nodes).__getitem__)
+    are_rebuilt = all(node.store.name in stores for node in affected if node.store)
+    return are_rebuilt and (publish or not any(node.kind == "to" for node in affected))
 
 
 def _reset_all(program: Program, cluster: Cluster, grown: list[str]) -> None:
@@ -152,13 +207,19 @@ def _reset_all(program: Program, cluster: Cluster, grown: list[str]) -> None:
 
 
 def rebuild(
-    program: Program, stores: Sequence[str], *, publish: bool = False, is_alone: bool = False
+    program: Program,
+    stores: Sequence[str],
+    *,
+    publish: bool = False,
+    is_alone: bool = False,
+    include_late: bool | None = None,
 ) -> bool:
     """Rebuild stores of an application that is not running. Return False if old windows were left alone.
 
     Args:
         publish: Whether to correct the outputs. A SQL query has only one, and needs no store for this.
         is_alone: Whether the stores after the named ones are known to stay right.
+        include_late: Whether to count all late records or none. By default, those of earlier backfills count.
     """
     cluster, subject = program.cluster, f"store {stores[0]!r}" if stores else program.subject
     deployment = _prepare_rebuild(program, cluster)
@@ -166,22 +227,18 @@ def rebuild(
     committed, manifest = facts.committed, known_manifest(parts, facts)
     names, joined = _rebuilt_with_new_inputs(program, deployment, manifest, stores)
     names = sorted(stores) if is_alone else names
-    ends = _end_offsets(cluster, joined)
+    ends = end_offsets(cluster, joined)
     lasts = [program.topology.stores[name][1] for name in names]
     publication = Publication(program, names, publish)
     sinks, changes = publication.sinks, rebuild_changes(parts, facts)
     _check_input(program, deployment, subject, stores, [*lasts, *sinks])
-    again = copy(program)
-    again.name, again.run = program.name + _REBUILD, RunState()
+    part = PartialTopology(program, cluster, [*lasts, *sinks])
+    again = _replaying(program, part)
     copartitioning = Copartitioning(program, cluster)
     copartitioning.share_with(again.name)
-    part = PartialTopology(program, cluster, [*lasts, *sinks])
     skipped = _pending_repartitioned(program, cluster, part, lasts, committed)
     for tp, end in ends.items():
         skipped.setdefault(tp.topic, {})[tp.partition] = end
-    again.topology, again.outputs = part, {}
-    if program.options.dead_letters is not None:
-        again.options = msgspec.structs.replace(program.options, on_error="skip", dead_letters=None)
     # The new version continues where the old one has emitted, unless what a shorter grace closes is published now.
     graces = {
         name: change
@@ -191,11 +248,18 @@ def rebuild(
     _delete(again, cluster, part.stores)  # left over from an interrupted reset
     # The effects of `peek` must not repeat.
     opens = {node: _open_nothing for node in part.nodes if node.kind == "peek"}
+    until = {**committed, **ends}
+    backfills = Backfills(cluster, program.name, parts, until)
+    backfills.follow({name: change for name, change in changes.items() if name in part.stores})
+    if include_late is not None:
+        backfills.choose([name for name, (_, node) in part.stores.items() if node.drops_late], include_late)
+    lags = time_lags(again, backfills, until)
     with (
-        _opened_by(opens | publication.opens()),
+        _opened_by(opens | publication.opens() | lagging_opens(lags)),
         _keeping_longer(program, {name: -change.grace_ms for name, change in graces.items()}),
     ):
-        again.run.engine = engine = ReplayEngine(again, cluster, {**committed, **ends}, copartitioning)
+        again.run.engine = engine = ReplayEngine(again, cluster, until, copartitioning)
+        engine.lags = lags
         engine.added_grace_ms = {
             name: max(0, time_shift_ms(program, name, change)) for name, change in graces.items()
         }
@@ -205,6 +269,7 @@ def rebuild(
     _check_unchanged(program, committed)
     _check_lookups(program, engine, manifest, names)
     cutoffs = find_cutoffs(program, parts, manifest, names, changes)
+    backfills.save()
     make_computed_outputs(program, cluster, engine.plans, set(publication.writers))
     if not program.hooks.is_sql:  # only a query's own table counts, which `Replacement` knows
         note_outdated(program, cluster, names)
@@ -227,6 +292,18 @@ def rebuild(
         delete_unused_files(program, cluster)
     _delete(again, cluster, part.stores)
     return not cutoffs
+
+
+def _replaying(program: Program, part: PartialTopology) -> Program:
+    """Return a program that runs some steps under another name, without outputs or dead letters."""
+    again = copy(program)
+    again.name = program.name + REBUILD_SUFFIX
+    again.run = RunState()
+    again.topology = part
+    again.outputs = {}
+    if program.options.dead_letters is not None:
+        again.options = msgspec.structs.replace(program.options, on_error="skip", dead_letters=None)
+    return again
 
 
 def _prepare_rebuild(program: Program, cluster: Cluster) -> Deployment:
@@ -336,13 +413,6 @@ def _rebuilt_with_new_inputs(
         names |= readers
 
 
-def _end_offsets(cluster: Cluster, topics: set[str]) -> dict[TopicPartition, int]:
-    if not topics:
-        return {}
-    with cluster.consumer(isolation_level="read_committed") as reader:
-        return reader.end_offsets(all_partitions(cluster, topics))
-
-
 def _with_rebuilt(manifest: Manifest, deployment: Deployment, names: list[str]) -> Manifest:
     """Return the manifest after a rebuild. Stores of other versions that follow a rebuilt one cannot resume."""
     parts, facts = deployment.parts, deployment.facts
@@ -385,93 +455,6 @@ def _keeping_longer(program: Program, extra_ms: Mapping[str, int]) -> Iterator[N
     finally:
         for windows, ms in extended.items():
             windows.keep_ms -= ms
-
-
-class PartialTopology(Topology):
-    """The steps that lead to some stores, with the same partitioning as in the whole program."""
-
-    def __init__(self, program: Program, cluster: Cluster, lasts: list[Node]) -> None:
-        super().__init__()
-        self._whole = program.topology
-        before = upstream_of(lasts)
-        self.nodes = [node for node in self._whole.nodes if node in before]
-        self.stores = {
-            name: (spec, node) for name, (spec, node) in self._whole.stores.items() if node in before
-        }
-        topics = set(cluster.topics)
-        self._partitions = {
-            topic: len(cluster.topic(topic)) for topic in topics.intersection(self._whole.inputs)
-        }
-        for name in self._whole.move_names:
-            topic = repartition_topic(program.name, name)
-            if topic in topics:
-                self._partitions[repartition_topic(program.name + _REBUILD, name)] = len(cluster.topic(topic))
-
-    def plan(self, application: str, partitions_of: Mapping[str, int]) -> list[Subtopology]:
-        plans: list[Subtopology] = []
-        for plan in self._whole.plan(application, {**self._partitions, **partitions_of}):
-            nodes = [node for node in plan.nodes if node in self.nodes]
-            sources = {
-                topic: some
-                for topic, all_of_them in plan.sources.items()
-                if (some := [node for node in all_of_them if node in self.nodes])
-            }
-            sends = {move: topic for move, topic in plan.sends.items() if move in self.nodes}
-            if nodes:
-                plans.append(
-                    msgspec.structs.replace(
-                        plan, number=len(plans), nodes=nodes, sources=sources, sends=sends
-                    )
-                )
-        return plans
-
-
-class ReplayEngine(Engine):
-    """An engine that reads up to the application's committed offsets and writes only to internal topics."""
-
-    added_grace_ms: Mapping[str, int]
-    """How far the stream time of each store moves ahead with this rebuild."""
-
-    def is_caught_up(self, ends: dict[TopicPartition, int]) -> bool:
-        """At the end of the input, also close the windows that the application has closed.
-
-        Its stream time can be ahead of the input, as after its grace period has grown. It will not emit those
-        windows again, so their results must be among the rebuilt ones.
-        """
-        if not super().is_caught_up(ends):
-            return False
-        for name, times in self._final_times.items():
-            behind = [
-                task
-                for task in self.tasks.values()
-                if name in task.stores and task.stores[name].now_ms < times.get(task.partition, -1)
-            ]
-            for task in behind:
-                task.stores[name].next_now_ms = times[task.partition]
-            if behind:  # later stores must get these results first
-                return False
-        return True
-
-    @cached_property
-    def _final_times(self) -> dict[str, dict[int, int]]:
-        """The application's valid stream time in each partition of each store that has final results."""
-        application = self.program.name.removesuffix(_REBUILD)
-        stores = [node.parents[0].store for node in self.program.topology.nodes if node.kind == "final"]
-        return {
-            store.name: {
-                partition: time_ms + self.added_grace_ms.get(store.name, 0)
-                for partition, time_ms in committed_times(self.cluster, application, store.name).items()
-                if 0 <= time_ms <= last_valid_ms(self.program, store.name)
-            }
-            for store in filter(None, stores)
-        }
-
-    def _send(self, producer: Any) -> None:
-        for task in self.tasks.values():
-            moves = set(task.plan.sends.values())
-            task.sends = [send for send in task.sends if send.topic in moves]
-        self.faults.letters.clear()
-        super()._send(producer)
 
 
 def _pending_repartitioned(

@@ -289,7 +289,7 @@ class Scheduler:
         for tp, buffer in buffers.items():
             if tp in bounds:
                 frontiers.append((bounds[tp], ranks[tp.topic]))
-            elif tp in unread:
+            elif tp in unread or buffer.available < len(buffer):
                 frontiers.append((times[tp][-1] if times[tp] else buffer.time_ms, ranks[tp.topic]))
             if self._delay is not None and buffer.columns is not None and tp.topic not in self._timing.moves:
                 count = bisect_left(

@@ -49,9 +49,7 @@ class AggregateByKey:
     def __call__(self, singles: Sequence[RowPartial]) -> RowBatch | None:
         store = self._store
         timestamps = [single.timestamp for single in singles]
-        times = running_max(timestamps, store.next_now_ms)
-        if times[-1] > (limit_ms := max(store.limit_ms, store.next_now_ms)):
-            times = [time if time < limit_ms else limit_ms for time in times]
+        times = store.times_at(timestamps)
         late = [
             single.read or (single.key, None, single.timestamp)
             for single in self._add_all(singles, timestamps, times)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streamlog.streams.rows.arguments import described
-from streamlog.streams.rows.batch import RowBatch, has_none, running_max
+from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
 from streamlog.streams.rows.typedefs import Value
@@ -96,10 +96,9 @@ class KeyedStep:
 
     def stream_times(self, timestamps: Sequence[int]) -> list[int]:
         """Return the stream time at each of the next rows, and advance it past them."""
-        store = self.store
-        times, limit_ms = running_max(timestamps, store.next_now_ms), max(store.limit_ms, store.next_now_ms)
-        store.observe(times[-1])
-        return times if times[-1] <= limit_ms else [min(time, limit_ms) for time in times]
+        times = self.store.times_at(timestamps)
+        self.store.observe(max(timestamps))
+        return times
 
     def in_time(self, rows: RowBatch, deadlines: list[int]) -> tuple[RowBatch, list[int]]:
         """Drop and report the rows that arrive after their deadline. Return the others and their deadlines."""
@@ -186,4 +185,5 @@ def add_step(
         arguments=described(store=store, keep_ms=keep_ms, delay_ms=delay_ms or None, **arguments),
     )
     node.has_stream_time = has_time
+    node.only_expires = len(inputs) == 1 and all(lifetime.until is None for lifetime in lifetimes)
     return program.add(node)

@@ -107,9 +107,9 @@ class LocalAggregate:
         """Open the step. `store` is None if the partials are repartitioned before they reach the store."""
         self._spec, self._task, self._node = spec, task, node
         self._is_remote = store is None
-        self._time = StreamTime() if store is None else store
+        self.time = StreamTime() if store is None else store
         if self._is_remote and node.has_stream_time:
-            task.track_time(f"{spec.store.name}:combine", self._time, node)
+            task.track_time(f"{spec.store.name}:combine", self.time, node)
         aggregates, windows = spec.aggregates, spec.windows
         needs_rows = spec.late is not None or (aggregates.is_ordered and not aggregates.commutes)
         self._is_by_row = emits_each or (self._is_remote and needs_rows)
@@ -186,12 +186,12 @@ class LocalAggregate:
         late: list[int] = []
         gathered = self._panes
         if self._pane_windows is not None:
-            shares, late = _assign_windows(rows, columns, self._time, self._pane_windows)
+            shares, late = _assign_windows(rows, columns, self.time, self._pane_windows)
         # A row that is late for its pane may be late for only some of the pane's windows.
         if self._pane_windows is None or late:
             gathered = self._windows
-            shares, late = _assign_windows(rows, columns, self._time, windows)
-        self._time.observe(rows.newest_ms)
+            shares, late = _assign_windows(rows, columns, self.time, windows)
+        self.time.observe(rows.newest_ms)
         if late:
             report_late(self._task, self._spec, [read_at(rows, at) for at in late])
         for share in shares:
@@ -253,7 +253,7 @@ class LocalAggregate:
             map(RowPartial, stored, rows.timestamps, rows.order, starts, added, repeat(None), reads)
         )
         if self._is_remote and isinstance(windows, TimeWindows):
-            singles = in_time(self._task, spec, singles, self._time, open_time_ms(windows))
+            singles = in_time(self._task, spec, singles, self.time, open_time_ms(windows))
         self._singles += singles
 
 
@@ -261,16 +261,20 @@ def _assign_windows(
     rows: RowBatch, columns: list[list[Any]], time: StreamTime, windows: TimeWindows
 ) -> tuple[list[Share], list[int]]:
     """Split columns by window, without advancing stream time. Also return the indexes of the late rows."""
-    timestamps, limit_ms = rows.timestamps, max(time.limit_ms, time.next_now_ms)
+    if time.lag_ms:  # `share_out` follows the timestamps without a lag, so it gets a longer grace period
+        windows = windows.with_grace(windows.grace_ms + time.lag_ms)
+    timestamps = rows.timestamps
+    now_ms = time.next_now_ms + time.lag_ms
+    limit_ms = max(time.limit_ms, now_ms)
     if limit_ms == UNLIMITED or rows.newest_ms <= limit_ms:
-        shares, _, late = share_out(timestamps, columns, time.next_now_ms, windows)
+        shares, _, late = share_out(timestamps, columns, now_ms, windows)
         return shares, late
     # Stream time follows the rows until one passes the watermark, and then stays at the watermark.
     count = next(index for index, timestamp in enumerate(timestamps) if timestamp > limit_ms)
     shares, late = [], []
     if count:
         first = [column[:count] for column in columns]
-        shares, _, late = share_out(timestamps[:count], first, time.next_now_ms, windows)
+        shares, _, late = share_out(timestamps[:count], first, now_ms, windows)
     rest = timestamps[count:]
     never_late = windows.with_grace(rows.newest_ms + 1)
     more, _, _ = share_out(rest, [column[count:] for column in columns], -1, never_late)
@@ -357,7 +361,7 @@ class LocalTableAggregate(LocalAggregate):
         assert windows is not None
         if isinstance(windows, FinalWindows):
             return starts, columns, rows.with_timestamps(starts)
-        expired_ms = self._time.now_ms - windows.keep_ms
+        expired_ms = self.time.now_ms - windows.keep_ms
         if min(starts) > expired_ms:
             return starts, columns, rows
         chosen = [start > expired_ms for start in starts]

@@ -131,6 +131,7 @@ class PartitionBuffer:
         active_ms: The wall-clock time at which records were last taken.
         watermark_ms: For a repartition topic, the watermark after the records that have been taken.
         has_records: Whether any record has been read since the partition was assigned.
+        stop_offset: An offset from which no record may be taken yet. Only a rebuild sets one.
     """
 
     def __init__(self, progress: TimeProgress) -> None:
@@ -138,10 +139,18 @@ class PartitionBuffer:
         self.time_ms, self.active_ms = progress.time_ms, progress.active_ms
         self.watermark_ms = progress.watermark_ms
         self.has_records = False
+        self.stop_offset: int | None = None
         self._event_times: EventTimes | None = None
 
     def __len__(self) -> int:
         return 0 if self.columns is None else len(self.columns)
+
+    @property
+    def available(self) -> int:
+        """The number of records before `stop_offset`."""
+        if self.stop_offset is None or self.columns is None:
+            return len(self)
+        return bisect_left(self.columns.offsets, self.stop_offset)
 
     @property
     def first_offset(self) -> int | None:
@@ -176,7 +185,7 @@ class PartitionBuffer:
 
     def times(self, count: int) -> list[int]:
         """Return the partition's time at each of the next `count` records."""
-        return running_max(self._timestamps[:count], self.time_ms)
+        return running_max(self._timestamps[: min(count, self.available)], self.time_ms)
 
     def take(self, order: Sequence[int]) -> TakenRecords:
         """Remove and return the first records, one for each position in `order`."""
@@ -198,8 +207,8 @@ def take_all(
     """Take up to `limit` records in any order. The partitions share the limit evenly."""
     if len(buffers) == 1:  # the common case, which decides the latency of a single record
         ((tp, buffer),) = buffers.items()
-        return {tp: buffer.take(range(count))} if (count := min(limit, len(buffer))) else {}
-    filled = sorted([(len(buffer), tp) for tp, buffer in buffers.items() if buffer.columns is not None])
+        return {tp: buffer.take(range(count))} if (count := min(limit, buffer.available)) else {}
+    filled = sorted([(buffer.available, tp) for tp, buffer in buffers.items() if buffer.columns is not None])
     taken = {}
     for index, (available, tp) in enumerate(filled):
         count = min(available, limit // (len(filled) - index))

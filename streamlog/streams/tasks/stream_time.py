@@ -9,7 +9,10 @@ Invariant: stream time never decreases.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
+
+from streamlog.streams.rows.batch import running_max
 
 UNLIMITED: Final = 2**63 - 1
 
@@ -24,6 +27,7 @@ class StreamTime:
         limit_ms: The watermark that applies while the batch's records are processed.
         end_limit_ms: The watermark that applies after the batch's last record.
         reached_ms: A time that the input is known to have reached, even if no record with it arrives here.
+        lag_ms: How far a rebuild keeps stream time behind all of these; see `running/time_lags.py`.
         has_evicted: For a windowed store, whether it has removed a window.
         evicted_ms: The last window start that an earlier, shorter retention has evicted, or -1.
     """
@@ -31,6 +35,7 @@ class StreamTime:
     def __init__(self) -> None:
         self.now_ms = self.next_now_ms = self.newest_ms = self.reached_ms = -1
         self.limit_ms = self.end_limit_ms = UNLIMITED
+        self.lag_ms = 0
         self.has_evicted, self.evicted_ms = False, -1
 
     def restore_eviction(self, starts: dict[int, int] | None, partition: int) -> None:
@@ -43,8 +48,16 @@ class StreamTime:
         if timestamp > self.newest_ms:
             self.newest_ms = timestamp
         if timestamp > self.next_now_ms:
-            self.next_now_ms = max(self.next_now_ms, min(timestamp, self.limit_ms))
+            self.next_now_ms = max(self.next_now_ms, min(timestamp, self.limit_ms) - self.lag_ms)
         return self.next_now_ms
+
+    def times_at(self, timestamps: Sequence[int]) -> list[int]:
+        """Return the stream time at which each of the next records is processed, without advancing it."""
+        if self.lag_ms:
+            timestamps = [timestamp - self.lag_ms for timestamp in timestamps]
+        times = running_max(timestamps, self.next_now_ms)
+        limit_ms = max(self.limit_ms - self.lag_ms, self.next_now_ms)
+        return times if times[-1] <= limit_ms else [time if time < limit_ms else limit_ms for time in times]
 
     def catch_up(self) -> int:
         """Advance to the watermark that follows the batch's last record, and return the stream time."""
@@ -58,7 +71,9 @@ class StreamTime:
 
     @property
     def _end_ms(self) -> int:
-        return max(self.next_now_ms, min(max(self.newest_ms, self.reached_ms), self.end_limit_ms))
+        return max(
+            self.next_now_ms, min(max(self.newest_ms, self.reached_ms), self.end_limit_ms) - self.lag_ms
+        )
 
     def pass_time(self, timestamp: int) -> None:
         """Account for a restored record's timestamp. Call this only between batches."""

@@ -39,10 +39,12 @@ _REASONS: Final = {
 }
 
 
-def recovery_advice(entry: CatalogueEntry | None) -> str:
-    """Return the last step of the advice about late records. Only the rows of a table can be corrected."""
+def recovery_advice(entry: CatalogueEntry | None, kind: str) -> str:
+    """Return the last step of the advice about one of `LATE_KINDS`. Only the rows of a table can be corrected."""
     if entry is None or entry.into is not None or entry.declared.kind != "TABLE":
         return ""
+    if kind == LATE:
+        return f". To count the dropped ones, run REBUILD {entry.name} WITH (include_late=true)"
     return f". Then run REBUILD {entry.name} to recover the dropped ones"
 
 
@@ -75,7 +77,7 @@ class QueryStatus(msgspec.Struct, frozen=True, omit_defaults=True):
             problem.warning(
                 f"{prefix}skipped {plural(problem.count, 'record')}"
                 + _REASONS.get(topic, f", see topic {topic}")
-                + (recovery_advice(entry) if topic in LATE_KINDS else "")
+                + (recovery_advice(entry, topic) if topic in LATE_KINDS else "")
             )
             for topic, problem in self.skipped.items()
         ]

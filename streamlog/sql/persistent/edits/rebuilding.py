@@ -17,6 +17,7 @@ from streamlog.sql.persistent.catalogue.status import (
     MISSED,
     QueryStatus,
 )
+from streamlog.sql.persistent.planner import query_of, sources_of
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.worker import QueryHooks
 from streamlog.streams.deployment.findings import ACCEPT, Finding, Kind
@@ -25,7 +26,14 @@ from streamlog.streams.rows.topology import upstream_of
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.main_loop import run
 from streamlog.streams.running.planning import deployment_of
-from streamlog.streams.running.reset import accept_finding, has_replayable_input, rebuild, reset
+from streamlog.streams.running.reset import (
+    accept_finding,
+    has_replayable_input,
+    has_unread_input,
+    process_unread_input,
+    rebuild,
+    reset,
+)
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -34,6 +42,7 @@ if TYPE_CHECKING:
 
 ALLOW_LOSS: Final = "allow_loss"
 """The option that lets a rebuild use incomplete input."""
+INCLUDE_LATE: Final = "include_late"
 
 
 class StoredState:
@@ -86,7 +95,7 @@ class StoredState:
         for name in dict.fromkeys(finding.name for finding in findings if ACCEPT in finding.remedies):
             accept_finding(self.program, name, None)
 
-    def rebuild(self, allows_loss: bool) -> bool:
+    def rebuild(self, allows_loss: bool, include_late: bool | None = None) -> bool:
         """Compute all stores again, and correct the query's table. Return False if there was nothing to compute."""
         if (swap := self.deployment().facts.recorded.swap) is not None:
             reset(self.program, min(swap.sources))
@@ -99,11 +108,25 @@ class StoredState:
             return False
         self._problems = HEALTHY
         with collecting(self._faults.nulls):
-            is_whole = rebuild(self.program, stores, publish=self.owns_table)
+            is_whole = rebuild(self.program, stores, publish=self.owns_table, include_late=include_late)
         if self.owns_table:
             update = self._with_new_problems if is_whole else self._with_new_late_records
             self._context.statuses.update(self._entry.name, update)
         return has_replayable_input(self.program)
+
+    def prepare_backfill(self, allows_loss: bool) -> None:
+        """Process all stored input, also in the queries before this one, so that a rebuild includes it."""
+        context = self._context
+        sources = [source.name for source in sources_of(query_of(self._entry))]
+        context.catch_up_queries(context.planner.feeding(sources))
+        if not has_unread_input(self.program):
+            return
+        if any(finding.remedies for finding in self.deployment().plan().findings):
+            self.rebuild(allows_loss, include_late=True)
+        self._problems = HEALTHY
+        with collecting(self._faults.nulls):
+            process_unread_input(self.program, recovers_late=self.owns_table)
+        context.statuses.update(self._entry.name, lambda status: status.plus(self._problems))
 
     def _with_new_problems(self, status: QueryStatus) -> QueryStatus:
         """Replace the counts of problems by those of the rebuild, which writes no dead letters."""

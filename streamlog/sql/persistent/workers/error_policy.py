@@ -184,9 +184,8 @@ class QueryFaults(Faults):
             "To reject such records, repeat the input's definition with CREATE OR REPLACE, and add "
             "max_ahead='5 MINUTES' to the options in its WITH clause"
         )
-        recovery = recovery_advice(entry)
-        self.future_remedy += recovery
-        self.late_remedy += recovery
+        self.future_remedy += recovery_advice(entry, AFTER_FUTURE)
+        self.late_remedy += recovery_advice(entry, LATE)
         statement = f"run RESUME {name}" if name else "create a persistent query"
         self.idle_remedy = (
             f"To release them, {statement} WITH (skip_idle_partitions=true); older records that the partition "
