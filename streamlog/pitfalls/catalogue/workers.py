@@ -8,7 +8,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "late-records",
         "Records that arrive after their windows have closed are dropped, so the results lack them.",
-        "Increase grace to include late records, or set late='topic' to keep them.",
+        "Increase grace to include late records, or set late='topic' to keep them. To count the dropped ones, call "
+        "app.reset(store, include_late=True, publish=True), or run REBUILD name WITH (include_late=true).",
     ),
     Pitfall(
         "incomplete-dead-letter",

@@ -52,7 +52,7 @@ class Backfills:
                 replace(entry, store=name) if entry.store == change.was else entry for entry in self.entries
             ]
             if change.earlier_grace_ms > grace_period_ms(name, self._parts.stores[name]):
-                self._add(name, change.earlier_grace_ms)
+                self.add(name, change.earlier_grace_ms)
 
     def choose(self, stores: Collection[str], include_late: bool) -> None:
         """Make some stores accept all records so far, or only those within their current grace periods."""
@@ -61,9 +61,10 @@ class Backfills:
         self.entries = [entry for entry in self.entries if not is_for_all and entry.store not in stores]
         if include_late:
             for store in [None] if is_for_all else sorted(stores):
-                self._add(store, ENDLESS_MS)
+                self.add(store, ENDLESS_MS)
 
-    def _add(self, store: str | None, grace_ms: int) -> None:
+    def add(self, store: str | None, grace_ms: int) -> None:
+        """Note that a grace period has applied so far, to one store or to all."""
         if self._ends:
             others = [entry for entry in self.entries if entry.store != store or entry.grace_ms > grace_ms]
             self.entries = [*others, Backfill(store, grace_ms, self._ends)]

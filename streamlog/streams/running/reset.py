@@ -232,9 +232,9 @@ def rebuild(
     publication = Publication(program, names, publish)
     sinks, changes = publication.sinks, rebuild_changes(parts, facts)
     _check_input(program, deployment, subject, stores, [*lasts, *sinks])
+    copartitioning = Copartitioning(program, cluster)  # first, because it can add steps
     part = PartialTopology(program, cluster, [*lasts, *sinks])
     again = _replaying(program, part)
-    copartitioning = Copartitioning(program, cluster)
     copartitioning.share_with(again.name)
     skipped = _pending_repartitioned(program, cluster, part, lasts, committed)
     for tp, end in ends.items():
@@ -246,24 +246,13 @@ def rebuild(
         if name in names and (change.grace_ms > 0 or not sinks)
     }
     _delete(again, cluster, part.stores)  # left over from an interrupted reset
-    # The effects of `peek` must not repeat.
-    opens = {node: _open_nothing for node in part.nodes if node.kind == "peek"}
     until = {**committed, **ends}
     backfills = Backfills(cluster, program.name, parts, until)
     backfills.follow({name: change for name, change in changes.items() if name in part.stores})
     if include_late is not None:
         backfills.choose([name for name, (_, node) in part.stores.items() if node.drops_late], include_late)
-    lags = time_lags(again, backfills, until)
-    with (
-        _opened_by(opens | publication.opens() | lagging_opens(lags)),
-        _keeping_longer(program, {name: -change.grace_ms for name, change in graces.items()}),
-    ):
-        again.run.engine = engine = ReplayEngine(again, cluster, until, copartitioning)
-        engine.lags = lags
-        engine.added_grace_ms = {
-            name: max(0, time_shift_ms(program, name, change)) for name, change in graces.items()
-        }
-        run(again, stop_at_end=True)
+    with _opened_by(publication.opens()):
+        engine = _replay(program, again, until, copartitioning, backfills, graces)
     if engine.stopping:
         raise KeyboardInterrupt(f"the rebuild of {subject} was stopped, and has changed nothing")
     _check_unchanged(program, committed)
@@ -304,6 +293,31 @@ def _replaying(program: Program, part: PartialTopology) -> Program:
     if program.options.dead_letters is not None:
         again.options = msgspec.structs.replace(program.options, on_error="skip", dead_letters=None)
     return again
+
+
+def _replay(
+    program: Program,
+    again: Program,
+    until: Mapping[TopicPartition, int],
+    copartitioning: Copartitioning,
+    backfills: Backfills,
+    graces: Mapping[str, StoreChange],
+) -> Engine:
+    """Run the copy of a program up to some offsets. `graces` has the changes that move the times of its stores."""
+    # The effects of `peek` must not repeat.
+    opens = {node: _open_nothing for node in again.topology.nodes if node.kind == "peek"}
+    lags = time_lags(again, backfills, until)
+    with (
+        _opened_by(opens | lagging_opens(lags)),
+        _keeping_longer(program, {name: -change.grace_ms for name, change in graces.items()}),
+    ):
+        again.run.engine = engine = ReplayEngine(again, program.cluster, until, copartitioning)
+        engine.lags = lags
+        engine.added_grace_ms = {
+            name: max(0, time_shift_ms(program, name, change)) for name, change in graces.items()
+        }
+        run(again, stop_at_end=True)
+    return engine
 
 
 def _prepare_rebuild(program: Program, cluster: Cluster) -> Deployment:

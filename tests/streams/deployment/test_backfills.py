@@ -1,12 +1,17 @@
 """A rebuild counts late records on request, and later rebuilds keep those that were counted."""
 
+import itertools
 import random
 from dataclasses import dataclass
 
 import pytest
+from msgspec.structs import replace
 
+import streamlog
 from streamlog import Streams, col, hopping, session, sliding, sum_, tumbling
-from streamlog.errors import ConfigError, SqlError
+from streamlog.errors import CommitFailedError, ConfigError, SqlError
+from streamlog.streams.running.engine import Engine
+from streamlog.streams.running.replay import ReplayEngine
 from tests.streams.scenes import DAY, HOUR, KEYS, START, latest, warned, written
 
 
@@ -80,7 +85,7 @@ class Application(Pipeline):
     def __init__(self, cluster, windows="tumbling", route="by_key", emit="updates", **options):
         super().__init__(cluster)
         self._definition = WINDOWS[windows], route, emit, options
-        self.is_exact = route == "by_key" or (route == "moved" and windows not in ("session", "sliding"))
+        self.is_exact = route == "by_key" or windows not in ("session", "sliding")
 
     def define(self, grace, store="totals"):
         windows, route, emit, options = self._definition
@@ -177,6 +182,59 @@ def test_rebuild_keeps_what_a_longer_grace_period_has_counted(pipeline):
     pipeline.load(85, LAST_DAY)
     pipeline.rebuild()
     pipeline.check([80, 90], dropped=[11, 85])
+
+
+@pytest.mark.parametrize("name", ["session", "nested_final", "top", "top_rows", "joined"])
+def test_query_keeps_backfills_that_take_many_batches(cluster, name, monkeypatch):
+    """In a single batch, no watermark advances, so steps after a repartitioning would accept everything anyway."""
+
+    def open_with_small_batches(engine, *arguments):
+        Engine.__init__(engine, *arguments)
+        engine.program.options = replace(engine.program.options, commit_records=4)
+
+    monkeypatch.setattr(ReplayEngine, "__init__", open_with_small_batches)
+    pipeline = Query(cluster, name)
+    pipeline.define(30)
+    pipeline.load(90, 100, 100, 100, 100)
+    pipeline.load(80, 11, LAST_DAY)
+    pipeline.define(1)
+    for options, days in (({}, {80}), ({"include_late": True}, {11, 80}), ({"include_late": False}, set())):
+        pipeline.rebuild(**options)
+        assert {11, 80}.intersection(pipeline.amounts()) == days
+
+
+@pytest.mark.parametrize("windows", WINDOWS)
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 6))])
+def test_rebuild_of_random_times_changes_nothing_after_a_shorter_grace(cluster, windows, seed):
+    choices = random.Random(seed)
+    pipeline = Application(cluster, windows, commit_records=choices.choice([7, 1000]))
+    for phase, grace in enumerate((3, 1, 0)):
+        pipeline.define(grace)
+        for number in range(40):
+            time_ms = START + (40 * phase + number) * HOUR - choices.randrange(5 * DAY)
+            pipeline.sales.write(Sale("", 1), key=choices.choice("ad"), timestamp=time_ms)
+        pipeline.run()
+    before = latest(cluster, "out")
+    pipeline.rebuild()
+    assert latest(cluster, "out") == before
+
+
+@pytest.mark.parametrize("route", ["by_key", "moved"])
+def test_backfill_survives_failed_batches(cluster, route, monkeypatch):
+    def fail_sometimes(engine, offsets):
+        if next(batches) % 3 == 2:
+            raise CommitFailedError("injected")
+        Engine._write_batch(engine, offsets)
+
+    batches = itertools.count()
+    monkeypatch.setattr(ReplayEngine, "_write_batch", fail_sometimes)
+    pipeline = Application(
+        cluster, "tumbling", route, "final" if route == "moved" else "updates", commit_records=4
+    )
+    pipeline.define(1)
+    pipeline.load(11, 100, 30, 90, 11)
+    pipeline.rebuild(include_late=True)
+    pipeline.check([22, 30, 90])
 
 
 def test_unprocessed_records_are_counted(daily):
@@ -297,6 +355,38 @@ def test_lookups_stay_in_order_around_the_end_of_a_backfill(cluster):
         app.run(stop_at_end=True)
         app.reset("totals", publish=True, include_late=day == 1 or None)
     assert sorted(latest(cluster, "out").values()) == [1, 2, 3]
+
+
+def test_mirror_translates_the_end_of_a_backfill(cluster):
+    source = Application(cluster)
+    with cluster.producer(
+        transactional_id="writer"
+    ) as producer:  # the copy has no markers, so its offsets differ
+        for key in KEYS * 3:
+            with producer.transaction():
+                producer.send(source.sales, Sale(key, 1), key=key, timestamp=START + 100 * DAY)
+    source.define(1)
+    source.sell(11)
+    source.rebuild(include_late=True)
+    source.load(40)
+    with streamlog.open(":memory:") as other:
+        streamlog.mirror(cluster, other)
+        copy = Application(other)
+        copy.define(1)
+        copy.rebuild()
+        copy.check([3, 11])
+
+
+def test_backfill_after_partitions_were_added(daily):
+    daily.load(100, 11)
+    daily.rebuild(include_late=True)
+    daily.sales.add_partitions(4)
+    daily.load(LAST_DAY)
+    daily.rebuild()
+    daily.check([11])
+    daily.load(30)
+    daily.rebuild(include_late=True)
+    daily.check([11, 30])
 
 
 def test_invalid_options_are_rejected(cluster):

@@ -68,7 +68,7 @@ def idle_partition_awaited(shop):
     assert latest(shop.cluster, "out") == hourly([*shop.sales, delayed]) and not warned()
 
 
-@follows("With a longer grace")
+@follows("To count the dropped ones, call")
 def late_records_kept(shop):
     send(shop.cluster, "sales", [("a", {"n": 1000}, START)]), shop.run(windowed())
     topic = quoted(shop.warning("late-records"), "late='(.*?)'")
@@ -78,7 +78,7 @@ def late_records_kept(shop):
     assert not warned()
 
 
-@follows("With a longer grace")
+@follows("To count the dropped ones, call")
 def rebuild_after_a_rejected_time_has_passed(shop, monkeypatch):
     options = {"source": {"max_ahead": "5m"}, "on_error": "skip"}
     send(shop.cluster, "sales", early := [("a", {"n": 1}, START + DAY)]), shop.sell()
@@ -91,7 +91,7 @@ def rebuild_after_a_rejected_time_has_passed(shop, monkeypatch):
         app = shop.run(windowed(), **options)
     assert latest(shop.cluster, "out") == hourly(shop.sales) and not warned()
     app.reset("totals", publish=True)
-    rebuild(shop, shop.app(windowed(grace="1d"), **options), shop.warning("late-records"))
+    rebuild(shop, app, shop.warning("late-records"))
     assert latest(shop.cluster, "out") == hourly(shop.sales + early)
 
 
@@ -117,7 +117,7 @@ def wrong_clock_and_final_results(shop):
     wrong_clock(shop, "final", True)
 
 
-@follows("[late-records]", "With a longer grace", expires=True)
+@follows("[late-records]", "To count the dropped ones, call", expires=True)
 def late_records(shop):
     shop.sell(), shop.sell()
     late = [("a", {"n": 1000}, START + 2 * HOUR + HOUR // 2)]
@@ -473,7 +473,7 @@ def late_record_finds_a_newer_row(shop, way):
     assert not warned()
 
 
-@follows("With a longer grace")
+@follows("To count the dropped ones, call")
 def record_too_late_for_a_join(shop):
     def joining_payments(grace):
         def build(app, sales):
@@ -485,7 +485,7 @@ def record_too_late_for_a_join(shop):
     send(shop.cluster, "payments", [(key, 1, START + HOUR) for key in KEYS]), shop.run(joining_payments("1m"))
     assert not warned()
     send(shop.cluster, "payments", [(key, 1, START) for key in KEYS]), shop.run(joining_payments("1m"))
-    app = shop.app(joining_payments("2h"))
+    app = shop.app(joining_payments("1m"))
     shop.call(shop.warning("late-records"), r"app\.reset\(.*?\)", app=app, store="pairs")
     shop.check(app, totals(shop.sales))
     assert not warned()

@@ -33,9 +33,10 @@ def start(shop, script=f"CREATE TABLE totals {SUMS}", result="totals"):
 
 def rebuild(shop, message):
     """Run the REBUILD in a message. If input has expired, add the option that the refusal names."""
-    statement = quoted(message, r"REBUILD \w+")
+    statement = quoted(message, r"REBUILD \w+(?: WITH \(.*?\))?")
     if shop.expires:
         statement += quoted(shop.error(shop.sql, statement), r" WITH \(.*?\)")
+        statement = statement.replace(") WITH (", ", ")
     assert shop.sql(statement).message.startswith("rebuilt")
 
 
@@ -439,7 +440,7 @@ def query_with_a_wrong_clock(shop):
     check_hours(shop)
 
 
-@follows("Then run REBUILD", expires=True)
+@follows("To count the dropped ones, run", expires=True)
 def late_records_reported_by_a_select(shop):
     shop.sell(), shop.sell()
     shop.sales += (late := [("a", {"n": 1000}, START + 2 * HOUR)])
@@ -447,12 +448,12 @@ def late_records_reported_by_a_select(shop):
     create = f"CREATE OR REPLACE TABLE totals {HOURS}"
     start(shop, create)
     (warning,) = map(str, shop.sql("SELECT * FROM totals").warnings)
-    shop.sql(create.replace("0 SECONDS", "30 MINUTES")), rebuild(shop, warning)
+    rebuild(shop, warning)
     check_hours(shop)
     assert not shop.sql("SELECT * FROM totals").warnings
 
 
-@follows("Then run REBUILD")
+@follows("To count the dropped ones, run")
 def query_with_late_records(shop):
     shop.sales += (late := [("a", {"n": 1000}, START)])
     send(shop.cluster, "sales", late)

@@ -17,9 +17,12 @@ from streamlog.sql.persistent.catalogue.status import (
     MISSED,
     QueryStatus,
 )
+from streamlog.sql.persistent.common.flows import GRACE_MS
 from streamlog.sql.persistent.planner import query_of, sources_of
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.worker import QueryHooks
+from streamlog.streams.deployment.backfills import Backfills
+from streamlog.streams.deployment.changes import grace_period_ms
 from streamlog.streams.deployment.findings import ACCEPT, Finding, Kind
 from streamlog.streams.deployment.replay_limits import Obstacle, find_obstacle, has_lost_rows
 from streamlog.streams.rows.topology import upstream_of
@@ -113,6 +116,20 @@ class StoredState:
             update = self._with_new_problems if is_whole else self._with_new_late_records
             self._context.statuses.update(self._entry.name, update)
         return has_replayable_input(self.program)
+
+    def note_shorter_grace(self, before: CatalogueEntry) -> None:
+        """Record the earlier GRACE PERIOD for the steps whose definitions do not show it, such as a top-N by window."""
+        graces = (query_of(entry).grace_ms for entry in (before, self._entry))
+        old_ms, new_ms = (GRACE_MS if grace_ms is None else grace_ms for grace_ms in graces)
+        if old_ms <= new_ms:
+            return
+        deployment = self.deployment()
+        backfills = Backfills(self._cluster, self.program.name, deployment.parts, deployment.facts.committed)
+        for name, store in deployment.parts.stores.items():
+            spec, node = self.program.topology.stores[name]
+            if node.drops_late and spec.keep_ms is None and not grace_period_ms(name, store):
+                backfills.add(name, old_ms)
+        backfills.save()
 
     def prepare_backfill(self, allows_loss: bool) -> None:
         """Process all stored input, also in the queries before this one, so that a rebuild includes it."""

@@ -122,6 +122,7 @@ class Replacement:
         with restoring_on_error(self._context, self._before):
             if any(finding.kind is Kind.WAITING for finding in self._new.refusals()):
                 self._old.drain()
+            self._new.note_shorter_grace(self._before)
             if self.changes_rows and self._new.owns_table:
                 program = self._new.program
                 note_outdated(program, program.cluster, program.topology.stores)
