@@ -6,7 +6,7 @@
     grown:ID     present if the input topic with this ID is known to have gained partitions
     evicted:NAME present if this store has evicted windows; by partition, the last start that a shorter retention evicted
     backfills:   the offsets up to which stores have accepted late records (a list of `Backfill`)
-    outdated:TOPIC  present if this output may have rows that the current steps would not have written
+    outdated:OUT present if this output topic may have rows that the current steps would not have written
 
 The values are JSON. Add fields only with a default. Earlier releases ignore these keys.
 """

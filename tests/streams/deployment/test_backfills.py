@@ -128,18 +128,13 @@ class Query(Pipeline):
         return [row.n for row in self.cluster.sql("SELECT n FROM totals")]
 
 
+PROGRAMS = [
+    *itertools.product([Application], WINDOWS, ("by_key", "moved"), ("updates", "final")),
+    *itertools.product([Query], QUERIES),
+]
 CELLS = [
-    *(
-        pytest.param(
-            (Application, windows, route, emit),
-            id=f"{windows}-{route}-{emit}",
-            marks=[pytest.mark.long] * ((route == "moved") != (emit == "final")),
-        )
-        for windows in WINDOWS
-        for route in ("by_key", "moved")
-        for emit in ("updates", "final")
-    ),
-    *(pytest.param((Query, name), id=f"sql-{name}") for name in QUERIES),
+    pytest.param(program, id="-".join(program[1:]), marks=[pytest.mark.long] if number % 3 else [])
+    for number, program in enumerate(PROGRAMS)
 ]
 
 
@@ -184,7 +179,9 @@ def test_rebuild_keeps_what_a_longer_grace_period_has_counted(pipeline):
     pipeline.check([80, 90], dropped=[11, 85])
 
 
-@pytest.mark.parametrize("name", ["session", "nested_final", "top", "top_rows", "joined"])
+@pytest.mark.parametrize(
+    "name", ["session", "nested_final", pytest.param("top", marks=pytest.mark.long), "top_rows", "joined"]
+)
 def test_query_keeps_backfills_that_take_many_batches(cluster, name, monkeypatch):
     """In a single batch, no watermark advances, so steps after a repartitioning would accept everything anyway."""
 

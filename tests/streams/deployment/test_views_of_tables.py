@@ -290,7 +290,7 @@ def test_row_leaves_a_query_that_filters_by_another_column(office):
 
 
 @pytest.mark.parametrize("name", TABLES)
-@pytest.mark.parametrize("rebuilds", [False, True])
+@pytest.mark.parametrize("rebuilds", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_row_leaves_a_narrowed_output_with_one_tombstone(office, name, rebuilds):
     office.fill()
     office.app(TABLES[name], 2).run(stop_at_end=True)
