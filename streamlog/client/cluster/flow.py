@@ -9,6 +9,7 @@ import msgspec
 
 from streamlog.client.cluster.queue_reports import queue_names
 from streamlog.client.services.flow_registry import Component, FlowStep, components
+from streamlog.client.services.queue_topics import omitted_topics
 from streamlog.errors import StreamlogError
 from streamlog.runtime.activity import PROCESS
 
@@ -134,9 +135,23 @@ def _queues(cluster: Cluster) -> list[Component]:
         )
 
     try:
-        return [describe(name) for name in queue_names(cluster, _QUEUES_TIMEOUT_MS)]
+        queues = [describe(name) for name in queue_names(cluster, _QUEUES_TIMEOUT_MS)]
+        return _without_moved(queues, omitted_topics(cluster)) if len(queues) > 1 else queues
     except StreamlogError:
         return []
+
+
+def _without_moved(queues: list[Component], omitted: dict[str, list[str]]) -> list[Component]:
+    """Remove the inputs that have moved to another queue. Other omitted ones may just have their own workers."""
+    declared = {
+        topic for queue in queues for topic in queue.inputs if topic not in omitted.get(queue.name, ())
+    }
+    described = []
+    for queue in queues:
+        moved = declared.intersection(omitted.get(queue.name, ()))
+        inputs = tuple(topic for topic in queue.inputs if topic not in moved)
+        described.append(msgspec.structs.replace(queue, inputs=inputs))
+    return described
 
 
 def _edges(node: str, part: Component) -> Iterator[FlowEdge]:

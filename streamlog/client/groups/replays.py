@@ -136,7 +136,11 @@ class ReplayCheck:
 
 
 def _runs(records: list[Record]) -> Iterator[tuple[Record, Record]]:
-    """Yield the first and last record of each partition's part of a poll, without visiting every record."""
+    """Yield the first and last record of each partition's part of a poll, without visiting every record.
+
+    If a partition has several parts, the search may pass over others between them. Both records of a pair are
+    still of one partition, so that can cost a warning but cannot cause one.
+    """
 
     def is_elsewhere(record: Record) -> bool:
         return record.partition != first.partition or record.topic != first.topic

@@ -79,6 +79,9 @@ def sample_jobs(cluster: Cluster, topic: str) -> tuple[dict[str, Record], bool]:
     size_bytes = 0
     is_complete = True
     for queue in queue_names(cluster, NAMES_TIMEOUT_MS):
+        topics = admin_of(cluster).share_groups().topics(queue)
+        if topics and topic not in topics:  # Kafka knows none until the queue has run
+            continue
         jobs = _stored_jobs(cluster, queue)
         for name, record in islice(jobs, SAMPLE_JOBS):
             if record.topic == topic:
@@ -86,7 +89,7 @@ def sample_jobs(cluster: Cluster, topic: str) -> tuple[dict[str, Record], bool]:
                 size_bytes += len(record.value or b"")
             if size_bytes > SAMPLE_BYTES:
                 return sample, False
-        if next(jobs, None) is not None and topic in admin_of(cluster).share_groups().topics(queue):
+        if next(jobs, None) is not None:
             is_complete = False
     return sample, is_complete
 

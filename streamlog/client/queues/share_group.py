@@ -29,6 +29,7 @@ from streamlog.client.queues.trimming import start_trimming
 from streamlog.client.queues.worker import QueueRun
 from streamlog.client.record_serdes import declared_deserializers
 from streamlog.client.scheduling.schedule import schedule_of
+from streamlog.client.services import queue_topics
 from streamlog.client.services.internals import (
     admin_of,
     backend_of,
@@ -181,7 +182,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         self._groups.delete(self.group_id)
         self._is_declared = False
         schedule_of(self._cluster, self.group_id).delete()
-        moved_topics.note_deletion(self._cluster, self.group_id)
+        queue_topics.note_deletion(self._cluster, self.group_id)
 
     # -- jobs ------------------------------------------------------------------------------------------------
 
@@ -488,7 +489,7 @@ def declare(group: ShareGroup) -> None:
     group._groups.declare(group.group_id, topics, group._changes, DEFAULTS)
     group._is_declared = True
     if topics:
-        moved_topics.note_declaration(cluster, group.group_id, topics)
+        queue_topics.note_declaration(cluster, group.group_id, topics)
 
 
 def _prepare_reading(group: ShareGroup) -> None:

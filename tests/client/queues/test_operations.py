@@ -173,6 +173,17 @@ def test_stated_start_gets_no_warning(cluster, start, expected):
         assert values_run_by(cluster.share_group("payouts", [payouts], auto_offset_reset=start)) == expected
 
 
+def test_flow_shows_a_moved_topic_only_at_its_new_queue(cluster):
+    def readers():
+        return [edge.target for edge in cluster.flow().edges if edge.source == "topic:payouts"]
+
+    payouts = finish_payout(cluster)
+    cluster.share_group("work", ["mails"])
+    assert readers() == ["queue:work"]
+    cluster.share_group("payouts", [payouts])
+    assert readers() == ["queue:payouts"]
+
+
 def test_second_subscriber_gets_no_warning(cluster):
     payouts = finish_payout(cluster)
     with warnings_as_errors():
