@@ -14,7 +14,7 @@ from streamlog.client import serde
 from streamlog.errors.wording import invalid_argument
 from streamlog.values.class_shapes import encoding_of_type
 from streamlog.values.descriptions import TEXT, Encoding
-from streamlog.values.foreign_types import declared_class, python_scalar, union_members
+from streamlog.values.foreign_types import declared_class, python_integer, python_scalar, union_members
 from streamlog.values.keys import text_of, value_of
 from streamlog.values.shapes import TypeShape
 
@@ -56,7 +56,7 @@ def _text_serde(cls: type) -> serde.Serde[Any]:
 
     def serialize(key: Any) -> bytes:
         if type(key) is not cls:
-            key = python_scalar(key)
+            key = python_integer(key) if cls is int else python_scalar(key)
             # Python counts a bool as an int and a datetime as a date, but their text would not be read back.
             if not isinstance(key, cls) or isinstance(key, (bool, datetime)):
                 declared_class(type(key), [cls])

@@ -12,6 +12,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from itertools import repeat
+from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client import serde
@@ -141,6 +142,7 @@ class RecordSerializer:
         declared: tuple[str, Formats] | None = None,
         keeps_classes: bool = False,
         check_size: Callable[[int], None] | None = None,
+        bytes_max: int = maxsize,
     ) -> None:
         """Raise ConfigError if a serializer is invalid.
 
@@ -148,8 +150,10 @@ class RecordSerializer:
             options: The names of the serializers, for error messages.
             declared: A topic's name and formats. They apply where no serializer is given, with a `WriteCheck`.
             keeps_classes: An option of that check.
-            check_size: Its other option.
+            check_size: Another option of it.
+            bytes_max: Another, which also applies to the handles that are passed later.
         """
+        self._bytes_max = bytes_max
         self._given, self._cluster = (key, value), cluster
         self._declared, self._keeps_classes, self._check_size = declared, keeps_classes, check_size
         self._sides: list[_Side] = []
@@ -180,7 +184,9 @@ class RecordSerializer:
             check = (
                 None
                 if codec is serde.BYTES
-                else WriteCheck(codec, name, option, self._keeps_classes, self._check_size)
+                else WriteCheck(
+                    codec, name, option, self._keeps_classes, self._check_size, bytes_max=self._bytes_max
+                )
             )
         plain = serde.resolve_serializer(spec, option) if check is None else check.serialize
         if needs_record(spec):
@@ -197,7 +203,9 @@ class RecordSerializer:
             return name, self
         known = self._of_handles.get(name)
         if known is None or known[0] is not formats:
-            serializer = RecordSerializer(*self._given, self._cluster, declared=(name, formats))
+            serializer = RecordSerializer(
+                *self._given, self._cluster, declared=(name, formats), bytes_max=self._bytes_max
+            )
             known = self._of_handles[name] = formats, serializer
         serializer = known[1]
         if not (self.converts or serializer._sides):
@@ -236,16 +244,18 @@ class RecordSerializer:
         return [key(topic, item, None) for item in keys], [value(topic, item, None) for item in values]
 
     def check_bytes(self, topic: str | Handle, records: Outgoing) -> None:
-        """Raise SerializationError if a handle's formats cannot read records that are already serialized."""
+        """Apply a handle's `WriteCheck` to records that are already serialized, converting them in place."""
         if (formats := formats_of(topic)) is None:
             return
         sides = ("key", formats.key, records.keys), ("value", formats.value, records.values)
         for given, (option, codec, column) in zip(self._given, sides, strict=True):
             if given is None and codec is not serde.BYTES and not needs_record(codec):
-                check = WriteCheck(codec, name_of(topic), option)
-                for data, headers in zip(column, records.headers or repeat(()), strict=False):
+                check = WriteCheck(codec, name_of(topic), option, bytes_max=self._bytes_max)
+                for index, (data, headers) in enumerate(
+                    zip(column, records.headers or repeat(()), strict=False)
+                ):
                     if data is not None:
-                        check.checked(data, data, serde.decoder_for(codec, headers))
+                        column[index] = check.checked(data, data, serde.decoder_for(codec, headers))
 
     def is_prepared(self, topic: str) -> bool:
         """Return whether serializing for a topic does not block, because `prepare` has succeeded or is not needed."""

@@ -25,8 +25,8 @@ These rules apply to every serde:
    schema registry raises `SchemaRegistryError` instead, because the record is not at fault.
 4. With JSON and MessagePack, a dict used as a key is encoded the same way regardless of the order of its
    entries, so equal keys go to the same partition.
-5. JSON and MessagePack also encode pydantic models, NumPy values, pandas scalars, and subclasses of `int`,
-   `float`, `str` and `bytes`. streamlog depends on none of these libraries.
+5. JSON and MessagePack also encode paths, IP addresses, `ZoneInfo`, pydantic models, NumPy values, pandas
+   scalars, and subclasses of `int`, `float`, `str` and `bytes`. streamlog depends on none of these libraries.
 
 Pickle is deliberately not offered, because unpickling stored data can execute code.
 """
@@ -52,11 +52,12 @@ from streamlog.values.foreign_types import (
     field_names,
     is_pydantic,
     pydantic_adapter,
-    python_scalar,
+    python_integer,
     storing_defaults,
     union_members,
 )
 from streamlog.values.pydantic_models import decode_hook, is_complete, is_table_model, model_decoder
+from streamlog.values.text_classes import text_class_name
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -210,7 +211,7 @@ _int64 = struct.Struct(">q")
 
 def _encode_int64(value: int) -> bytes:
     if type(value) is not int:
-        value = python_scalar(value)
+        value = python_integer(value)
     if not isinstance(value, int) or isinstance(value, bool):
         raise TypeError(f"expected int, got {type(value).__name__}")
     try:
@@ -511,7 +512,12 @@ def _typed_decoder(of_type: Any, decoder: Any, codec: str, name: str) -> Callabl
 
 def _is_opaque_class(of_type: object) -> bool:
     """Return whether msgspec accepts a class as a type, but would then reject every value."""
-    if not isinstance(of_type, type) or of_type is object or _is_record_class(of_type):
+    if (
+        not isinstance(of_type, type)
+        or of_type is object
+        or _is_record_class(of_type)
+        or text_class_name(of_type)
+    ):
         return False
     return isinstance(msgspec.inspect.type_info(of_type), msgspec.inspect.CustomType)
 

@@ -1,7 +1,8 @@
 """The check that a declared topic can read what is written to it. Every writer that has its handle applies it.
 
-value --encode--> bytes --decode--> an error       SerializationError
+value --encode--> bytes --decode--> an error       SerializationError, unless converting 3.0 to 3 is enough
                                     another value  the warning `value-changes-when-read`
+                                    its base class the warning `subclass-fields-dropped`
 """
 
 from __future__ import annotations
@@ -9,7 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property
-from typing import Any, Final
+from operator import attrgetter
+from sys import maxsize
+from typing import Any
 
 import msgspec
 
@@ -17,17 +20,16 @@ from streamlog import pitfalls
 from streamlog.client import serde
 from streamlog.errors import SerializationError
 from streamlog.errors.schemas import is_fault_of_record
-from streamlog.values.foreign_types import scalar_hook
+from streamlog.values.foreign_types import scalar_hook, union_members
 from streamlog.values.round_trips import (
+    Change,
     changed_class,
+    changes,
     equivalent_struct,
     faulty_field,
-    first_change,
+    is_equal,
     keeps_values,
 )
-
-SEARCH_INTERVAL: Final = 100
-"""After this many values that were unequal but unchanged, only one in this many is searched for a change."""
 
 
 class WriteCheck:
@@ -40,17 +42,25 @@ class WriteCheck:
         option: str,
         keeps_classes: bool = False,
         check_size: Callable[[int], None] | None = None,
+        *,
+        bytes_max: int = maxsize,
+        is_stream: bool = False,
     ) -> None:
-        """With `keeps_classes`, also reject an object that would be read as another class.
+        """Prepare the check.
 
-        `checked` calls `check_size` before it decodes a value, which can take many times its size in memory.
+        Args:
+            keeps_classes: Whether to also reject an object that would be read as another class.
+            check_size: Called before a value is decoded, which can take many times its size in memory.
+            bytes_max: The size above which the writer itself rejects a value, which is therefore not decoded.
+            is_stream: Whether the writer is a stream, which needs other advice than a producer.
         """
+        self._bytes_max = bytes_max
+        self._is_stream = is_stream
         self._check_size = check_size
         self.codec, self._topic, self._option, self._keeps_classes = codec, topic, option, keeps_classes
         self._is_key = option.startswith("key")
         self._has_type = getattr(codec, "of_type", None) is not None
         self._encode = self._encoder_of(codec)
-        self._unequal_count = 0
 
     def _encoder_of(self, codec: serde.Serde[Any]) -> Callable[[Any], Any]:
         return (self._is_key and codec.serialize_key) or codec.serialize
@@ -67,19 +77,29 @@ class WriteCheck:
         if not isinstance(codec, serde.TypedSerde) or codec.direct is None or self._keeps_classes:
             return general
         cls, encode, decode = codec.of_type, self._encoder_of(codec.direct), codec.direct.deserialize
-        if is_kept := keeps_values(cls) and not self._is_key:
-            # Without a hook, foreign values such as times with nanoseconds take the path that compares them.
+        decode_class = decode
+        bytes_max = self._bytes_max
+        # Comparing the fields is faster than the `==` of a dataclass or a model.
+        contents: Callable[[Any], Any] | None = vars if hasattr(cls, "model_fields") else None
+        if keeps_values(cls) and not self._is_key:
+            # Without a hook, foreign values such as times with nanoseconds take the general path.
             encode = getattr(msgspec, codec.format).Encoder().encode
-            decode = getattr(msgspec, codec.format).Decoder(equivalent_struct(cls)).decode
-        is_model = hasattr(cls, "model_fields")  # pydantic's own comparison takes as long as its validation
+            struct = equivalent_struct(cls)
+            if struct is not cls and struct.__struct_fields__:
+                decode = getattr(msgspec, codec.format).Decoder(struct).decode
+                contents = attrgetter(*struct.__struct_fields__)
 
         def serialize(value: object) -> bytes | None:
             if type(value) is cls:
                 try:
                     data: bytes = encode(value)
-                    read = decode(data)
-                    if is_kept or (read.__dict__ == value.__dict__ if is_model else read == value):
+                    if len(data) > bytes_max:
                         return data
+                    read = decode(data)
+                    if read == value if contents is None else contents(read) == contents(value):
+                        return data
+                    if type(read) is not cls:
+                        read = decode_class(data)
                 except Exception:
                     pass  # the general function converts the value, or explains the error
                 else:
@@ -112,11 +132,14 @@ class WriteCheck:
         return self._encoder_of(serde.rebuilt(self.codec, hook=scalar_hook))
 
     def checked(self, value: Any, data: bytes, decode: Callable[[bytes], Any]) -> bytes:
-        """Return the bytes of a value, or raise SerializationError if the topic's `decode` rejects them."""
+        """Return the bytes to store for a value, or raise SerializationError if the topic's `decode` rejects them."""
+        if len(data) > self._bytes_max:
+            return data
         if self._check_size is not None:
             self._check_size(len(data))
+        is_encoded = value is data
         try:
-            read = decode(data)
+            data, read = self._decoded(data, decode)
         except Exception as error:
             if not is_fault_of_record(error):
                 raise
@@ -127,44 +150,87 @@ class WriteCheck:
                 f"classes, which needs {serde.UNION_MEMBERS}"
             )
             raise self.rejection(value, ValueError(reason))
-        if self._has_type and value is not data and not _is_equal(read, value):
+        if self._has_type and not is_encoded and not is_equal(read, value):
             self._compare(value, read)
         return data
+
+    @cached_property
+    def _decoded(self) -> Callable[[bytes, Callable[[bytes], Any]], tuple[bytes, Any]]:
+        """The function that applies a decoder, and returns the readable form of the data with its value."""
+        from streamlog.values.integral_floats import IntegralFloats
+
+        if isinstance(self.codec, serde.TypedSerde) and self._has_type:
+            return IntegralFloats(self.codec.format, self.codec.of_type).decoded
+        return lambda data, decode: (data, decode(data))
 
     def check_column(self, column: list[bytes | None], values: list[Any] | None = None) -> None:
         """Check the bytes of many values quickly. After any exception, `checked` finds those that are at fault."""
         decode = (getattr(self.codec, "direct", None) or self.codec).deserialize
         read = [None if data is None else decode(data) for data in column]
-        if self._has_type and values is not None and not _is_equal(read, values):
-            for pair in zip(values, read, strict=True):
-                if not _is_equal(*pair):
-                    self._compare(*pair)
+        if not self._has_type or values is None or is_equal(read, values):
+            return
+        for value, read_value in zip(values, read, strict=True):
+            # A stream often computes the fields of the class as a dict.
+            contents = getattr(read_value, "__dict__", read_value) if type(value) is dict else read_value
+            if not is_equal(value, contents):
+                self._compare(value, read_value)
 
     def _compare(self, value: Any, read: Any) -> None:
         """Warn if a value has changed. Many are unequal for harmless reasons, as a tuple is to a list."""
-        self._unequal_count = count = self._unequal_count + 1
-        if count > SEARCH_INTERVAL and count % SEARCH_INTERVAL:
+        found: list[Change] = []
+        with suppress(Exception):  # the application's comparisons may raise anything, as those of arrays do
+            found.extend(changes(value, read))
+        if not found:
             return
-        try:
-            change = first_change(value, read)
-        except Exception:  # the application's comparisons may raise anything, as those of arrays do
-            return
-        if change is not None:
-            field = change.path.removeprefix("$").removeprefix(".")
+        for change in {type(change.written): change for change in found if change.dropped}.values():
+            message = (
+                f"topic {self._topic!r} reads it as {type(change.read).__name__}, without the subclass's fields: "
+                f"{', '.join(change.dropped)}"
+            )
+            pitfalls.warn(
+                "subclass-fields-dropped", f"class {type(change.written).__name__}", message, count=0
+            )
+        if altered := [change for change in found if not change.dropped]:
+            field = altered[0].path.removeprefix(".")
             part = f"field {field!r} of {type(value).__name__}" if field else f"a {type(value).__name__}"
             # The written value is not shown, because the class may have left it out to keep it secret.
-            message = f"{part} does not keep its value, and is read back as {change.read!r:.80}"
+            message = f"{part} does not keep its value, and is read back as {altered[0].read!r:.80}"
             pitfalls.warn("value-changes-when-read", f"topic {self._topic!r}", message, count=0)
 
     def rejection(self, value: Any, error: Exception, context: str = "") -> SerializationError:
-        """Create the error for a value, which names the topic and the field."""
+        """Create the error for a value, which names the topic, the field and the way to write it anyway."""
         reason = f"{context}{error}{faulty_field(value, error)}"
         general = serde.serialization_error(self._option, self.codec.name, value, reason)
-        return SerializationError(f"topic {self._topic!r}: {general}", **general.facts, topic=self._topic)
+        message = f"topic {self._topic!r}: {general}. To write it anyway, {self._way_to_write(value)}"
+        return SerializationError(message, **general.facts, topic=self._topic)
 
+    def _way_to_write(self, value: Any) -> str:
+        side = "key" if self._is_key else "value"
+        serializer = self._unchecked_serializer(value)
+        if isinstance(self.codec, serde.SchemaSerde):  # data without a schema ID would stop every reader
+            return "declare the topic with a schema that accepts it"
+        if self._is_stream:
+            return (
+                "pass the topic's name to `to`"
+                if isinstance(value, bytes)
+                else f"pass {side}={serializer} to `to`"
+            )
+        return f"use a producer, queue or `process` with {side}_serializer={serializer}"
 
-def _is_equal(one: Any, other: Any) -> bool:
-    try:
-        return bool(one == other)
-    except Exception:  # arrays and `pandas.NA` have no truth value
-        return False
+    def _unchecked_serializer(self, value: Any) -> str:
+        """Return the source of a serializer that writes a value, as near to the topic's format as possible."""
+        if isinstance(value, bytes):
+            return '"bytes"'
+        codec = self.codec
+        format = codec.format if isinstance(codec, serde.TypedSerde) else "text"
+        if format == "text" and isinstance(value, str):
+            return '"str"'
+        format = "msgpack" if format == "msgpack" else "json"
+        try:
+            getattr(serde, format)().serialize(value)
+        except Exception:
+            return "serde.Serde(your_encoder, your_decoder)"
+        members = union_members(getattr(codec, "of_type", None))
+        if len(members) > 1 and type(value) in members:  # only the union's own serde adds the tag
+            return f"serde.{format}({' | '.join(getattr(cls, '__name__', str(cls)) for cls in members)})"
+        return f'"{format}"'

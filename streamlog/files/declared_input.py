@@ -14,6 +14,7 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.files.column_types import SCHEMA_TYPES, TEXT_KINDS, converter, types_of
+from streamlog.files.empty_addresses import EmptyAddresses
 from streamlog.files.json_paths import fields_of
 from streamlog.files.json_records import BadLine
 from streamlog.record import Headers
@@ -41,13 +42,19 @@ class DeclaredInput:
         is_key: bool = False,
         has_cells: bool = False,
         keeps_uuids: bool = False,
+        is_reader: bool = False,
     ) -> None:
-        """Prepare the conversion. `encoding` is the merged `declarations`; see `RowFitter` for the rest."""
+        """Prepare the conversion. `encoding` is the merged `declarations`; see `RowFitter` for the rest.
+
+        `is_reader` means that the rows are already stored, so that they get no warnings.
+        """
         self._topic, self._encoding, self._is_key, self._has_cells = topic, encoding, is_key, has_cells
         self._declarations = [one for one in declarations if one]
         self._fitter = RowFitter(
             topic, self._declarations, is_key=is_key, has_cells=has_cells, keeps_uuids=keeps_uuids
         )
+        types = [declaration.accepted for declaration in self._declarations]
+        self._check_addresses = None if is_key or is_reader else EmptyAddresses(topic, types).check
         self._kinds = {field.name: field.shape.kind for field in encoding.shape.fields}
         self.kind_of = lru_cache(4096)(self._declared_kind)
 
@@ -61,13 +68,13 @@ class DeclaredInput:
             part = "key" if self._is_key else "value"
             raise Misfit(f"topic {self._topic!r} cannot hold this {part}: {data[:60]!r}: {error}") from None
         try:
-            fitted = self._fitter.fit(value)
+            fitted = self._fitter.fit(value, self._check_addresses)
         except Misfit:
             if not isinstance(value, dict) or "" not in value.values():
                 raise
             # SQLite's `.import` and many converters save an empty cell as an empty string.
             nulls = [name for name, cell in value.items() if cell == "" and self._takes_no_text(name)]
-            fitted = self._fitter.fit(value | dict.fromkeys(nulls))
+            fitted = self._fitter.fit(value | dict.fromkeys(nulls), self._check_addresses)
         is_document = self._encoding.format == "json" and not (self._is_key or self._has_cells)
         if is_document and fitted.data != data and fitted.data == to_json(value):
             return Fitted(data, fitted.doubt)  # a document that fits keeps its spacing and escapes

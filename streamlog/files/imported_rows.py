@@ -83,6 +83,8 @@ class ImportedRows:
         from streamlog.files.declared_input import DeclaredInput
 
         return {
-            has_cells: DeclaredInput(self._topic, self._encoding, [self._encoding], has_cells=has_cells)
+            has_cells: DeclaredInput(
+                self._topic, self._encoding, [self._encoding], has_cells=has_cells, is_reader=True
+            )
             for has_cells in (False, True)
         }

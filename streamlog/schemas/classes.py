@@ -4,6 +4,7 @@ Python                         Avro
 bool, int, float, str, bytes   boolean, long, double, string, bytes
 Decimal                        decimal(38, 9), or as pydantic's `max_digits` and `decimal_places` specify
 datetime, date, time, UUID     timestamp-micros, date, time-micros, uuid
+paths, IP addresses, ZoneInfo  string
 list, set, tuple[X, ...]       array
 dict[str, X]                   map
 Enum, Literal                  enum if the values are valid symbols, or else string or long
@@ -31,6 +32,7 @@ from streamlog.values.foreign_types import is_pydantic, pydantic_adapter, storin
 from streamlog.values.instances import NO_DEFAULT, fields_of_class, has_fields
 from streamlog.values.pydantic_models import decode_hook
 from streamlog.values.shapes import Misfit
+from streamlog.values.text_classes import text_class_name
 
 DRAFT: Final = "https://json-schema.org/draft/2020-12/schema"
 _TIMESTAMP: Final = {"type": "long", "logicalType": "timestamp-micros"}
@@ -125,6 +127,8 @@ class _AvroTypes:
             return {"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale}
         if cls in _SCALARS or cls.__module__.startswith("pydantic."):
             return _SCALARS.get(cls) or _OF_PYDANTIC.get(cls.__name__)
+        if text_class_name(cls):
+            return "string"
         if cls in self.names:
             return self.names[cls]
         if issubclass(cls, Enum):
@@ -310,10 +314,20 @@ def _mark_times(info: Any, node: Any, definitions: dict[str, Any], seen: set[tup
         _mark_times(*pair, definitions, seen)
 
 
+def _text_schema(cls: type) -> dict[str, Any]:
+    if text_class_name(cls) is None:
+        raise NotImplementedError  # msgspec then names the type in its own error
+    return {"type": "string"}
+
+
 def json_schema_of(cls: Any, marks_types: bool = True) -> Any:
     """Return the JSON Schema of a class. Its objects are closed, so that a later version may add properties."""
     try:
-        schema = _pydantic_schema(cls, marks_types) if is_pydantic(cls) else msgspec.json.schema(cls)
+        schema = (
+            _pydantic_schema(cls, marks_types)
+            if is_pydantic(cls)
+            else msgspec.json.schema(cls, schema_hook=_text_schema)
+        )
     except Exception as error:
         raise unsupported(cls, "json_schema", error) from None
     definitions = schema.pop("$defs", {})

@@ -23,6 +23,7 @@ from streamlog.schemas.formats.parsed import Codec, Parsed
 from streamlog.schemas.formats.parsing import parse, require_format
 from streamlog.values.foreign_types import is_pydantic, pydantic_adapter
 from streamlog.values.instances import fields_of_class, fields_of_instance, has_fields
+from streamlog.values.integral_floats import IntegralFloats
 from streamlog.values.shapes import Convert, Misfit, unexpected
 
 if TYPE_CHECKING:
@@ -159,9 +160,12 @@ class JsonClass(Model):
         from streamlog.schemas.formats.json_schema import reject_non_finite
 
         serialize, deserialize = self._json.serialize_key or self._json.serialize, self._json.deserialize
+        decoded = IntegralFloats("json", self.cls).decoded
         instance: Convert = lambda value: value  # noqa: E731
         if has_fields(self.cls):
-            instance = _instances(self.cls, lambda value: deserialize(serde.json().serialize(value) or b""))
+            instance = _instances(
+                self.cls, lambda value: decoded(serde.json().serialize(value) or b"", deserialize)[1]
+            )
             serialize = self._json.serialize
         if is_pydantic(self.cls):  # computed fields are not in the schema
             classes.check_written_names(self.cls)
@@ -172,8 +176,8 @@ class JsonClass(Model):
             data = serialize(value) or b""
             if b"null" in data:
                 reject_non_finite(value)
-            deserialize(data)  # a dataclass or Struct accepts any arguments, and a model can be modified
-            return data
+            # A dataclass or Struct accepts any arguments, and a model can be modified.
+            return decoded(data, deserialize)[0]
 
         return encode
 

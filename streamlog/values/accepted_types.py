@@ -36,6 +36,8 @@ class AcceptedField(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the default comes from a factory that may have another result at each call."""
     aliases: tuple[str, ...] = ()
     """The names that the class reads, unless it reads exactly `name`."""
+    default_is_external: bool = False
+    """Whether the default varies because its factory reads the environment or a file; see `stored_defaults`."""
 
     @property
     def read_names(self) -> tuple[str, ...]:
@@ -68,7 +70,9 @@ class Accepted(msgspec.Struct, frozen=True, omit_defaults=True):
     written: Accepted | None = None
     """The result of a custom serializer. A timestamp may be `seconds` or `milliseconds`, and a number `digits`."""
     checks: tuple[str, ...] = ()
-    """The names of the class's validators, so that a class with a new one is a new declaration."""
+    """The names of the class's validators, so that a class with a new one is a new declaration.
+
+    A path, an IP address or a time zone has the name of its class here; see `text_classes`."""
 
 
 Types = Sequence[Accepted]

@@ -94,7 +94,7 @@ class _Comparison:
         if not readers:
             lost = "None" if writer.kind == "null" else f"every {type_name(TypeShape(writer.kind))}"
             return [Change(NARROWED, (), lost)]
-        conflicts = [_other_tag(writer, reader) for reader in readers]
+        conflicts = [other_tags(writer, reader) for reader in readers]
         results = [
             self._parts(writer, one) for one, other in zip(readers, conflicts, strict=True) if not other
         ]
@@ -140,7 +140,7 @@ class _Comparison:
             )
 
 
-def _other_tag(old: Accepted, new: Accepted) -> list[Change]:
+def other_tags(old: Accepted, new: Accepted) -> list[Change]:
     """Return the constant fields which show that two records are different classes of a union."""
     constants = {field.name: field.type.values[0] for field in old.fields if len(field.type.values) == 1}
     return [

@@ -25,9 +25,10 @@ from streamlog.values.class_types import accepted_by
 from streamlog.values.dataclass_unions import TAG, tags_of
 from streamlog.values.defaults import json_form
 from streamlog.values.descriptions import Encoding, common_shape
-from streamlog.values.foreign_types import is_pydantic, union_members
+from streamlog.values.foreign_types import encode_hook, is_pydantic, union_members
 from streamlog.values.instances import NO_DEFAULT, ClassField, fields_of_class, has_fields
 from streamlog.values.shapes import ANY, Field, TypeShape
+from streamlog.values.text_classes import is_text_instance
 
 _KINDS: Final[dict[type, str]] = {
     bool: "boolean", int: "long", float: "double", str: "string", bytes: "bytes", Decimal: "decimal", UUID: "uuid",
@@ -177,7 +178,7 @@ def _record(cls: Any, outer: _Path) -> TypeShape:
         Field(
             field.name,
             _shape(field.annotation, inner),
-            json_form(field.default),
+            json_form(field.default, _outline_hook),
             is_required=_is_required(cls, field),
         )
         for field in fields_of_class(cls)
@@ -187,6 +188,13 @@ def _record(cls: Any, outer: _Path) -> TypeShape:
         for name, info in getattr(cls, "model_computed_fields", {}).items()
     ]
     return TypeShape("record", fields=tuple(fields))
+
+
+def _outline_hook(value: Any) -> Any:
+    """Convert a part of a default as every release does. Only the accepted types have a default such as a path."""
+    if is_text_instance(value):
+        raise TypeError
+    return encode_hook(value)
 
 
 def _is_required(cls: Any, field: ClassField) -> bool:

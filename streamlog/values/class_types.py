@@ -12,10 +12,11 @@ from msgspec.structs import replace
 
 from streamlog.values.accepted_types import ANYTHING, NULL, STRING, Accepted, AcceptedField, alternatives
 from streamlog.values.dataclass_unions import TAG, tags_of
-from streamlog.values.defaults import json_form, stable_default
+from streamlog.values.defaults import EXTERNAL, json_form, stable_default
 from streamlog.values.foreign_types import is_pydantic, pydantic_adapter, union_members
 from streamlog.values.pydantic_aliases import validation_paths
 from streamlog.values.pydantic_serializers import Schema, serialized, written_type
+from streamlog.values.text_classes import text_class_name
 
 _KINDS: Final = {
     "none": "null", "bool": "boolean", "int": "long", "float": "double", "str": "string", "bytes": "bytes",
@@ -81,6 +82,8 @@ def _field(
 ) -> AcceptedField:
     if callable(factory) and (default := stable_default(factory)) is msgspec.NODEFAULT:
         return AcceptedField(name, accepted, default_varies=True)
+    if default is EXTERNAL:
+        return AcceptedField(name, accepted, default_varies=True, default_is_external=True)
     return AcceptedField(name, accepted, is_required, None if default is None else encode(default))
 
 
@@ -119,6 +122,9 @@ def _of_msgspec(info: Any, classes: _Classes) -> Accepted:
         return classes.reference(info.cls, lambda: _record(info, classes))
     if name == "custom" and is_pydantic(info.cls):
         return _Pydantic(classes).type_of(pydantic_adapter(info.cls).core_schema, {})
+    if name == "custom" and (class_name := text_class_name(info.cls)):
+        # The kind stays `any`, because SQL and imports have always been able to write anything to such a field.
+        return Accepted("any", written=STRING, checks=(class_name,))
     return Accepted(_KINDS.get(name, "any"), limits=limits)
 
 

@@ -2,12 +2,14 @@
 
 Calling a factory twice does not show whether it is stable: `date.today` would pass, and a counter would lose two
 numbers. So a factory is called only if its code refers to nothing but data and known constructors.
+Its result is discarded if it turns out to read the environment or a file, because that may be a secret.
 """
 
 from __future__ import annotations
 
 import builtins
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from copy import copy, deepcopy
 from datetime import date, time, timedelta, tzinfo
@@ -25,7 +27,10 @@ import msgspec
 from streamlog.values.bytecode import instructions_of
 from streamlog.values.foreign_types import encode_hook, is_pydantic
 from streamlog.values.instances import has_fields
+from streamlog.values.outside_reads import observed_call
 
+EXTERNAL: Final = object()
+"""Takes the place of a default that comes from the environment or a file."""
 _COLLECTIONS: Final = (list, tuple, set, frozenset, deque, dict)
 _DATA: Final = (
     *_COLLECTIONS, type(None), int, float, str, bytes, bytearray, range, Decimal, UUID, date, time, timedelta, tzinfo,
@@ -40,19 +45,26 @@ _ADDING_METHODS: Final = frozenset({"append", "add", "extend", "insert", "update
 _EFFECTS: Final = ("STORE_GLOBAL", "STORE_DEREF", "STORE_ATTR", "IMPORT_NAME")
 
 
-def json_form(default: Any) -> Any:
+def json_form(default: Any, hook: Callable[[Any], Any] = encode_hook) -> Any:
     """Return a default as JSON would decode it, or None if it has no such form."""
     try:
-        return msgspec.json.decode(msgspec.json.encode(default, enc_hook=encode_hook, order="deterministic"))
+        return msgspec.json.decode(msgspec.json.encode(default, enc_hook=hook, order="deterministic"))
     except TypeError:
         return None
 
 
 def stable_default(factory: Any) -> Any:
-    """Return the result of a default factory, or `NODEFAULT` if it may vary."""
+    """Return the result of a default factory, or `EXTERNAL`, or `NODEFAULT` if it may vary for another reason."""
+    if isinstance(factory, type) and factory in _COLLECTIONS:
+        return factory()
     with suppress(Exception):  # a factory may need the other fields, or raise anything
-        if _is_pure(factory, frozenset(), {}) and json_form(default := factory()) == json_form(factory()):
-            return default
+        if _is_pure(factory, frozenset(), {}):
+            first = json_form(factory())  # not observed, because it may load a module or a time zone
+            default, is_external = observed_call(factory)
+            if is_external:
+                return EXTERNAL
+            if json_form(default) == first:
+                return default
     return msgspec.NODEFAULT
 
 

@@ -17,6 +17,7 @@ from streamlog.values.accepted_types import Accepted, Types
 from streamlog.values.described_values import UNDECODABLE
 from streamlog.values.descriptions import TEXT, Encoding
 from streamlog.values.scalar_fitting import TEXT_CLASSES
+from streamlog.values.text_classes import text_class_named
 
 ColumnTest = Callable[[list[bytes]], bool]
 
@@ -72,7 +73,8 @@ def _test_with(decode: Callable[[bytes], object]) -> ColumnTest:
 
 def _is_plain(accepted: Accepted) -> bool:
     has_aliases = any(field.aliases for field in accepted.fields)
-    return not (accepted.limits or accepted.has_validator or accepted.written or has_aliases)
+    is_parsed = any(map(text_class_named, accepted.checks))
+    return not (is_parsed or accepted.limits or accepted.has_validator or accepted.written or has_aliases)
 
 
 def _strict(accepted: Accepted, types: Types, outer: tuple[int, ...] = ()) -> Any:

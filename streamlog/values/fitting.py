@@ -6,7 +6,7 @@ class may read it anyway: the class coerces or has a validator, or an earlier re
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime, timezone
 from decimal import Decimal
@@ -33,6 +33,7 @@ from streamlog.values.scalar_fitting import (
     number_of,
 )
 from streamlog.values.shapes import Misfit, TypeShape, to_json, unexpected, with_floats
+from streamlog.values.text_classes import parse_text, text_class_named
 from streamlog.values.times import in_utc
 
 _CONTAINERS: Final[dict[str, Any]] = {"array": list, "tuple": list, "map": dict, "record": dict}
@@ -53,6 +54,13 @@ _TARGETS: Final = {
 }
 """The kinds that some values of a column can be converted to. A string may become anything."""
 _RECORDED_KINDS: Final = {*CONVERSIONS, *_CONTAINERS, "enum", "null"}
+
+
+def way_to_write(is_key: bool) -> str:
+    """Return the advice for a writer without the class whose key or value has been rejected."""
+    if is_key:
+        return "To write it anyway, declare the topic once with key=str and replace=True"
+    return "To write it anyway, declare the topic with a class that accepts it, as with `field: Any = None`"
 
 
 class Fitted(NamedTuple):
@@ -119,9 +127,14 @@ class RowFitter:
         self.is_typed = any(one.types[0].kind != "any" for one in self._declarations)
         """Whether any declaration has a type. Otherwise, there is nothing to fit a row to."""
 
-    def fit(self, row: Any) -> Fitted:
-        """Encode decoded JSON or Python values for the newest declaration that can read them. Raises `Misfit`."""
+    def fit(self, row: Any, inspect: Callable[[Any], None] | None = None) -> Fitted:
+        """Encode decoded JSON or Python values for the newest declaration that can read them. Raises `Misfit`.
+
+        `inspect` is called with the converted row.
+        """
         declaration, value, doubts = self._best(_Cells(row) if self._has_cells and type(row) is dict else row)
+        if inspect is not None:
+            inspect(value)
         try:
             return Fitted(
                 declaration.encode(value), str(doubts[0]) if doubts else declaration.varying_doubt(value)
@@ -191,7 +204,7 @@ class _Declaration:
 
     def fit(self, value: Any, accepted: Accepted, doubts: list[Misfit]) -> Any:
         """Convert a value or raise `Misfit`. A doubtful part is left as it is, and is reported in `doubts`."""
-        if type(value) is _PLAIN.get(accepted.kind) and not accepted.limits:
+        if type(value) is _PLAIN.get(accepted.kind) and not (accepted.limits or accepted.checks):
             return value
         given = value
         if type(value) not in _JSON_CLASSES and type(value) not in (_Column, _Columns, _Cells):
@@ -216,6 +229,8 @@ class _Declaration:
             # A validator may give "12" another meaning than 12.
             doubts.append(unexpected(f"a value such as {fitted!r:.60}", value))
             return given
+        if accepted.checks and not accepted.has_validator and type(value) not in (_Column, _Columns):
+            doubts += _text_doubts(fitted, accepted)
         return fitted
 
     def _has_own_format(self, value: Any, accepted: Accepted) -> bool:
@@ -365,7 +380,7 @@ class _Declaration:
             if (
                 type(value) is _PLAIN.get(accepted.kind)
                 and value != ""
-                and not (accepted.limits or field.aliases)
+                and not (accepted.limits or accepted.checks or field.aliases)
             ):
                 continue
             name = field.name if field.name in row and not field.aliases else _name_in(row, field, record)
@@ -441,6 +456,16 @@ class _Declaration:
         if not field.is_required:
             return msgspec.NODEFAULT
         return "" if kinds & {"string", "bytes"} else None
+
+
+def _text_doubts(value: Any, accepted: Accepted) -> list[Misfit]:
+    """Return the reason why a field for a path, an IP address or a time zone cannot read a value, if any."""
+    try:
+        for cls in filter(None, map(text_class_named, accepted.checks)):
+            parse_text(cls, value)
+    except ValueError as error:
+        return [Misfit(str(error))]
+    return []
 
 
 def _name_in(row: dict[str, Any], field: AcceptedField, record: Accepted) -> str | None:

@@ -14,6 +14,8 @@ from typing import Annotated, Any, Union, get_args, get_origin
 
 import msgspec
 
+from streamlog.values.text_classes import is_text_instance
+
 
 def is_pydantic(of_type: object) -> bool:
     """Return whether a type is a pydantic 2 model or dataclass."""
@@ -89,6 +91,12 @@ def python_scalar(value: Any) -> Any:
     return timedelta(value.days, value.seconds, value.microseconds) if isinstance(value, timedelta) else value
 
 
+def python_integer(value: Any) -> Any:
+    """Return the integer that a float such as 3.0 equals, or else the result of `python_scalar`."""
+    value = python_scalar(value)
+    return int(value) if isinstance(value, float) and value.is_integer() else value
+
+
 def scalar_hook(value: Any) -> Any:
     """Convert a value like `encode_hook`, but write NumPy's times and durations as Python's are written."""
     return encode_hook(value) if (scalar := python_scalar(value)) is value else scalar
@@ -106,6 +114,8 @@ def encode_hook(value: Any) -> Any:
         return bytes(value)
     if isinstance(value, deque):
         return list(value)
+    if is_text_instance(value):
+        return str(value)
     if is_pydantic(type(value)):
         return value.model_dump(mode="json", by_alias=True)
     if is_numpy(value):

@@ -21,6 +21,7 @@ import msgspec
 from streamlog.values.foreign_types import is_pydantic, pydantic_adapter, union_members
 from streamlog.values.numbers import DECODER, ENCODER
 from streamlog.values.pydantic_aliases import config_of, validation_paths
+from streamlog.values.text_classes import parse_text, text_class_name
 
 
 class _Field(NamedTuple):
@@ -58,10 +59,12 @@ _cached_decoder = lru_cache(1024)(model_decoder)
 
 
 def decode_hook(of_type: Any, value: Any) -> Any:
-    """Validate a pydantic model that is nested in another type, such as `list[Order]`."""
+    """Validate a pydantic model that is nested in another type, such as `list[Order]`, or parse a text class."""
     if is_pydantic(of_type):
         # Strict models accept an ISO string for a datetime only if they parse the JSON themselves.
         return _cached_decoder(of_type, "json")(msgspec.json.encode(value))
+    if text_class_name(of_type):
+        return parse_text(of_type, value)
     return value  # msgspec raises ValidationError unless it is an instance of the type
 
 

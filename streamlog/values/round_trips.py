@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections import deque
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import date, datetime
 from decimal import Decimal
 from functools import lru_cache
 from inspect import getattr_static, isdatadescriptor, ismemberdescriptor
+from math import isinf
 from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
 import msgspec
@@ -24,6 +26,9 @@ from streamlog.values.foreign_types import (
 from streamlog.values.instances import fields_of_class, has_fields
 
 _SCALARS: Final = (str, int, float, type(None), Decimal, date)
+_BUFFERS: Final = (bytes, bytearray, memoryview)
+_SEQUENCES: Final = (list, tuple)
+_ARRAYS: Final = (*_SEQUENCES, set, frozenset, deque)
 
 
 class Change(NamedTuple):
@@ -32,6 +37,8 @@ class Change(NamedTuple):
     path: str
     written: Any
     read: Any
+    dropped: tuple[str, ...] = ()
+    """The fields that `written` loses, because it is read as its base class."""
 
 
 def changed_class(written: Any, read: Any) -> tuple[type, type] | None:
@@ -55,7 +62,7 @@ def changed_class(written: Any, read: Any) -> tuple[type, type] | None:
 
 
 def keeps_values(of_type: Any) -> bool:
-    """Return whether msgspec reads each built-in value of a type unchanged, if it can read it at all."""
+    """Return whether msgspec reads a type without any hook or code of its own, and keeps values of that type."""
     info = msgspec.inspect
     scalars = (
         info.NoneType, info.BoolType, info.IntType, info.FloatType, info.StrType, info.BytesType, info.DecimalType,
@@ -95,29 +102,83 @@ def equivalent_struct(cls: Any) -> Any:
     return cls
 
 
-def first_change(written: Any, read: Any, path: str = "$", annotation: Any = None) -> Change | None:
-    """Return the first part of a value that has lost its meaning in `read`.
+def is_equal(written: Any, read: Any) -> bool:
+    """Compare two values, whose comparison may raise anything. Arrays and `pandas.NA` have no truth value."""
+    try:
+        return bool(written == read)
+    except Exception:
+        return False
+
+
+def changes(
+    written: Any, read: Any, path: str = "", annotation: Any = None, is_input: bool = False
+) -> Iterator[Change]:
+    """Yield the parts of a value that have lost their meaning in `read`. Only unequal parts are searched.
 
     A conversion to the declared type, such as that of "9.50" to a decimal or of a dict to a class, is no change.
+    `is_input` is true within such a dict, which validators are meant to change.
     """
-    written_parts, read_parts = _parts(written), _parts(read)
-    if written_parts is None or read_parts is None:
-        return Change(path, written, read) if _is_changed(python_scalar(written), read, annotation) else None
-    if type(written) is type(read) and isinstance(read, (list, tuple)) and len(written) != len(read):
-        return Change(path, written, read)
     cls: Any = type(read)
-    annotations = {}
-    if has_fields(cls):
-        if not isinstance(written, cls) and not is_same_class(type(written), cls):
-            return None  # the input of a class, which its validators are meant to change
-        with suppress(NameError):
-            annotations = {f".{field.attribute}": field.annotation for field in fields_of_class(cls)}
-    changes = (
-        first_change(part, read_parts[step], path + step, annotations.get(step, annotation))
-        for step, part in written_parts.items()
-        if step in read_parts
-    )
-    return next(filter(None, changes), None)
+    fields = _compared_fields(cls)
+    if fields is not None and written is not None:
+        yield from _field_changes(written, read, fields, path, is_input)
+    elif isinstance(read, _SEQUENCES) and isinstance(written, _ARRAYS):
+        if type(written) is cls and len(written) != len(read) and not is_input:
+            yield Change(path, written, read)
+        elif not is_equal(list(written), list(read)):
+            is_input = is_input or not isinstance(written, _SEQUENCES)  # a set has no order to compare by
+            for index, (item, read_item) in enumerate(zip(written, read, strict=False)):
+                if not is_equal(item, read_item):
+                    yield from changes(item, read_item, f"{path}[{index}]", annotation, is_input)
+    elif isinstance(read, Mapping) and (entries := _entries(written)) is not None:
+        yield from _entry_changes(entries, read, path, annotation, is_input)
+    elif _is_lost(written, read) or (not is_input and _is_changed(python_scalar(written), read, annotation)):
+        yield Change(path, written, read)
+
+
+def _field_changes(
+    written: Any, read: Any, fields: dict[str, Any], path: str, is_input: bool
+) -> Iterator[Change]:
+    cls = type(read)
+    entries = _entries(written) or {}
+    if not isinstance(written, cls):
+        is_input = is_input or isinstance(written, dict) or not is_same_class(type(written), cls)
+    elif type(written) is not cls and (dropped := tuple(name for name in entries if not hasattr(read, name))):
+        yield Change(path, written, read, dropped)
+    for name, part in entries.items():
+        if name in fields and not is_equal(part, read_part := getattr(read, name, part)):
+            yield from changes(part, read_part, f"{path}.{name}", fields[name], is_input)
+
+
+def _entry_changes(
+    written: Mapping[Any, Any], read: Mapping[Any, Any], path: str, annotation: Any, is_input: bool
+) -> Iterator[Change]:
+    for key, item in written.items():
+        if key in read and not is_equal(item, read[key]):
+            yield from changes(item, read[key], f"{path}.{key}", annotation, is_input)
+    if written.keys() <= read.keys():
+        return
+    # JSON has only strings as keys, which the declared type may or may not convert back.
+    read_keys = {_key_text(key): key for key in read}
+    for key, item in written.items():
+        if key in read or (text := _key_text(key)) not in read_keys:
+            continue
+        read_key = read_keys[text]
+        is_number_as_text = isinstance(python_scalar(key), (int, float)) and isinstance(read_key, str)
+        if is_number_as_text or any(changes(key, read_key, path, annotation, is_input)):
+            yield Change(path, written, read)
+        yield from changes(item, read[read_key], f"{path}.{key}", annotation, is_input)
+
+
+def _key_text(key: Any) -> str:
+    return str(msgspec.to_builtins(key, enc_hook=str))
+
+
+def _is_lost(written: Any, read: Any) -> bool:
+    """Return whether JSON itself has changed a value. It has neither bytes nor infinity."""
+    if isinstance(written, _BUFFERS) and isinstance(read, str):
+        return bool(read) and read == msgspec.to_builtins(written)
+    return read is None and isinstance(written, float) and isinf(written)
 
 
 def _is_changed(written: Any, read: Any, annotation: Any) -> bool:
@@ -138,23 +199,39 @@ def _may_hold(annotation: Any, cls: type) -> bool:
     return is_open or any(_may_hold(argument, cls) for argument in get_args(annotation))
 
 
-def _parts(value: Any) -> dict[str, Any] | None:
-    """Return the items, or the fields that take part in comparisons, by their step in a path. A scalar has None."""
-    if isinstance(value, (list, tuple)):
-        return {f"[{index}]": item for index, item in enumerate(value)}
-    if isinstance(value, Mapping):
-        return {f".{name}": item for name, item in value.items()}
-    cls = type(value)
+@lru_cache(1024)
+def _compared_fields(cls: Any) -> dict[str, Any] | None:
+    """Return the annotations of the fields that take part in comparisons, or None if a class has no fields."""
     names = field_names(cls)
     if hasattr(cls, "__dataclass_fields__"):
-        names = [name for name, field in cls.__dataclass_fields__.items() if field.compare]
+        from dataclasses import fields
+
+        names = [field.name for field in fields(cls) if field.compare]
     elif hasattr(cls, "__attrs_attrs__"):
-        names = [field.name for field in cls.__attrs_attrs__ if field.eq]
-    return (
-        None
-        if names is None
-        else {f".{name}": getattr(value, name) for name in names if hasattr(value, name)}
-    )
+        return {field.name: field.type for field in cls.__attrs_attrs__ if field.eq}
+    if names is None:
+        return None
+    annotations = {}
+    if has_fields(cls):
+        with suppress(NameError):
+            annotations = {field.attribute: field.annotation for field in fields_of_class(cls)}
+    return {name: annotations.get(name) for name in names}
+
+
+def _entries(value: Any) -> Mapping[Any, Any] | None:
+    """Return a mapping itself, the compared fields of an object, or None for any other value."""
+    cls: Any = type(value)
+    fields = _compared_fields(cls)
+    if fields is None:
+        return value if isinstance(value, Mapping) else None
+    return {name: getattr(value, name) for name in fields if hasattr(value, name)}
+
+
+def _parts(value: Any) -> dict[str, Any]:
+    """Return the items or the compared fields of a value, by their step in a path."""
+    if isinstance(value, _SEQUENCES):
+        return {f"[{index}]": item for index, item in enumerate(value)}
+    return {f".{name}": item for name, item in (_entries(value) or {}).items()}
 
 
 def faulty_field(value: Any, error: Exception) -> str:
@@ -162,13 +239,11 @@ def faulty_field(value: Any, error: Exception) -> str:
     path = ""
     if located := re.search(r" - at `\$(.+)`$", str(error)):
         for step in re.findall(r"\.[^.[]+|\[.*?\]", located[1]):
-            if step not in (parts := _parts(value) or {}):  # msgspec does not name the keys of a dict
+            if step not in (parts := _parts(value)):  # msgspec does not name the keys of a dict
                 break
             path, value = path + step, parts[step]
     elif isinstance(error, (TypeError, UnicodeError)) and not is_pydantic(type(value)):
-        while found := next(
-            (item for item in (_parts(value) or {}).items() if _is_unsupported(item[1])), None
-        ):
+        while found := next((item for item in _parts(value).items() if _is_unsupported(item[1])), None):
             if len(path) > 200:  # the value contains itself
                 break
             path, value = path + found[0], found[1]

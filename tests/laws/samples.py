@@ -4,8 +4,11 @@ from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, IntEnum
+from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Network
+from pathlib import Path, PureWindowsPath
 from typing import Any, Literal, NamedTuple, NewType
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import numpy
 import pytest
@@ -58,7 +61,21 @@ ORDERED = {
     "enum": Samples(Color, list(Color)),
     "int_enum": Samples(Level, list(Level)),
 }
+PATHS = list(map(Path, ["007", "in/a b.csv", "/srv/é"]))
+TEXT_FIELDS = {
+    "path": Samples(Path, PATHS),
+    "windows_path": Samples(PureWindowsPath, list(map(PureWindowsPath, ["a", "C:/in", "in/b"]))),
+    "optional_path": Samples(Path | None, [None, *PATHS[1:]]),
+    "paths": Samples(list[Path], [[], PATHS[:1], PATHS]),
+    "ipv4": Samples(IPv4Address, list(map(IPv4Address, ["192.0.2.9", "192.0.2.10", "192.0.2.100"]))),
+    "ipv6": Samples(IPv6Address, list(map(IPv6Address, ["::1", "2001:db8::", "2001:db8::a"]))),
+    "interface": Samples(IPv4Interface, [IPv4Interface(f"192.0.2.9/{bits}") for bits in (8, 24, 32)]),
+    "network": Samples(IPv6Network, [IPv6Network(f"2001:db8::/{bits}") for bits in (32, 48, 64)]),
+    "dict_by_address": Samples(dict[IPv4Address, int], [{IPv4Address(n): n} for n in range(3)]),
+    "zone": Samples(ZoneInfo, list(map(ZoneInfo, ["UTC", "Europe/Oslo", "Asia/Tokyo"]))),
+}
 FIELDS = ORDERED | {
+    **only(TEXT_FIELDS, "path", "ipv4", "zone"),
     "bool": Samples(bool, [True, False, True]),
     "bytes": Samples(bytes, [b"a", b"\x00\x7f", b"1234"]),
     "long_decimal": Samples(Decimal, list(map(Decimal, ["-1E-12", "1E+3", "12345678901234567890.12345"]))),

@@ -331,9 +331,7 @@ def test_query_that_can_never_fit_is_not_created(scene, statement, source, colum
 LOOSE_VALUES = {
     "dict": lambda cls: row(1),
     "extra_field": lambda cls: row(1) | {"note": "a"},
-    "subclass": lambda cls: dataclasses.make_dataclass("Special", [("note", str)], bases=(cls,))(
-        0, "s", 1, "a"
-    ),
+    "subclass": lambda cls: dataclasses.make_dataclass("Special", [], bases=(cls,))(0, "s", 1),
     "other_class": lambda cls: dataclass(int).item(1),
 }
 

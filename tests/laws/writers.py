@@ -222,12 +222,12 @@ def query(statement):
 
 
 def sql_values(scene, pairs):
-    for key, row in msgspec.to_builtins(pairs):
+    for key, row in msgspec.to_builtins(pairs, enc_hook=str):
         scene.sql("INSERT INTO copies (key, n, shop, detail) VALUES (?, ?, ?, ?)", key, *row.values())
 
 
 def rows_of(pairs):
-    return [msgspec.to_builtins(value, str_keys=True) for _, value in pairs]
+    return [msgspec.to_builtins(value, str_keys=True, enc_hook=str) for _, value in pairs]
 
 
 def cells_of(row):

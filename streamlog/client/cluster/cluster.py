@@ -460,7 +460,12 @@ class Cluster(
         from streamlog.client.record_serdes import RecordSerializer
 
         self._check_open()
-        serializer = RecordSerializer(config.key_serializer, config.value_serializer, without_handle(self))
+        serializer = RecordSerializer(
+            config.key_serializer,
+            config.value_serializer,
+            without_handle(self),
+            bytes_max=config.max_request_size,
+        )
         backend, lifeline = self._clients.producer(config, loop), Lifeline()
         tombstones = TombstoneCheck(
             without_handle(self), self._admin, config.partitioner, may_block=loop is None

@@ -94,8 +94,9 @@ class DeclarationCheck:
             self._warn(
                 "new-field-without-default",
                 f"old records lack {varying}, whose default factory may give another value at each read, and "
-                "none in SQL",
-                "Give the field a constant default, such as None, and set its value when you create a record",
+                "none in SQL (what a factory reads from the environment or a file is not stored)",
+                "Give the field a constant default, such as None, and set its value when you create a record. "
+                "A constant default is stored with the topic, so it must not be a secret",
             )
 
     def _sample_jobs(self) -> tuple[dict[str, Record], bool]:

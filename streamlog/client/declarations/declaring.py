@@ -12,13 +12,14 @@ from streamlog.client.declarations.declared_reading import bound_formats
 from streamlog.client.declarations.descriptions import declare
 from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.handles import Formats
-from streamlog.client.serde import SchemaSerde
+from streamlog.client.serde import SchemaSerde, TypedSerde
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.internals import backend_of
 from streamlog.client.transactions.sent_keys import declared_tables
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import ReadOnlyError, TopicAlreadyExistsError
 from streamlog.errors.wording import invalid_argument
+from streamlog.files.empty_addresses import note_declaration
 from streamlog.values.descriptions import EVENTS, TABLE, Description
 
 if TYPE_CHECKING:
@@ -57,6 +58,8 @@ def declare_topic(
     # The defaults are not compared, because the program has not asked for them.
     cluster.create_topic(name, partitions, replication_factor, overrides, exist_ok=True)
     declared = declare(cluster, name, description, replace=replace)
+    if declared.own.value is not None and isinstance(formats.value, TypedSerde):
+        note_declaration(name, declared.own.value.accepted, formats.value.of_type)
     values = declared.merged.value
     formats = bound_formats(cluster, name, formats, values)
     for codec, is_key in (formats.key, True), (formats.value, False):
@@ -64,7 +67,7 @@ def declare_topic(
             with suppress(ReadOnlyError):  # the schema is the description of such a topic
                 codec.bind(cluster, name, key=is_key).prepare()
     if existed:
-        DeclarationCheck(cluster, name, formats, description, declared).run()
+        DeclarationCheck(cluster, name, formats, declared.own, declared).run()
     if RETENTION not in overrides and has_default_expiry(cluster, name):
         message = "it already existed, and deletes its records after the default of seven days"
         pitfalls.warn("declared-topic-expires", f"topic {name!r}", message, count=0)

@@ -36,6 +36,7 @@ from streamlog.errors import (
 )
 from streamlog.values.accepted_types import Accepted
 from streamlog.values.descriptions import Description, contradiction, merged
+from streamlog.values.stored_defaults import with_stored_defaults
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -216,6 +217,8 @@ def describe_output(cluster: Cluster, topic: str, description: Description, *, i
 class Declared(NamedTuple):
     """The place of a declaration among the others of its topic."""
 
+    own: Description
+    """The declaration as it is stored."""
     merged: Description
     earlier: Sequence[Description] = ()
     """The declarations that were stored before it."""
@@ -234,8 +237,9 @@ def declare(cluster: Cluster, topic: str, declaration: Description, *, replace: 
     stored = _Stored(cluster, topic)
     if replace:
         stored.write([declaration], stored.by_key)
-        return Declared(declaration)
+        return Declared(declaration, declaration)
     known = [other for other in stored.descriptions() if other.is_declared]
+    declaration = _with_defaults_of(known, declaration)
     is_new = not stored.has(declaration)
     is_upgrade = is_new and declaration.outline() in known
     _check(stored, topic, declaration)
@@ -247,7 +251,20 @@ def declare(cluster: Cluster, topic: str, declaration: Description, *, replace: 
     # A class that has changed may have the outline of any earlier one.
     before = outlines if is_new and not is_upgrade else stored.declarations_before(declaration)
     earlier = [other for other in known if other.outline() in before]
-    return Declared(merged([*outlines, declaration.outline()]), earlier, is_new, is_upgrade)
+    return Declared(declaration, merged([*outlines, declaration.outline()]), earlier, is_new, is_upgrade)
+
+
+def _with_defaults_of(known: Sequence[Description], declaration: Description) -> Description:
+    """Give a declaration the stored defaults of its own class, or else those of the newest one."""
+    same = [other for other in known if other.outline() == declaration.outline()]
+    if not known or declaration in same:
+        return declaration
+    stored = (same or known)[-1]
+    return msgspec.structs.replace(
+        declaration,
+        key=with_stored_defaults(declaration.key, stored.key),
+        value=with_stored_defaults(declaration.value, stored.value),
+    )
 
 
 def _check(stored: _Stored, topic: str, declaration: Description) -> None:

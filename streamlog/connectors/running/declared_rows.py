@@ -20,6 +20,7 @@ from streamlog.files.json_paths import fields_of, scalar
 from streamlog.record import Headers, Record
 from streamlog.values.described_values import UNDECODABLE, decoder_of
 from streamlog.values.descriptions import Description, Encoding, type_name
+from streamlog.values.fitting import way_to_write
 
 
 class DeclaredRows:
@@ -99,7 +100,7 @@ class DeclaredRows:
             return part.fit(data, headers)
         except UNDECODABLE as error:
             if self._is_checked:
-                raise
+                raise ValueError(f"{error}. {way_to_write(part is self._keys)}") from None
             return None, str(error)
 
     def _warn(self, doubt: str) -> None:

@@ -14,14 +14,17 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "subclass-fields-dropped",
-        "The serde of a pydantic model was given an instance of a subclass, and writes only the model's own fields.",
+        "A declared topic or the serde of a pydantic model was given an instance of a subclass, and readers get "
+        "only the fields of the base class.",
         "To keep them, declare a union of the subclasses, as in `serde.json(Opened | Closed)`.",
     ),
     Pitfall(
         "value-changes-when-read",
         "A field of a value that was written to a declared topic is read back with another value. It may be a "
-        "secret, be excluded or untyped, or be changed again by a validator or `__post_init__`.",
-        "Give the field a type that keeps its value, such as `str` instead of `SecretStr`. If it is not meant to be "
+        "secret, be excluded or untyped, hold bytes for a `str`, or be changed again by a validator or "
+        "`__post_init__`.",
+        "Give the field a type that keeps its value, such as `str` instead of `SecretStr`, `bytes` for bytes, "
+        "or `dict[int, int]` instead of `dict`. If it is not meant to be "
         "stored, make it a private attribute of a model, or `field(compare=False)` in a dataclass.",
     ),
     Pitfall(

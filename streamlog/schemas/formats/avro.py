@@ -35,7 +35,7 @@ from streamlog.schemas.formats.avro_names import (
     invalid,
     resolved,
 )
-from streamlog.schemas.formats.avro_values import Checkers, JsonCheckers, scalar_shape
+from streamlog.schemas.formats.avro_values import Checkers, IntegralCheckers, JsonCheckers, scalar_shape
 from streamlog.schemas.formats.expansion import Expansion, Nested
 from streamlog.schemas.formats.parsed import Codec, Dependencies, Parsed, dumped, loaded
 from streamlog.schemas.frames import varint
@@ -208,8 +208,16 @@ class AvroSchema(Parsed, Codec):
     def _writing(self) -> tuple[Convert, Any]:
         return self._checkers.of(self.root), _parsed(Nesting(self.root, self.named, logical=False).schema)
 
+    @cached_property
+    def _check_integral(self) -> Convert:
+        return IntegralCheckers(self.named).of(self.root)
+
     def encode(self, value: Any) -> bytes:
-        return self._write(self._writing[0](value))
+        try:
+            checked = self._writing[0](value)
+        except Misfit:
+            checked = self._check_integral(value)
+        return self._write(checked)
 
     def _write(self, checked: Any) -> bytes:
         buffer = BytesIO()

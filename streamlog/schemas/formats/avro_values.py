@@ -21,9 +21,11 @@ from streamlog.errors.wording import did_you_mean
 from streamlog.schemas.formats.avro_names import Named, ambiguous_records, branch_name, definition_of
 from streamlog.schemas.formats.naive_times import as_instant
 from streamlog.values.branches import TAG, Branch
+from streamlog.values.foreign_types import python_integer
 from streamlog.values.instances import fields_of_instance
 from streamlog.values.numbers import NON_FINITE
 from streamlog.values.shapes import Convert, Misfit, TypeShape, from_json, unexpected
+from streamlog.values.text_classes import is_text_instance
 from streamlog.values.times import EPOCH
 
 _FLOAT_MAX: Final = 3.4028235e38
@@ -83,6 +85,8 @@ def _string(value: Any) -> str:
     text = value.value if isinstance(value, Enum) else value
     if isinstance(text, str):
         return str.__str__(text)
+    if is_text_instance(value):
+        return str(value)
     raise unexpected("a string", value)
 
 
@@ -396,6 +400,16 @@ def _warn_if_ambiguous(
             stacklevel=1,
         )
         return
+
+
+class IntegralCheckers(Checkers):
+    """Checkers that also take 3.0 for an integer. They are a second attempt, so that no union changes its branch."""
+
+    def _scalar(self, definition: dict[str, Any]) -> Convert:
+        check = super()._scalar(definition)
+        if definition["type"] not in ("int", "long") or "logicalType" in definition:
+            return check
+        return lambda value: check(python_integer(value))
 
 
 class JsonCheckers(Checkers):

@@ -21,7 +21,7 @@ from streamlog.sql.persistent.common.rules import KSQLDB
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, spelled
 from streamlog.values.descriptions import TABLE, TEXT, Description, merged
-from streamlog.values.fitting import RowFitter
+from streamlog.values.fitting import RowFitter, way_to_write
 from streamlog.values.shapes import Misfit, TypeShape
 
 if TYPE_CHECKING:
@@ -117,7 +117,8 @@ class DeclaredTarget:
                 self._fitter.check_columns({name: shape_of_type(types[name]) for name in known.value_names})
             except Misfit as error:
                 raise self._error(
-                    f"{error}. Select each field under its name, with AS and CAST where needed"
+                    f"{error}. Select each field under its name, with AS and CAST where needed. "
+                    f"{way_to_write(is_key=False)}"
                 ) from None
 
     def _check_key(self, known: Declaration) -> None:
@@ -130,7 +131,9 @@ class DeclaredTarget:
             if shape.kind != "bytes":  # They are written as they are.
                 RowFitter(self.topic, [self.key], is_key=True, is_sql=True).check_column(shape)
         except Misfit as error:
-            raise self._error(f"{error}. The query's key is {', '.join(known.keys.names)}") from None
+            raise self._error(
+                f"{error}. The query's key is {', '.join(known.keys.names)}. {way_to_write(is_key=True)}"
+            ) from None
 
     # -- INSERT without CREATE ---------------------------------------------------------------------------
 

@@ -62,13 +62,17 @@ def declared_key_converter(
     if codec is serde.BYTES or read.name == "bytes" or (read.name == codec.name and not read.is_computed):
         return None
     encode, parse = codec.serialize_key or codec.serialize, key_parser(codec)
+    is_integer = encoding_of(codec).shape.kind == "long"
+
+    def plain(value: object) -> bytes:
+        return written_key(value).removesuffix(b".0") if is_integer else written_key(value)
 
     def convert(key: bytes) -> bytes | None:
         value = key if read.is_computed else read.decode_one(key)
         try:
-            return encode(value if parse is value_of and not read.is_computed else parse(written_key(value)))
+            return encode(value if parse is value_of and not read.is_computed else parse(plain(value)))
         except (ValueError, TypeError) as error:
-            raise WriteCheck(codec, topic, "key").rejection(value, error) from error
+            raise WriteCheck(codec, topic, "key", is_stream=True).rejection(value, error) from error
 
     return convert
 

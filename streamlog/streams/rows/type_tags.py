@@ -16,6 +16,7 @@ import sys
 from binascii import a2b_base64, b2a_base64
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable
+from copy import copy
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from importlib import import_module
@@ -30,10 +31,12 @@ from streamlog.streams.rows.classes import contents_of, find_class, is_supported
 from streamlog.streams.rows.typedefs import Value
 from streamlog.values.branches import Branch
 from streamlog.values.foreign_types import is_numpy, is_pydantic
+from streamlog.values.text_classes import text_class_named
 
 SUPPORTED: Final = (
     "JSON values, bytes, tuples, sets, the containers of `collections`, Decimal, UUID, dates and times, NumPy "
-    "numbers and arrays, enums, named tuples, dataclasses, msgspec.Struct and pydantic models"
+    "numbers and arrays, paths, IP addresses, ZoneInfo, enums, "
+    "named tuples, dataclasses, msgspec.Struct and pydantic models"
 )
 IMMUTABLE: Final = frozenset(
     {type(None), bool, int, float, str, bytes, Decimal, UUID, date, time, datetime, timedelta}
@@ -105,6 +108,7 @@ _READERS: Final[dict[str, Callable[..., Any]]] = {
     "unset": lambda: msgspec.UNSET,
     "ext": lambda code, text: msgspec.msgpack.Ext(code, a2b_base64(text)),
     "numpy": _numpy,
+    "text": lambda name, text: text_class_named(name)(text),
 }
 
 
@@ -116,6 +120,11 @@ class Tagger:
         is_class = isinstance(declared, type) and not hasattr(declared, "__origin__")
         self._declared = declared if is_class else None
         self._classes: dict[str, Any] = {name_of(declared): declared} if is_class else {}
+        # A pydantic model with a path is stored as its own JSON, which earlier releases can read too.
+        self._tags_text = False
+        self._within_models: Tagger = copy(self)
+        self._within_models._within_models = self._within_models
+        self._tags_text = True
 
     def tagged(self, value: Value) -> Any:
         """Return the tagged form of a value. Raise TypeError if the value is not supported."""
@@ -140,6 +149,8 @@ class Tagger:
             return ["deque", value.maxlen, *map(self.tagged, value)]
         if is_numpy(value) and kind.__module__ == "numpy":
             return _tagged_numpy(value)
+        if self._tags_text and text_class_named(kind.__name__) is kind:
+            return ["text", kind.__name__, str(value)]
         if is_supported(kind):
             return self._tagged_instance(value)
         raise TypeError(f"type {kind.__qualname__} is not supported")
@@ -156,7 +167,8 @@ class Tagger:
             if is_constructed or self._classes.get(name) is not kind:
                 rebuild(kind, *contents)  # a class that cannot be rebuilt must fail now, not at the restart
                 self._classes[name] = kind
-            return ["class", name, *map(self.tagged, contents)]
+            tagger = self._within_models if hasattr(kind, "model_dump_json") else self
+            return ["class", name, *map(tagger.tagged, contents)]
         except TypeError:
             if not is_pydantic(kind) or not hasattr(kind, "model_dump_json"):
                 raise

@@ -38,9 +38,9 @@ class OutputCheck:
         if formats is None:
             return
         if checks_keys and formats.key is not serde.BYTES and not isinstance(formats.key, serde.SchemaSerde):
-            self._keys = WriteCheck(formats.key, self.topic, "key")
+            self._keys = WriteCheck(formats.key, self.topic, "key", is_stream=True)
         if checks_values and formats.value is not serde.BYTES:
-            self._values = WriteCheck(formats.value, self.topic, "value")
+            self._values = WriteCheck(formats.value, self.topic, "value", is_stream=True)
             if isinstance(formats.value, serde.SchemaSerde):
                 self._registered = program.format(formats.value, "value")
 
@@ -70,11 +70,12 @@ class OutputCheck:
             rows = task.origin.attributed(self._without_future_times(task, rows))
         values = rows.values if VALUES in step.asks else values
         headers = list(records.headers or [()] * len(rows))
+        keys = list(records.keys)
 
         def checked(index: int) -> bytes | None:
             key, data = records.keys[index], records.values[index]
             if self._keys is not None and key is not None:
-                self._keys.checked(key, key, self._keys.codec.deserialize)
+                key = keys[index] = self._keys.checked(key, key, self._keys.codec.deserialize)
             data = self._checked_value(data if values is None else values[index], data, headers[index])
             one = OutputRecords(self.topic, [key], [data], rows.timestamps[index], headers=[headers[index]])
             task.faults.limits.check(one, self._needs_keys)
@@ -84,7 +85,7 @@ class OutputCheck:
         column = filled(
             task, lambda done, rest: done.extend(map(checked, rest)), range(len(rows)), rows, step, failed
         )
-        (keys, column, headers), passed = kept([records.keys, column, headers], rows, failed)
+        (keys, column, headers), passed = kept([keys, column, headers], rows, failed)
         if column:
             own_headers = headers if records.headers else None
             task.sends.append(OutputRecords(self.topic, keys, column, passed.timestamps, headers=own_headers))

@@ -16,7 +16,7 @@ from streamlog.sql.functions.types import BIGINT, DOUBLE, SqlType, cast
 from streamlog.values.described_values import BINARY_FORMATS, readable
 from streamlog.values.descriptions import TEXT, Description
 from streamlog.values.exact_fits import key_test, value_test
-from streamlog.values.fitting import Fitted, RowFitter
+from streamlog.values.fitting import Fitted, RowFitter, way_to_write
 from streamlog.values.keys import text_of
 from streamlog.values.shapes import Misfit
 
@@ -84,7 +84,7 @@ class ClassRecords:
                 self._load()  # A wider class may have been declared since the query started.
                 if self.declarations != known:
                     return self._checked(fit, data)
-                raise SerializationError(str(error)) from None
+                raise SerializationError(f"{error}. {way_to_write(fit == self._fitted_key)}") from None
             fitted, remedy = Fitted(data, str(error)), _REMEDY
         if fitted.doubt is not None:
             pitfalls.warn("row-may-not-fit", f"topic {self._topic!r}", fitted.doubt, remedy=remedy)
