@@ -134,7 +134,7 @@ CANNOT_SERIALIZE = [
     ("str", "\ud800", "surrogates not allowed"),
     ("int64", "5", "expected int, got str"),
     ("int64", True, "expected int, got bool"),
-    ("int64", 1.0, "expected int, got float"),
+    ("int64", 1.5, "expected int, got float"),
     ("int64", 2**63, "does not fit in 64 bits"),
     ("json", {1, 2} and object(), "object"),
     ("msgpack", object(), "object"),

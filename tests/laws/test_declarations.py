@@ -1,6 +1,5 @@
 """Law 3: a declaration that cannot read its topic says so when it is made, and a correct one is silent."""
 
-import dataclasses
 import enum
 import itertools
 import sqlite3
@@ -9,15 +8,13 @@ from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Generic, Literal, TypeVar
+from typing import Annotated, Literal, TypeVar
 from unittest.mock import ANY
 from uuid import UUID, uuid4
 
-import attrs
 import msgspec
 import pydantic
 import pytest
-import sqlmodel
 
 from streamlog import connectors, serde
 from streamlog.client.declarations import declaration_checks
@@ -26,43 +23,12 @@ from streamlog.client.services.flow_registry import latest_values, write_values
 from streamlog.errors import DeserializationError, TopicAlreadyExistsError
 from tests.laws import stored_classes
 from tests.laws.cells import cells
+from tests.laws.factories import KINDS, dataclass, model
 from tests.support.extras import HAS_ARROW
 
 T = TypeVar("T")
 
 
-# A kind of class takes its required fields, and a type and a factory for each of the others.
-def dataclass(fields, name="Item", bases=(), **optional):
-    others = [(key, kind, dataclasses.field(default_factory=new)) for key, (kind, new) in optional.items()]
-    return dataclasses.make_dataclass(name, [*fields.items(), *others], bases=bases)
-
-
-def struct(fields, **optional):
-    others = [(key, kind, msgspec.field(default_factory=new)) for key, (kind, new) in optional.items()]
-    return msgspec.defstruct("Item", [*fields.items(), *others])
-
-
-def model(fields, base=None, **optional):
-    others = {key: (kind, pydantic.Field(default_factory=new)) for key, (kind, new) in optional.items()}
-    return pydantic.create_model(
-        "Item", __base__=base, **{key: (kind, ...) for key, kind in fields.items()}, **others
-    )
-
-
-def attrs_class(fields, **optional):
-    annotations = fields | {key: kind for key, (kind, _) in optional.items()}
-    defaults = {key: attrs.Factory(new) for key, (_, new) in optional.items()}
-    return attrs.define(type("Item", (), {"__annotations__": annotations, **defaults}))
-
-
-KINDS = {
-    "dataclass": dataclass,
-    "struct": struct,
-    "pydantic": model,
-    "sqlmodel": partial(model, base=sqlmodel.SQLModel),
-    "attrs": attrs_class,
-    "generic": lambda fields, **optional: dataclass(fields, bases=(Generic[T],), **optional)[int],
-}
 Color = enum.Enum("Color", {"BLUE": "blue", "RED": "red"}, type=str)
 Fewer = enum.Enum("Color", {"BLUE": "blue"}, type=str)
 Loose, Tight = dataclass({"y": int | None}), dataclass({"y": int})

@@ -15,7 +15,7 @@ import pytest
 from streamlog.client.services.flow_registry import latest_values
 from streamlog.values import defaults
 from tests.laws.cells import cells
-from tests.laws.test_declarations import KINDS, dataclass
+from tests.laws.factories import KINDS, dataclass
 
 SELECTED_ON_KAFKA = []
 SECRET = "s3cr3t-value"

@@ -21,8 +21,19 @@ from tests.laws.cells import cells
 from tests.laws.classes import CLASSES, dataclass, dataclass_of
 from tests.laws.samples import TEXT_FIELDS, Conversion, Level, only
 from tests.laws.scenes import exists, field_of, values_of
-from tests.laws.test_writers import assert_names, rejection, row, takes_key
-from tests.laws.writers import IMPORTS, WITH_CLASS, WITHOUT_CLASS, WRITERS, import_csv, sql_values, stored
+from tests.laws.writers import (
+    IMPORTS,
+    WITH_CLASS,
+    WITHOUT_CLASS,
+    WRITERS,
+    assert_names,
+    import_csv,
+    rejection,
+    row,
+    sql_values,
+    stored,
+    takes_key,
+)
 
 pytestmark = pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
 SELECTED_ON_KAFKA = ["test_oversized_value_is_not_decoded"]

@@ -5,7 +5,6 @@ Every writer converts a value without loss, or rejects it before it is stored.
 
 import dataclasses
 import math
-import re
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from typing import Annotated
@@ -15,7 +14,7 @@ import msgspec
 import pydantic
 import pytest
 
-from streamlog import StreamlogError, col, connectors, last
+from streamlog import col, connectors, last
 from streamlog.errors import DeserializationError, SqlError
 from tests.laws import classes
 from tests.laws.cells import cells
@@ -43,31 +42,15 @@ from tests.laws.writers import (
     WITH_POLICY,
     WITHOUT_CLASS,
     WRITERS,
+    assert_names,
+    rejection,
+    row,
     stored,
+    takes_key,
 )
 
 SELECTED_ON_KAFKA = ["test_unfit_value_is_rejected", "test_declared_output_takes_future_event_time"]
 COMMON_CLASSES = only(CLASSES, "dataclass", "pydantic")
-
-
-def row(detail, n=0):
-    return {"n": n, "shop": "s", "detail": detail}
-
-
-def rejection(writer, scene, model, detail, key="k"):
-    """Write one record in the form that a writer takes. Return the error's message, or None."""
-    value = model.unvalidated(detail) if writer in WITH_CLASS.values() else row(detail)
-    try:
-        writer(scene, [(key, value)])
-    except StreamlogError as error:
-        return str(error)
-    return None
-
-
-def assert_names(message, *patterns):
-    assert message, "the value was not rejected"
-    missing = [pattern for pattern in patterns if not re.search(pattern, message)]
-    assert not missing, f"{missing} not named in: {message}"
 
 
 # -- Values that fit ---------------------------------------------------------------------------------------
@@ -87,11 +70,6 @@ def test_fitting_value_is_stored(scene, writer, field):
     scene.declare_target(model.declared)
     writer(scene, list(zip("pqr", items, strict=True)))
     assert values_of(stored(scene)) == items
-
-
-def takes_key(writer, key, backend):
-    """The keys of `Stream.process` have the format of its input, which is text here. `int64` rejects text."""
-    return exists(backend, writer=writer) and (writer, key) != ("stream_process", "int64")
 
 
 @cells(writer=WITH_CLASS, key=KEYS | {"int64": FIELDS["int"]._replace(type="int64")}, where=takes_key)

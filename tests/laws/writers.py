@@ -6,15 +6,16 @@ A writer raises the error of a rejected record, unless it is given another error
 from __future__ import annotations
 
 import csv
+import re
 import sqlite3
 from contextlib import closing
 from pathlib import Path
 
 import msgspec
 
-from streamlog import Record, Streams, connectors
+from streamlog import Record, StreamlogError, Streams, connectors
 from tests.laws.samples import PARTITIONS
-from tests.laws.scenes import by_name, in_asyncio
+from tests.laws.scenes import by_name, exists, in_asyncio
 
 POLICIES = {"skip": {"on_error": "skip"}, "dead_letters": {"dead_letters": "dead"}}
 
@@ -295,3 +296,28 @@ IMPORTS = by_name(import_json, import_csv, import_parquet, import_table, import_
 WITHOUT_CLASS = QUERIES | IMPORTS | by_name(sql_values)
 WITH_POLICY = PIPELINES | QUERIES | IMPORTS | by_name(stream_unchanged)
 WRITERS = WITH_CLASS | WITHOUT_CLASS | by_name(stream_unchanged)
+
+
+def row(detail, n=0):
+    return {"n": n, "shop": "s", "detail": detail}
+
+
+def rejection(writer, scene, model, detail, key="k"):
+    """Write one record in the form that a writer takes. Return the error's message, or None."""
+    value = model.unvalidated(detail) if writer in WITH_CLASS.values() else row(detail)
+    try:
+        writer(scene, [(key, value)])
+    except StreamlogError as error:
+        return str(error)
+    return None
+
+
+def assert_names(message, *patterns):
+    assert message, "the value was not rejected"
+    missing = [pattern for pattern in patterns if not re.search(pattern, message)]
+    assert not missing, f"{missing} not named in: {message}"
+
+
+def takes_key(writer, key, backend):
+    """The keys of `Stream.process` have the format of its input, which is text here. `int64` rejects text."""
+    return exists(backend, writer=writer) and (writer, key) != ("stream_process", "int64")
