@@ -48,6 +48,7 @@ class Semantics(Struct, frozen=True, eq=False):
     divides_integers_as_decimals: bool = False  # if their type is DECIMAL, as in COALESCE(price, 1) / 4
     rounds_near_halves: bool = False  # ROUND takes the DOUBLE 0.11499999999999999 for 0.115
     versioned_lookups: bool = False  # FOR SYSTEM_TIME AS OF gives a late record the row of its time
+    compares_declared_values: bool = False  # UUIDs, durations and decimals; see `declared`
 
 
 VERSION_1: Final = Semantics(1)
@@ -95,6 +96,7 @@ VERSION_11: Final = replace(
     VERSION_10,
     version=11,
     versioned_lookups=True,
+    compares_declared_values=True,
 )
 RELEASED: Final = {
     semantics.version: semantics

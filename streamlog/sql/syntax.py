@@ -5,6 +5,7 @@ A node whose meaning differs between releases has the field `semantics`. See `tr
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Union
 
 import msgspec
@@ -104,6 +105,8 @@ class Like(Node, frozen=True):
 class IsNull(Node, frozen=True):
     operand: Expression
     is_not: bool
+    on_blank: Callable[[], None] | None = None
+    """Called if the operand is an empty string; see `declared.blank_cells`."""
 
 
 class IsDistinct(Node, frozen=True):

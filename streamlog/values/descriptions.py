@@ -32,6 +32,8 @@ TABLE: Final = "table"
 """The kind of a topic in which a record replaces the earlier one with its key."""
 EVENTS: Final = "events"
 """The kind of a topic in which every record counts."""
+FILES: Final = ("", "files")
+"""The `location` of all imported files. They count as one source, because each export may have a new name."""
 _TYPE_NAMES: Final = {"long": "integer", "local": "timestamp without time zone", "record": "object"}
 
 

@@ -57,7 +57,7 @@ from streamlog.connectors.files.row_keys import with_keys
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
 from streamlog.connectors.running.excluded_columns import ExcludedColumns
 from streamlog.connectors.running.replaced_rows import has_row_keys
-from streamlog.connectors.running.row_descriptions import FILES, described_files
+from streamlog.connectors.running.row_descriptions import described_files
 from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConnectorError, StreamlogError
 from streamlog.files import line_ending_warning
@@ -69,7 +69,7 @@ from streamlog.files.csv_options import CsvOptions
 from streamlog.files.csv_reader import Exclusion
 from streamlog.record import Record
 from streamlog.runtime.clock import SystemClock
-from streamlog.values.descriptions import TABLE
+from streamlog.values.descriptions import FILES, TABLE
 
 QUIET_MS: Final = 2_000
 """A multiline record is considered complete once its file has not grown for this long."""

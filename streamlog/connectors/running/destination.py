@@ -27,10 +27,10 @@ from streamlog.client.reading.newest_record import newest_record
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.declared_rows import DeclaredRows
 from streamlog.connectors.running.positions import stored_positions
-from streamlog.connectors.running.row_descriptions import FILES, could_have_written, file_of
+from streamlog.connectors.running.row_descriptions import could_have_written, file_of
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import types_of
-from streamlog.values.descriptions import Description, Encoding
+from streamlog.values.descriptions import FILES, Description, Encoding
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

@@ -10,11 +10,9 @@ from msgspec.structs import replace
 
 from streamlog.files.change_headers import is_change
 from streamlog.record import Record
-from streamlog.values.descriptions import TABLE, Description, Encoding
+from streamlog.values.descriptions import FILES, TABLE, Description, Encoding
 from streamlog.values.shapes import Field, TypeShape
 
-FILES: Final = ("", "files")
-"""The location of all imported files. They count as one source, because each export may have a new name."""
 _KINDS: Final = {
     "boolean": "boolean", "integer": "long", "double": "double", "decimal": "decimal", "date": "date",
     "time": "time", "timestamp": "local", "timestamptz": "timestamp", "binary": "bytes",

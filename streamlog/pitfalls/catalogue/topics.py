@@ -74,6 +74,12 @@ PITFALLS: tuple[Pitfall, ...] = (
         "If an earlier release declared the topic, declare it again.",
     ),
     Pitfall(
+        "blank-is-not-null",
+        "`IS NULL` or `IS NOT NULL` met an empty string, which is how an import writes a blank cell of a required `str`.",
+        "Test for it too, as in `name IS NULL OR name = ''`. "
+        "To get NULL, declare the field as `str | None`, and import into a new topic.",
+    ),
+    Pitfall(
         "declared-topic-expires",
         "`declare_topic` found an existing topic that deletes its records after the default of seven days.",
         'Keep them with `topic.alter_config(retention_ms=-1)`, or declare the topic with `retention_ms="7d"`.',

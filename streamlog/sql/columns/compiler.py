@@ -433,7 +433,10 @@ class Compiler:
 
     def is_null(self, node: syntax.IsNull) -> CompiledExpression:
         # Python warns about `1 is None`.
-        function = f"({self.temporary()} := {self.compile(node.operand).source})"
+        name = self.temporary()
+        function = f"({name} := {self.compile(node.operand).source})"
+        if node.on_blank is not None:
+            function = f"({name} if {function} != '' else {self.value(node.on_blank)}() or {name})"
         return CompiledExpression(f"({function} is {'not ' * node.is_not}None)", BOOLEAN, False)
 
     def is_distinct(self, node: syntax.IsDistinct) -> CompiledExpression:

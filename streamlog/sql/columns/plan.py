@@ -27,6 +27,7 @@ from streamlog.sql.columns.sort import representatives
 from streamlog.sql.columns.vectors import append_by_key, is_known_uniform, masked
 from streamlog.sql.formats.inference import actual_type
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, SqlAggregate
+from streamlog.sql.functions.comparable_forms import DECLARED_UUID
 from streamlog.sql.functions.registry import is_function, unknown_function
 from streamlog.sql.functions.types import BIGINT, DOUBLE, STRING, UNKNOWN, SqlType, promoted
 from streamlog.sql.lexer import error_at
@@ -293,7 +294,7 @@ class Plan:
         self.text, self.query = text, query
         self._check_functions()
         self.selected = self._selected(query, table)
-        self.names = _unique_names(self.selected, not query.semantics.names_keep_case)
+        self.names = unique_names(self.selected, not query.semantics.names_keep_case)
         self._aliases = {
             name: column.expression for name, column in zip(self.names, self.selected, strict=True)
         }
@@ -629,7 +630,11 @@ def is_predicate(condition: syntax.Expression) -> bool:
 
 def is_repeatable(condition: syntax.Expression) -> bool:
     """Return whether a condition can be evaluated twice for a row. UDFs, RANDOM and failed casts would reveal it."""
-    return not any(isinstance(part, (syntax.Call, syntax.Cast, Lookup)) for part in parts_of(condition))
+    return not any(
+        isinstance(part, (syntax.Cast, Lookup))
+        or (isinstance(part, syntax.Call) and part.name != DECLARED_UUID)
+        for part in parts_of(condition)
+    )
 
 
 def _with_merged_columns(columns: list[ResultColumn], query: syntax.Query) -> list[ResultColumn]:
@@ -652,7 +657,7 @@ def _with_merged_columns(columns: list[ResultColumn], query: syntax.Query) -> li
     return columns
 
 
-def _unique_names(columns: Sequence[ResultColumn], ignores_case: bool) -> list[str]:
+def unique_names(columns: Sequence[ResultColumn], ignores_case: bool) -> list[str]:
     """Make names unique by appending a numeric suffix to duplicates.
 
     Names that differ in case are duplicates only if they come from different sources, as `id` and `ID` in a join.

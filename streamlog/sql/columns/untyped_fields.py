@@ -1,4 +1,4 @@
-"""Warn when a query orders a duration, decimal or time of a declared class that SQL reads as a string."""
+"""Warn when a query orders a time of a declared class that SQL reads as a string."""
 
 from __future__ import annotations
 
@@ -13,10 +13,8 @@ from streamlog.sql.formats.column_decoders import json_value
 from streamlog.sql.formats.inference import SAMPLE_RECORDS
 from streamlog.sql.functions.operators import item
 from streamlog.sql.parsing.tree_transforms import parts_of
-from streamlog.streams.rows.text_order import DURATION_REMEDY
 from streamlog.values.shapes import ANY, TypeShape
 
-_REMEDIES: Final = {"duration": DURATION_REMEDY, "decimal": None}
 _ORDERED_ARGUMENTS: Final = {
     **dict.fromkeys(("GREATEST", "LEAST"), slice(None)),
     **dict.fromkeys(("MIN", "MAX", "TOPK", "TOPKDISTINCT", "PERCENTILE_DISC"), slice(1)),
@@ -24,7 +22,7 @@ _ORDERED_ARGUMENTS: Final = {
 }
 
 
-def check_untyped_fields(source: TopicSource, alias: str, query: syntax.Query, is_pull: bool) -> None:
+def check_untyped_fields(source: TopicSource, alias: str, query: syntax.Query) -> None:
     """Check the fields of one source that a query orders."""
     value = source.reading and source.reading.description.value
     if not value or not value.shape.contains("any"):
@@ -34,21 +32,17 @@ def check_untyped_fields(source: TopicSource, alias: str, query: syntax.Query, i
     has_subquery = sum(isinstance(part, syntax.Query) for part in parts) > 1
     for part in parts:
         operands, is_sort = _ordered(part), isinstance(part, syntax.Order)
-        # These steps of a pull query find numbers and durations among their values.
-        is_checked = is_pull and (is_sort or (isinstance(part, syntax.Call) and part.name in ("MIN", "MAX")))
         paths = [_path(operand, alias) for operand in operands]
         for path in filter(None, paths):
             if (is_sort or has_subquery) and path[0].upper() in computed:
                 continue
-            kind, subject = (
-                _untyped_kind(value.shape, path),
-                f"field {'.'.join(path)!r} of topic {source.name!r}",
-            )
-            message = f"SQL reads its {kind}s as strings, so the query does not order them by their values"
-            if kind in _REMEDIES and not is_checked:
-                pitfalls.warn("numbers-ordered-as-text", subject, message, count=0, remedy=_REMEDIES[kind])
+            is_time = _untyped_kind(value.shape, path) == "timestamp"
             # A comparison with a constant parses the times.
-            elif kind == "timestamp" and all(paths) and _has_several_offsets(source, path):
+            if is_time and all(paths) and _has_several_offsets(source, path):
+                subject = f"field {'.'.join(path)!r} of topic {source.name!r}"
+                message = (
+                    "SQL reads its timestamps as strings, so the query does not order them by their values"
+                )
                 pitfalls.warn(
                     "dates-compared-as-text", subject, message, count=0, remedy="CAST it AS TIMESTAMP."
                 )

@@ -19,6 +19,7 @@ from streamlog.sql.conversions import report_nulls
 from streamlog.sql.functions import (
     arrays,
     binary,
+    comparable_forms,
     conditionals,
     json_functions,
     numeric,
@@ -193,7 +194,7 @@ _UNLISTED: Final = {
     },
     **{
         name: ScalarFunction(name, function, returns, 1, None, "")
-        for name, (function, returns) in arrays.INTERNAL.items()
+        for name, (function, returns) in {**arrays.INTERNAL, **comparable_forms.INTERNAL}.items()
     },
 }
 

@@ -25,7 +25,7 @@ from streamlog.sql.syntax import (
 )
 from streamlog.sql.typedefs import Fingerprint, Parameters
 
-_NOT_COMPARED = ("at", "width", "digits", "type", "semantics", "has_number")
+_NOT_COMPARED = ("at", "width", "digits", "type", "semantics", "has_number", "on_blank")
 
 
 def parts_of(node: Node) -> Iterator[Node]:

@@ -32,6 +32,7 @@ from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
 from streamlog.sql.persistent.catalogue.readings import reading_of
+from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.persistent.common.inputs import (
     QuerySource,
     SingleSource,
@@ -79,7 +80,6 @@ class _Use(msgspec.Struct, frozen=True):
     """Whether the query comes from a statement rather than from the catalogue."""
     has_default_rules: bool = False
     """Whether that statement lacks the property `semantics`."""
-    is_pull: bool = False
 
 
 class Planner:
@@ -109,7 +109,7 @@ class Planner:
         self, text: str, source: syntax.TableReference, pull_query: syntax.Query | None = None
     ) -> tuple[TopicSource, bool]:
         """Resolve a source name like `source`, and also return whether it is a table."""
-        known, topic = self._resolve(text, source, _Use(pull_query, wants_rows=True, is_pull=True))
+        known, topic = self._resolve(text, source, _Use(pull_query, wants_rows=True))
         return topic, topic.is_table or (known is not None and known.kind == "TABLE")
 
     def topic(
@@ -182,7 +182,7 @@ class Planner:
             COPY_PREFIX in statements
         )  # A query that names their headers handles them itself.
         if use.query is not None:
-            check_untyped_fields(topic, source.alias or source.name, use.query, use.is_pull)
+            check_untyped_fields(topic, source.alias or source.name, use.query)
         query = use.query or (query_of(before) if before is not None and before.query else None)
         if query is not None and (check := event_time_check(self._cluster, query, topic.event_time)):
             topic.check_times = None if self.feeding([source.name]) else check  # queries write times in UTC
@@ -303,6 +303,8 @@ class Planner:
         }
         sources = [side.source for side in sides]
         self._prepare(text, query, sources, before)
+        traits = StatementTraits(self._catalogue, None if use.is_new else before)
+        query = traits.rewritten(query, lambda node: by_name[node.name.upper()].source, parameters)
 
         def plan() -> Continuous:
             obstacle: str | None = "it has a subquery or another clause that ksqlDB lacks"
@@ -332,7 +334,7 @@ class Planner:
         if isinstance(persistent, NestedQuery) and sides and sides[0].has_current_rows:
             persistent.has_simple_layout = use.has_default_rules and not (is_nested or query.joins)
         persistent.respelled = respelled_sources(sides)
-        persistent.found = _found(sources)
+        persistent.found = {**_found(sources), **traits.found}
         return persistent
 
     def _prepare(

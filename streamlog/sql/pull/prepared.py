@@ -15,10 +15,12 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.columns.scope import ParameterValues
 from streamlog.sql.columns.time_strings import is_time_string
+from streamlog.sql.functions.comparable_forms import is_other_spelling
 from streamlog.sql.functions.registry import FUNCTIONS, ScalarFunction
 from streamlog.sql.functions.types import type_of_parameter
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.pull.dotted_fields import with_dotted_fields
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.prepared_lookups import PreparedLookup
@@ -52,6 +54,11 @@ def _has_one_source(query: syntax.Query) -> bool:
     )
 
 
+def _form_of(value: object) -> object:
+    """Return what a plan depends on in a parameter, apart from its type."""
+    return isinstance(value, str) and (is_time_string(value), is_other_spelling(value))
+
+
 class PreparedQueries:
     """A cache of recently executed pull queries."""
 
@@ -67,7 +74,7 @@ class PreparedQueries:
             SqlError: The query is invalid or cannot be evaluated.
         """
         types = [type_of_parameter(value) if type(value) is Decimal else type(value) for value in parameters]
-        kind = (text, query.at, query.limit, query.offset, *types, *map(is_time_string, parameters))
+        kind = (text, query.at, query.limit, query.offset, *types, *map(_form_of, parameters))
         try:
             ready = self._kept[kind].pop()
         except LookupError:
@@ -106,6 +113,8 @@ class PreparedQueries:
             return None
         end = context.catalogue.end
         columns = ExpressionEvaluator(text, table.columns, parameters, source.alias or name)
+        topic = table.topic
+        query = StatementTraits(context.catalogue).rewritten(query, lambda _: topic, parameters, is_pull=True)
         query = with_dotted_fields(query, [columns.scope()])
         table = table.narrowed(query.where, parameters)
         question = PullQuery(text, query, table, parameters, syntax.Name("rowtime"))

@@ -39,6 +39,7 @@ from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS, built_in_name
 from streamlog.sql.functions.types import BOOLEAN, UNKNOWN
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, fingerprint, name_of, parts_of, with_case
+from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.pull.correlation import KeyedResult, OuterReferences, check_one_row, literal_of
 from streamlog.sql.pull.dotted_fields import with_dotted_fields
 from streamlog.sql.pull.joins import JoinedRows, JoinSource
@@ -152,7 +153,7 @@ class Statement:
         while True:
             self._new_fields, self._shared = [], {}
             try:
-                return self._planned(self._query)
+                return self._planned_statement()
             except SqlError:
                 if not self._samples or not self._infer_more():
                     raise
@@ -176,7 +177,7 @@ class Statement:
         """Read the records that could make the statement valid, and return whether to plan again."""
         self._is_dry_run, self._shared = True, {}
         try:
-            self._planned(self._query)
+            self._planned_statement()
         except SqlError as remaining:
             return find_unknown_column(self._text, self._query, remaining, self._samples)
         finally:
@@ -184,6 +185,10 @@ class Statement:
         return any([topic.look_at_all() for topic in self._samples])  # noqa: C419 (each call is needed)
 
     # -- planning --------------------------------------------------------------------------------------------
+
+    def _planned_statement(self) -> PullQuery:
+        traits = StatementTraits(self._context.catalogue)
+        return self._planned(traits.rewritten(self._query, self._topic, self._parameters, is_pull=True))
 
     def _planned(self, query: syntax.Query) -> PullQuery:
         query, sources = self._with_sources(query)
@@ -264,16 +269,8 @@ class Statement:
             table = table.narrowed(query.where, parameters)
         return PullQuery(text, query, _NoRows(table) if is_empty else table, parameters, time, order)
 
-    def _table(self, source: syntax.TableReference) -> tuple[QueryInput, bool]:
-        """Return the rows of a source, and whether it is a table with one row per key."""
-        if source.query is not None:
-            if not self._must_share(source):
-                return self._subquery(source.query, source.united), False
-            if _definition(source) not in self._shared:
-                self._shared[_definition(source)] = SharedRows(self._subquery(source.query, source.united))
-            return self._shared[_definition(source)], False
-        if not source.name:
-            return SingleRow(), False
+    def _named(self, source: syntax.TableReference) -> tuple[TopicSource | MaterializedTable, bool]:
+        """Resolve the name of a source once for the whole statement, and also return whether it is a table."""
         key, context = (source.name, source.is_topic), self._context
         if key not in self._sources:
             stored = None
@@ -288,11 +285,27 @@ class Statement:
                 find_other_spellings(self._text, topic, self._query)
                 find_fractions(topic, self._query)
                 check_local_times(topic, self._query)
-        table, is_table = self._sources[key]
+        return self._sources[key]
+
+    def _topic(self, source: syntax.TableReference) -> TopicSource:
+        table, _ = self._named(source)
+        return table.topic if isinstance(table, MaterializedTable) else table
+
+    def _table(self, source: syntax.TableReference) -> tuple[QueryInput, bool]:
+        """Return the rows of a source, and whether it is a table with one row per key."""
+        if source.query is not None:
+            if not self._must_share(source):
+                return self._subquery(source.query, source.united), False
+            if _definition(source) not in self._shared:
+                self._shared[_definition(source)] = SharedRows(self._subquery(source.query, source.united))
+            return self._shared[_definition(source)], False
+        if not source.name:
+            return SingleRow(), False
+        table, is_table = self._named(source)
         if isinstance(table, MaterializedTable):
             return table, is_table
         check_history_is_read(table, source, self._query)
-        history = RowHistory(context.cluster, table, source, self._query, is_pull=True)
+        history = RowHistory(self._context.cluster, table, source, self._query, is_pull=True)
         needs_order = _needs_row_order(self._query)
         may_lack_fields = table.inferred_fields or (table.registered and table.registered.may_lack_fields)
         if not table.is_sample or not may_lack_fields:

@@ -55,8 +55,31 @@ CORRECTIONS: dict[str, list[Correction]] = {
 }
 """By release."""
 
+SUBCLASS = NewWarning(
+    ["writers/new", "writers/stored", "queues/new", "queues/stored"],
+    "subclass-fields-dropped",
+    ["class SignedNote"],
+    "readers get the base class, without the signature",
+)
+LOOSE_RUNS = [
+    f"loose-values-in-{reader}/{directory}" for reader in ("sql", "sinks") for directory in ("new", "stored")
+]
 NEW_WARNINGS: dict[str, list[NewWarning]] = {
+    "1fc93dee": [
+        SUBCLASS,
+        NewWarning(
+            LOOSE_RUNS, "subclass-fields-dropped", ["class GiftLine"], "the class does not read its own field"
+        ),
+        NewWarning(
+            LOOSE_RUNS,
+            "value-changes-when-read",
+            topics("bytes_for_text", "integer_keys"),
+            "bytes are read back as base64, and integer keys as strings",
+        ),
+    ],
+    "6f77554a": [SUBCLASS],
     "f7d9e60a": [
+        SUBCLASS,
         NewWarning(
             ["formats/new", "formats/stored"],
             "value-changes-when-read",
@@ -105,6 +128,6 @@ NEW_WARNINGS: dict[str, list[NewWarning]] = {
             topics("declared_csv", "declared_jsonl", "declared_keyed", "declared_query", "declared_tables"),
             "a row lacks the required price",
         ),
-    ]
+    ],
 }
 """By release."""

@@ -1,4 +1,4 @@
-"""A query that orders a field which SQL reads as text gets a warning, and its advice works."""
+"""A field that SQL reads as text can still be converted explicitly."""
 
 from dataclasses import dataclass
 from datetime import timedelta
@@ -34,24 +34,6 @@ def cluster():
             trips.write(Trip("a", timedelta(minutes=minutes), Box(Decimal(minutes))), minutes)
         pitfalls.take()
         yield cluster
-
-
-@pytest.mark.parametrize(
-    "statement",
-    [
-        "SELECT MAX(wait) FROM trips",
-        "SELECT key FROM trips ORDER BY wait",
-        "SELECT key FROM trips ORDER BY wait LIMIT 1",
-        "SELECT key FROM trips t WHERE t.WAIT > 'PT600S'",
-        "SELECT ARG_MAX(key, wait) FROM trips",
-        "SELECT key FROM trips WHERE fare->item > 10",
-        "CREATE TABLE t AS SELECT name, MAX(wait) AS wait FROM trips GROUP BY name",
-        "CREATE TABLE t AS SELECT key FROM trips ORDER BY wait LIMIT 1",
-    ],
-)
-def test_order_of_text_is_reported(cluster, statement):
-    cluster.sql(statement)
-    assert "numbers-ordered-as-text" in str(pitfalls.take())
 
 
 def test_converted_fields_are_ordered_without_a_warning(cluster):

@@ -38,6 +38,7 @@ from streamlog.sql.persistent.catalogue.readings import (
 from streamlog.sql.persistent.common.flows import RowFlow
 from streamlog.sql.persistent.common.json_rows import JsonRows
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
+from streamlog.sql.persistent.common.uuid_keys import key_respeller
 from streamlog.sql.semantics import Semantics
 from streamlog.sql.typedefs import Block, SqlValue
 from streamlog.streams.rows.batch import has_none
@@ -89,6 +90,8 @@ class QuerySource(msgspec.Struct):
     """The delay of its declared WATERMARK."""
     respells_keys: bool = False
     """Whether the keys are rewritten in the PLAIN format, because the topic has other spellings of them."""
+    uuid_keys: frozenset[str] = frozenset()
+    """The key columns of a table that a join compares with declared UUIDs; see `uuid_keys`."""
     checks_keys: bool = False
     """Whether the keys are compared as bytes, so that another spelling needs a warning."""
     checks_versions: bool = False
@@ -322,11 +325,16 @@ def flow_of(
     if converts:
         stream = stream.process(key_converter(side.keys, side.keys.as_plain()), value=format)
         moves = True
+    if side.uuid_keys:
+        stream = stream.process(key_respeller(side.keys.as_plain(), side.uuid_keys), value=format)
+        moves = converts = True
     if moves and partitions is not None:
         stream = stream.repartition(partitions)
     of: Any = stream
     if side.is_table and keeps:
-        of = stream.to_table(store := plain_name(f"rows-of-{side.name.lower()}"))
+        of = stream.to_table(
+            store := plain_name("-".join(["rows-of", side.name, *sorted(side.uuid_keys)]).lower())
+        )
         if not (converts or rewrites_keys):
             app.program.declare_input(source.name, store=store)
     keys = frozenset([key or side.key or ""] if side.is_keyed else ())

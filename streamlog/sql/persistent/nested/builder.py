@@ -22,7 +22,7 @@ from streamlog.sql.persistent.common.inputs import flow_of
 from streamlog.sql.persistent.common.volatility import check_repeatable
 from streamlog.sql.persistent.nested import stateless_steps
 from streamlog.sql.persistent.nested.group_strategy import grouped, grouped_by_window, windows_of
-from streamlog.sql.persistent.nested.join_strategy import joined
+from streamlog.sql.persistent.nested.join_strategy import joined, respell_uuid_keys
 from streamlog.sql.persistent.nested.over import over
 from streamlog.sql.persistent.nested.relations import (
     Distinct,
@@ -37,6 +37,7 @@ from streamlog.sql.persistent.nested.relations import (
     Windows,
     is_processing_time,
     names_in,
+    relations_in,
     signature,
 )
 from streamlog.sql.persistent.nested.time_ranges import closing, range_of
@@ -83,6 +84,9 @@ class FlowBuilder:
         Raises:
             SqlError: The relation cannot be computed continuously.
         """
+        for part in relations_in(relation):
+            if isinstance(part, Join):
+                respell_uuid_keys(part)
         signature(relation, self._signatures)
         self._require(relation, set(names))
         return self._flow(relation)

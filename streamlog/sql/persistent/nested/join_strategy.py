@@ -18,9 +18,10 @@ from streamlog.sql.parsing.parser import parse_type
 from streamlog.sql.parsing.tree_transforms import conjunction
 from streamlog.sql.persistent.common.flows import ExpiryTime, JoinSpec, RowFlow, StepContext
 from streamlog.sql.persistent.common.join_keys import MIRRORED_KINDS, have_equal_keys
+from streamlog.sql.persistent.common.uuid_keys import without_respelling
 from streamlog.sql.persistent.nested.joins import join
 from streamlog.sql.persistent.nested.range_search import range_search
-from streamlog.sql.persistent.nested.relations import Join, Scan, names_in
+from streamlog.sql.persistent.nested.relations import Join, Scan, names_in, relations_in
 from streamlog.sql.persistent.nested.stateless_steps import compact
 from streamlog.sql.persistent.nested.stored_rows import lifetime_of
 from streamlog.sql.persistent.nested.time_ranges import JoinTimes
@@ -92,6 +93,24 @@ def _lookup_rule(step: StepContext, relation: Join, stream: RowFlow, table: Scan
     return LookupRule(relation.wants_latest, relation.is_versioned, times)
 
 
+def respell_uuid_keys(relation: Join) -> None:
+    """Mark the key columns of the tables that a join may look up by declared UUIDs."""
+    operands = [
+        operand
+        for condition in relation.conditions
+        if isinstance(condition, syntax.Binary) and condition.operator == "="
+        for operand in (condition.left, condition.right)
+    ]
+    compared = names_in(*(operand for operand in operands if without_respelling(operand) is not operand))
+    for table, rows in zip(relation.tables, relation.inputs, strict=True):
+        own = compared.intersection(rows.columns)
+        for scan in relations_in(rows) if table is not None and own else ():
+            if isinstance(scan, Scan):
+                keys = [scan.side.key] if scan.side.key else scan.side.in_keys
+                columns = frozenset(key for key in keys if any(name.endswith(f".{key}") for name in own))
+                scan.side = replace(scan.side, uuid_keys=columns)
+
+
 def _equalities(
     conditions: Sequence[syntax.Expression],
     left: RowFlow,
@@ -143,9 +162,8 @@ def _key_of(
     equalities: Sequence[_Equality],
 ) -> list[_Equality]:
     """Return the equality for each column of the key of a table that a stream looks rows up in."""
-    by_column = {
-        equality[2].name: equality for equality in equalities if isinstance(equality[2], syntax.Name)
-    }
+    operands = [(without_respelling(equality[2]), equality) for equality in equalities]
+    by_column = {operand.name: equality for operand, equality in operands if isinstance(operand, syntax.Name)}
     hint = (
         f". To update the result whenever the table changes, join (SELECT * FROM {table.side.name}) instead"
     )

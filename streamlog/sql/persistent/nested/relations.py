@@ -78,7 +78,7 @@ class Scan(Relation, eq=False):
 
     @property
     def details(self) -> Hashable:
-        return self.side.name
+        return self.side.name, self.side.uuid_keys
 
 
 class Filter(Relation, eq=False):

@@ -14,11 +14,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import ExpressionEvaluator, Named
 from streamlog.sql.parsing.tree_transforms import columns_in, conditions_of
 from streamlog.sql.persistent.common.inputs import QuerySource
 from streamlog.sql.persistent.common.join_keys import MIRRORED_KINDS, have_equal_keys
+from streamlog.sql.persistent.common.uuid_keys import is_text_as_uuid, without_respelling
 from streamlog.sql.typedefs import Parameters
 
 _Pair = tuple[syntax.Expression, syntax.Expression]
@@ -61,7 +64,7 @@ class JoinPlan:
         Raises:
             SqlError: An ON condition is invalid for either planner.
         """
-        self.joins, self.sides = joins, sides
+        self.joins, self.sides = joins, list(sides)
         self.named: Mapping[str, Named] = {
             f"{number}.{name}": (side.name, name)
             for number, side in enumerate(sides)
@@ -94,11 +97,33 @@ class JoinPlan:
             step = JoinStep(first, second, join.kind, False)
             if _must_swap(step):
                 step = JoinStep(second, first, MIRRORED_KINDS[join.kind], True)
+            step = self._with_uuid_keys(step, number)
             if obstacle := _obstacle(join, step):
                 return obstacle
             self.steps.append(step)
             is_table, keys = is_table and side.is_table, self.keys_after(step)
         return None
+
+    def _with_uuid_keys(self, step: JoinStep, number: int) -> JoinStep:
+        """Adapt a join in which a record key is compared as a UUID, but may have another spelling."""
+        earlier = 0 if number == 1 else None
+        first_side, second_side = (number, earlier) if step.is_swapped else (earlier, number)
+        if step.kind != "FULL":
+            first_side = None  # A foreign-key join leaves the keys of a table as they are.
+        return step._replace(
+            first=self._respelled(step.first, first_side), second=self._respelled(step.second, second_side)
+        )
+
+    def _respelled(self, half: JoinOperand, number: int | None) -> JoinOperand:
+        """Respell the keys of the table with this number. Any other rows must compute their join key."""
+        uuids = [operand for operand in half.by if without_respelling(operand) is not operand]
+        if not uuids or not half.is_key:
+            return half
+        if number is None or not half.is_table:
+            return half._replace(is_key=False)
+        columns = frozenset(self.named[name][1] for name in self.expressions.used(uuids))
+        self.sides[number] = replace(self.sides[number], uuid_keys=columns)
+        return half
 
     def keys_after(self, step: JoinStep) -> frozenset[str]:
         """Return the columns that equal the result's key, excluding those of a side that may be missing."""
@@ -107,7 +132,8 @@ class JoinPlan:
             return first.keys
         found: set[str] = set()
         for half in {"INNER": (first, second), "LEFT": (first,), "FULL": ()}[step.kind]:
-            found |= (self._names(half.by) - {""}) | (half.keys if half.is_key else set())
+            if not any(map(is_text_as_uuid, half.by)):
+                found |= (self._names(half.by) - {""}) | (half.keys if half.is_key else set())
         return frozenset(found)
 
     def _source_keys(self, number: int) -> frozenset[str]:
@@ -161,7 +187,7 @@ class JoinPlan:
 
     def _names(self, by: Sequence[syntax.Expression]) -> set[str]:
         """Return the join column as a set, or `{""}` if the join expression is not a single column."""
-        is_column = len(by) == 1 and isinstance(by[0], syntax.Name)
+        is_column = len(by) == 1 and isinstance(without_respelling(by[0]), syntax.Name)
         return set(self.expressions.used(by)) if is_column else {""}
 
 

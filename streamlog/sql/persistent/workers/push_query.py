@@ -36,6 +36,7 @@ from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.entries import Catalogue, create_text, declared_in
 from streamlog.sql.persistent.catalogue.status import HEALTHY, QueryStatus
+from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.persistent.common.explode import NAMES as EXPLODE
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, Planner, is_flat, sources_of
@@ -175,11 +176,12 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Parameter
         columns, follows = persistent.names, partial(_computed_rows, context, persistent)
     else:
         source, is_table = context.planner.table(text, query.source)
+        rewritten = StatementTraits(context.catalogue).rewritten(query, lambda _: source, parameters)
         columns, plain = with_rare_fields(
             text,
             query,
             [source],
-            lambda: follow(text, with_cell_text(query, [source], parameters), source, parameters),
+            lambda: follow(text, with_cell_text(rewritten, [source], parameters), source, parameters),
         )
 
         def follows(following: PushConsumers) -> Generator[Row, None, None]:

@@ -1,0 +1,78 @@
+"""What a declaration says about a column, beyond its SQL type.
+
+The result of a persistent query has plain STRING columns, so the query stores their traits for its readers. It also
+stores those of the results that it reads, because its state depends on them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+
+from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.values.descriptions import Description
+from streamlog.values.shapes import TypeShape
+
+UUID: Final = "uuid"
+DURATION: Final = "duration"
+DECIMAL: Final = "decimal"
+ORDERED: Final = (DURATION, DECIMAL)
+
+
+class Traits(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The traits of a row, a column or a part of one. This struct is stored as JSON."""
+
+    kind: str = ""
+    """`UUID`, `DURATION` or `DECIMAL` for a string that has such a value."""
+    element: Traits | None = None
+    fields: dict[str, Traits] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self.kind or self.element or any(self.fields.values()))
+
+    def field(self, name: str) -> Traits:
+        """Return the traits of a field or a map's entry. An exact name takes precedence over another letter case."""
+        if name in self.fields:
+            return self.fields[name]
+        similar = (traits for own, traits in self.fields.items() if own.upper() == name.upper())
+        return next(similar, self.element or PLAIN)
+
+
+PLAIN: Final = Traits()
+
+
+def common_traits(choices: Iterable[Traits]) -> Traits:
+    """Return the traits of a value that is one of several."""
+    first, *others = [*choices] or [PLAIN]
+    return first if all(other == first for other in others) else PLAIN
+
+
+def traits_of_shape(shape: TypeShape, is_untyped: bool = False) -> Traits:
+    """Return the traits of a described value. Only within an untyped part are decimals strings."""
+    is_untyped = is_untyped or shape.kind == "any"
+    shape = shape.actual
+    if shape.kind in (UUID, DURATION) or (shape.kind == DECIMAL and is_untyped):
+        return Traits(shape.kind)
+    if shape.element is not None:
+        return Traits(element=traits_of_shape(shape.element, is_untyped)) or PLAIN
+    return (
+        Traits(fields={field.name: traits_of_shape(field.shape, is_untyped) for field in shape.fields})
+        or PLAIN
+    )
+
+
+def described_traits(source: TopicSource, description: Description) -> Traits:
+    """Return the traits of the rows of a described topic."""
+    if not description.is_declared:
+        return PLAIN
+    key = PLAIN if description.key is None else traits_of_shape(description.key.shape)
+    value = PLAIN if description.value is None else traits_of_shape(description.value.shape)
+    if not key and not value:
+        return PLAIN
+    columns = {"key": key, "rowkey": key, "value": value, "rowvalue": value}
+    for name in source.regular_columns:
+        # An import writes decimals as numbers, which need no help.
+        columns[name] = PLAIN if source.columns[name].is_number else value.field(name)
+    return Traits(fields=columns)

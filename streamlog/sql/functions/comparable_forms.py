@@ -1,0 +1,156 @@
+"""Internal functions that turn UUIDs, durations and decimals into strings which compare as their values do.
+
+    6F9619FF8B864011B42D00C04FC964FF    6f9619ff-8b86-4011-b42d-00c04fc964ff
+    PT9S, 9.0                           p50000009
+    PT1M40S, 100                        p50000021
+
+`sql.declared` inserts the calls. The names and results are part of the state of persistent queries, so they must
+not change.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from datetime import timedelta
+from decimal import Decimal
+from functools import lru_cache
+from typing import Any, Final
+
+from streamlog.sql.conversions import MISREAD, report_nulls
+from streamlog.sql.functions.signatures import Definitions, first_type
+from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
+from streamlog.sql.typedefs import SqlValue
+from streamlog.values.numbers import EXACT
+
+DECLARED_UUID: Final = "DECLARED UUID"
+TEXT_AS_UUID: Final = "AS UUID"
+"""The same conversion as `DECLARED_UUID`, for the other side of a comparison."""
+DECIMAL_ORDER: Final = "DECIMAL ORDER"
+DURATION_ORDER: Final = "DURATION ORDER"
+WITH_ORDER: Final = "WITH ORDER"
+WITHOUT_ORDER: Final = "WITHOUT ORDER"
+SORT_FIELD: Final = "sort_col"
+"""The field by which TOPK orders several columns."""
+
+_UUID: Final = re.compile(
+    r"(?:urn:uuid:)?\{?([\da-f]{8})-?([\da-f]{4})-?([\da-f]{4})-?([\da-f]{4})-?([\da-f]{12})\}?", re.ASCII
+)
+_UUID_CHARS: Final = 36
+_COUNT: Final = r"(\d{1,20}(?:\.\d{1,20})?)"
+_DURATION: Final = re.compile(
+    rf"([-+]?)P(?=.*\d)(?:{_COUNT}Y)?(?:{_COUNT}M)?(?:{_COUNT}W)?(?:{_COUNT}D)?"
+    rf"(?:T(?:{_COUNT}H)?(?:{_COUNT}M)?(?:{_COUNT}S)?)?",
+    re.ASCII | re.IGNORECASE,
+)
+_UNIT_SECONDS: Final = (365 * 86_400, 30 * 86_400, 7 * 86_400, 86_400, 3_600, 60, 1)
+"""Years and months have the lengths that pydantic gives them."""
+_CLOCK: Final = re.compile(rf"([-+]?)(?:(\d+) days?, )?(\d+):(\d\d):{_COUNT}", re.ASCII)
+"""The other form that pydantic reads, and that an import therefore passes on."""
+_EXPONENT_OFFSET: Final = 5_000_000
+_COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
+_CLASSES: Final[dict[str, Any]] = {"str": str, "int": int, "float": float, "Decimal": Decimal}
+
+
+def standard_uuid(value: SqlValue) -> SqlValue:
+    """Spell a UUID, or those in an array, in lower case with hyphens. Return any other value unchanged."""
+    if not isinstance(value, str):
+        return list(map(standard_uuid, value)) if isinstance(value, list) else value
+    if len(value) == _UUID_CHARS and value.islower():
+        return value
+    match = _UUID.fullmatch(value.lower())
+    return value if match is None else "-".join(match.groups())
+
+
+def is_other_spelling(value: SqlValue) -> bool:
+    """Return whether a value is a UUID that `standard_uuid` changes."""
+    return isinstance(value, str) and len(value) >= 32 and standard_uuid(value) != value
+
+
+def seconds_of(value: SqlValue) -> Decimal | None:
+    """Return the length of an interval or of the text of a duration, or None for any other value."""
+    if isinstance(value, timedelta):
+        return EXACT.scaleb(value // timedelta(microseconds=1), -6)
+    match = (_DURATION.fullmatch(value) or _CLOCK.fullmatch(value)) if isinstance(value, str) else None
+    if match is None:
+        return None
+    sign, *counts = match.groups()
+    seconds = Decimal(0)
+    for count, unit in zip(counts, _UNIT_SECONDS[-len(counts) :], strict=True):
+        if count is not None:
+            seconds = EXACT.fma(Decimal(count), unit, seconds)
+    return seconds.copy_negate() if sign == "-" else seconds
+
+
+def decimal_of(value: SqlValue) -> Decimal | None:
+    """Return a number or its text as a decimal, or None for any other value."""
+    try:
+        number = Decimal(str(value), EXACT)
+    except ArithmeticError:
+        return None
+    return number if abs(number.adjusted()) < _EXPONENT_OFFSET else None
+
+
+@lru_cache(4096, typed=True)
+def _key_of(value: SqlValue) -> str | None:
+    """Encode the sign, the exponent and then the digits. As for a DOUBLE, NaN is the largest value."""
+    number = seconds_of(value)
+    if number is None:
+        number = decimal_of(value)
+    if number is None:
+        return None
+    if not number.is_finite():
+        return "r" if number.is_nan() else "m" if number < 0 else "q"
+    if not number:
+        return "o"
+    digits = f"{number.copy_abs():e}".partition("e")[0].replace(".", "").rstrip("0")
+    magnitude = f"{number.adjusted() + _EXPONENT_OFFSET:07d}{digits}"
+    # The last character puts -1 after -1.5, whose digits start with its own.
+    return f"p{magnitude}" if number > 0 else f"n{magnitude.translate(_COMPLEMENT)}~"
+
+
+def order_key(value: SqlValue) -> str | None:
+    """Return a string that sorts as a duration or a number does. Other values are reported, and come first."""
+    if value is None:
+        return None
+    key = None if isinstance(value, (list, dict)) else _key_of(value)
+    if key is None:
+        report_nulls(f"{MISREAD}a comparison of declared durations or decimals", 1, value)
+    return key or "a"
+
+
+def _with_order(value: SqlValue) -> SqlValue:
+    """Put the `order_key` before a value, so that a function such as MAX can select among the results."""
+    if isinstance(value, list):
+        return list(map(_with_order, value))
+    return None if value is None else f"{order_key(value)} {type(value).__name__} {value}"
+
+
+def _without_order(value: SqlValue) -> SqlValue:
+    if isinstance(value, list):
+        return list(map(_without_order, value))
+    if isinstance(value, dict):
+        return value | {SORT_FIELD: _without_order(value[SORT_FIELD])}
+    if value is None:
+        return None
+    _, class_name, text = value.split(" ", 2)
+    return _CLASSES.get(class_name, str)(text)
+
+
+def _decimal_order_type(types: Sequence[SqlType]) -> SqlType:
+    """An operand that cannot be a decimal keeps its type, so that the comparison is still rejected."""
+    return STRING if types[0].is_number else types[0]
+
+
+def _duration_order_type(types: Sequence[SqlType]) -> SqlType:
+    return STRING if types[0].name == "INTERVAL" else types[0]
+
+
+INTERNAL: Final[Definitions] = {
+    DECLARED_UUID: (standard_uuid, first_type),
+    TEXT_AS_UUID: (standard_uuid, first_type),
+    DECIMAL_ORDER: (order_key, _decimal_order_type),
+    DURATION_ORDER: (order_key, _duration_order_type),
+    WITH_ORDER: (_with_order, lambda types: UNKNOWN if types[0].is_number else types[0]),
+    WITHOUT_ORDER: (_without_order, first_type),
+}

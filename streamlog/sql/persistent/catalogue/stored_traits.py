@@ -1,0 +1,81 @@
+"""Find the `declared.traits` of a query's sources, and store those that it cannot derive again."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from streamlog.client.declarations.descriptions import description_of
+from streamlog.sql import syntax
+from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.sql.declared.rewriting import with_declared_values
+from streamlog.sql.declared.traits import PLAIN, Traits, described_traits
+from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
+from streamlog.sql.typedefs import Parameters
+
+_TRAITS: Final = " traits"
+"""The key of `CatalogueEntry.found` for a query's result. After a name, it is the key for that source."""
+
+
+class StatementTraits:
+    """The traits of the sources and the result of one statement.
+
+    Attributes:
+        found: The entries for `CatalogueEntry.found`.
+    """
+
+    def __init__(self, catalogue: Catalogue, stored: CatalogueEntry | None = None) -> None:
+        """`stored` is the entry of the statement, if that comes from the catalogue."""
+        self._catalogue = catalogue
+        self._stored = stored
+        self.found: dict[str, str] = {}
+
+    def rewritten(
+        self,
+        query: syntax.Query,
+        topic_of: Callable[[syntax.TableReference], TopicSource],
+        parameters: Parameters,
+        *,
+        is_pull: bool = False,
+    ) -> syntax.Query:
+        """Return the statement as it must be planned. `topic_of` resolves the name of a source."""
+
+        def source_of(reference: syntax.TableReference) -> tuple[TopicSource, Traits]:
+            topic = topic_of(reference)
+            return topic, self._of_source(reference.name, topic)
+
+        query, result = with_declared_values(query, source_of, parameters, is_pull=is_pull)
+        self._store(_TRAITS, result)
+        return query
+
+    def _store(self, key: str, traits: Traits) -> None:
+        if traits:
+            self.found[key] = msgspec.json.encode(traits).decode()
+
+    def _of_source(self, name: str, topic: TopicSource) -> Traits:
+        if topic.reading is not None:
+            return described_traits(topic, topic.reading.description)
+        if not topic.is_declared:
+            return PLAIN
+        key = name.upper() + _TRAITS
+        traits = self._of_result(name, topic) if self._stored is None else _load(self._stored, key)
+        self._store(key, traits)
+        return traits
+
+    def _of_result(self, name: str, topic: TopicSource) -> Traits:
+        """Return the traits of a stream or table that a query has created, if this is one."""
+        entry = self._catalogue.find(name)
+        if entry is None:
+            return PLAIN
+        if entry.target_class is not None and topic.cluster is not None:
+            description = description_of(topic.cluster, topic.name)
+            if description is not None and (traits := described_traits(topic, description)):
+                return traits
+        return _load(entry, _TRAITS)
+
+
+def _load(entry: CatalogueEntry, key: str) -> Traits:
+    text = entry.found.get(key)
+    return msgspec.json.decode(text, type=Traits) if isinstance(text, str) else PLAIN
