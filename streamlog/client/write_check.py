@@ -23,8 +23,10 @@ from streamlog.errors.schemas import is_fault_of_record
 from streamlog.values.foreign_types import scalar_hook, union_members
 from streamlog.values.round_trips import (
     Change,
+    changeable_fields,
     changed_class,
     changes,
+    differs_only_by_tuples,
     equivalent_struct,
     faulty_field,
     is_equal,
@@ -85,9 +87,10 @@ class WriteCheck:
             # Without a hook, foreign values such as times with nanoseconds take the general path.
             encode = getattr(msgspec, codec.format).Encoder().encode
             struct = equivalent_struct(cls)
-            if struct is not cls and struct.__struct_fields__:
+            if struct is not cls:
                 decode = getattr(msgspec, codec.format).Decoder(struct).decode
-                contents = attrgetter(*struct.__struct_fields__)
+                names = changeable_fields(struct)
+                contents = attrgetter(*names) if names else lambda value: None
 
         def serialize(value: object) -> bytes | None:
             if type(value) is cls:
@@ -97,6 +100,8 @@ class WriteCheck:
                         return data
                     read = decode(data)
                     if read == value if contents is None else contents(read) == contents(value):
+                        return data
+                    if contents is not None and differs_only_by_tuples(contents(value), contents(read)):
                         return data
                     if type(read) is not cls:
                         read = decode_class(data)

@@ -7,6 +7,7 @@ difference from the class. Any other process can only go by the field's first va
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -38,7 +39,7 @@ def _takes_only_addresses(annotation: Any) -> bool:
 class EmptyAddresses:
     """The check of the rows that one import writes."""
 
-    def __init__(self, topic: str, declarations: list[Types]) -> None:
+    def __init__(self, topic: str, declarations: Sequence[Types]) -> None:
         self._topic = topic
         types, addresses = _declared.get(topic, ((), set()))
         self._has_class = bool(types) and types in declarations

@@ -102,6 +102,23 @@ def equivalent_struct(cls: Any) -> Any:
     return cls
 
 
+def changeable_fields(struct: Any) -> list[str]:
+    """Return the fields of an `equivalent_struct` that can read a value of another type as something else."""
+    info: Any = msgspec.inspect
+    kinds = (info.StrType, info.UnionType, info.ListType, info.DataclassType, info.StructType)
+    return [field.name for field in info.type_info(struct).fields if isinstance(field.type, kinds)]
+
+
+def differs_only_by_tuples(written: Any, read: Any) -> bool:
+    """Return whether two values are equal if tuples count as lists. This is much faster than `changes`."""
+    if type(written) is not tuple or type(read) not in _SEQUENCES or len(written) != len(read):
+        return False
+    for item, read_item in zip(written, read, strict=True):
+        if item != read_item and not differs_only_by_tuples(item, read_item):
+            return False
+    return True
+
+
 def is_equal(written: Any, read: Any) -> bool:
     """Compare two values, whose comparison may raise anything. Arrays and `pandas.NA` have no truth value."""
     try:

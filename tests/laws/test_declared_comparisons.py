@@ -4,6 +4,7 @@ from contextlib import closing
 from datetime import timedelta
 from decimal import Decimal
 from itertools import islice
+from time import time
 from uuid import UUID
 
 import msgspec
@@ -16,7 +17,7 @@ from tests.laws.cells import cells
 from tests.laws.classes import CLASSES, Box, dataclass, dataclass_of
 from tests.laws.queries import FORMS, QUESTIONS
 from tests.laws.samples import DECIMALS, Samples, only
-from tests.laws.writers import import_csv, row, write
+from tests.laws.writers import import_csv, import_json, row, write
 
 SELECTED_ON_KAFKA = []
 MODES = {"pull": False, "persistent": True}
@@ -172,15 +173,16 @@ def test_nested_decimal_is_compared_with_numbers(scene):
     assert scene.sql("SELECT MAX(detail.detail), MIN(detail->detail) FROM items") == [("100.01", "9.50")]
 
 
-@cells(imported={"most": [1, 2, 3.5, 50], "few": [50]})
+@cells(imported={"whole_sample": [1, 2, 3.5, 50] * 600, "few": [50]})
 def test_imported_and_written_decimals_are_ordered_together(scene, imported):
     model = CLASSES["attrs"](Decimal)
     scene.declare_target(model.declared)
-    import_csv(scene, [("k", row(number)) for number in imported])
+    import_json(scene, [("k", row(number)) for number in imported])
     write(scene, [("k", model.item(price)) for price in DECIMALS])
     ordered = [Decimal(detail) for (detail,) in scene.sql("SELECT detail FROM copies ORDER BY detail")]
     assert ordered == sorted([*imported, *DECIMALS])
-    assert scene.sql("SELECT MAX(detail) FROM copies") == [("100.01",)]
+    assert str(scene.sql("SELECT MAX(detail) FROM copies")[0][0]) == "100.01"
+    assert scene.sql("SELECT COUNT(*) FROM copies WHERE detail > 60") == [(1,)]
 
 
 # -- UUIDs -------------------------------------------------------------------------------------------------
@@ -327,6 +329,19 @@ def test_subquery_matches_other_spellings(scene, query):
     fill_machines(scene, SPELLINGS["upper"], query)
     scene.fill(dataclass(UUID), IDS, Samples(UUID, IDS))
     assert scene.sql(f"SELECT COUNT(*) FROM {query}") == [(3,)]
+
+
+@cells(clause={"plain": "", "as_of": "FOR SYSTEM_TIME AS OF i.rowtime"})
+def test_lookup_by_another_spelling_gets_the_row_of_its_time(scene, clause):
+    model = dataclass(UUID)
+    scene.declare_source(model.declared, [])
+    table = scene.cluster.declare_topic("current", key=str, value=Machine, partitions=2, table=True)
+    start_ms = int(time() - 60) * 1_000
+    for n, machine in enumerate([Machine("old"), Machine("new"), None]):
+        table.write(machine, key=IDS[0].hex, timestamp=start_ms + 2_000 * n)
+        scene.source.write(model.item(IDS[0], n), key=str(n), timestamp=start_ms + 2_000 * n + 1_000)
+    query = f"SELECT i.n AS a, m.id AS b FROM items i LEFT JOIN current {clause} AS m ON i.detail = m.key"
+    assert answer(scene, query, "STREAM") == [(0, "old"), (1, "new"), (2, None)]
 
 
 # -- Blank cells -------------------------------------------------------------------------------------------

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from streamlog.sql import syntax
 from streamlog.sql.columns.scope import ParameterValues
 from streamlog.sql.declared.names import CONSTANTS, Names, function_name
-from streamlog.sql.declared.traits import DECIMAL, DURATION, ORDERED, PLAIN, UUID
+from streamlog.sql.declared.traits import DECIMAL, DURATION, NUMBER, ORDERED, PLAIN, UUID
 from streamlog.sql.functions import comparable_forms as forms
 from streamlog.sql.parsing.tree_transforms import columns_in
 from streamlog.sql.semantics import Semantics, note_outdated
@@ -65,7 +65,11 @@ class Comparisons:
     def sort_key(self, node: syntax.Expression) -> syntax.Expression:
         """Return the expression by which the values of another are ordered, which may be the same object."""
         kind = self._names.traits(node).kind
-        return self._applied(_ORDER_FUNCTIONS[kind], node) if self._orders(kind) else node
+        return self._applied(_ORDER_FUNCTIONS[kind], node) if self._orders(kind) else self._as_number(node)
+
+    def _as_number(self, node: syntax.Expression) -> syntax.Expression:
+        is_mixed = self._names.traits(node).kind == NUMBER and self._semantics.compares_declared_values
+        return self._applied(forms.AS_NUMBER, node) if is_mixed else node
 
     def constant(self, node: syntax.Node) -> SqlValue:
         """Return the value of a literal or parameter, or else None."""
@@ -116,15 +120,17 @@ class Comparisons:
         return replace(node, left=left, right=right)
 
     def _compared(self, operands: Operands, is_equality: bool = True) -> Operands:
-        kinds = {self._names.traits(operand).kind for operand in operands} - {""}
+        may_be_join = is_equality and sum(any(columns_in(operand)) for operand in operands) > 1
+        if not may_be_join:
+            operands = list(map(self._as_number, operands))
+        kinds = {self._names.traits(operand).kind for operand in operands} - {"", NUMBER}
         if len(kinds) != 1:
             return operands
         (kind,) = kinds
         is_current = self._semantics.compares_declared_values
         if kind == UUID:
             return self._as_uuids(operands) if is_current else operands
-        variable_count = sum(any(columns_in(operand)) for operand in operands)
-        if is_equality and (variable_count > 1 or not is_current):
+        if may_be_join or (is_equality and not is_current):
             return operands
         self._fix_parameters(operands)
         constants = [value for value in map(self.constant, operands) if value is not None]
@@ -180,6 +186,8 @@ class Comparisons:
             order = [replace(item, expression=self.sort_key(item.expression)) for item in node.order_by]
             node = replace(node, order_by=tuple(order))
         name = function_name(node)
+        if name in (*_SELECT_AMONG_ROWS, "GREATEST", "LEAST"):
+            node = replace(node, arguments=tuple(map(self._as_number, node.arguments)))
         arguments = node.arguments
         if len(arguments) == 2 and name in ("ARG_MAX", "ARG_MIN"):
             return replace(node, arguments=(arguments[0], self.sort_key(arguments[1])))

@@ -18,6 +18,8 @@ from streamlog.values.shapes import TypeShape
 UUID: Final = "uuid"
 DURATION: Final = "duration"
 DECIMAL: Final = "decimal"
+NUMBER: Final = "number"
+"""A decimal whose column was inferred as numeric. An import writes numbers, but the class writes strings."""
 ORDERED: Final = (DURATION, DECIMAL)
 
 
@@ -25,7 +27,7 @@ class Traits(msgspec.Struct, frozen=True, omit_defaults=True):
     """The traits of a row, a column or a part of one. This struct is stored as JSON."""
 
     kind: str = ""
-    """`UUID`, `DURATION` or `DECIMAL` for a string that has such a value."""
+    """`UUID`, `DURATION` or `DECIMAL` for a string that has such a value, or `NUMBER`."""
     element: Traits | None = None
     fields: dict[str, Traits] = {}
 
@@ -73,6 +75,7 @@ def described_traits(source: TopicSource, description: Description) -> Traits:
         return PLAIN
     columns = {"key": key, "rowkey": key, "value": value, "rowvalue": value}
     for name in source.regular_columns:
-        # An import writes decimals as numbers, which need no help.
-        columns[name] = PLAIN if source.columns[name].is_number else value.field(name)
+        columns[name] = value.field(name)
+        if columns[name].kind in ORDERED and source.columns[name].is_number:
+            columns[name] = Traits(NUMBER)
     return Traits(fields=columns)

@@ -21,13 +21,14 @@ from streamlog.sql.conversions import MISREAD, report_nulls
 from streamlog.sql.functions.signatures import Definitions, first_type
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
 from streamlog.sql.typedefs import SqlValue
-from streamlog.values.numbers import EXACT
+from streamlog.values.numbers import EXACT, is_exact
 
 DECLARED_UUID: Final = "DECLARED UUID"
 TEXT_AS_UUID: Final = "AS UUID"
 """The same conversion as `DECLARED_UUID`, for the other side of a comparison."""
 DECIMAL_ORDER: Final = "DECIMAL ORDER"
 DURATION_ORDER: Final = "DURATION ORDER"
+AS_NUMBER: Final = "AS NUMBER"
 WITH_ORDER: Final = "WITH ORDER"
 WITHOUT_ORDER: Final = "WITHOUT ORDER"
 SORT_FIELD: Final = "sort_col"
@@ -91,12 +92,23 @@ def decimal_of(value: SqlValue) -> Decimal | None:
     return number if abs(number.adjusted()) < _EXPONENT_OFFSET else None
 
 
+def _number_of(value: SqlValue) -> Decimal | None:
+    seconds = seconds_of(value)
+    return decimal_of(value) if seconds is None else seconds
+
+
+def _as_number(value: SqlValue) -> SqlValue:
+    """Convert a string in a numeric column. Return any other value unchanged."""
+    number = _number_of(value) if isinstance(value, str) else None
+    if number is None:
+        return value
+    return float(number) if not number.is_finite() or is_exact(number) else number
+
+
 @lru_cache(4096, typed=True)
 def _key_of(value: SqlValue) -> str | None:
     """Encode the sign, the exponent and then the digits. As for a DOUBLE, NaN is the largest value."""
-    number = seconds_of(value)
-    if number is None:
-        number = decimal_of(value)
+    number = _number_of(value)
     if number is None:
         return None
     if not number.is_finite():
@@ -151,6 +163,7 @@ INTERNAL: Final[Definitions] = {
     TEXT_AS_UUID: (standard_uuid, first_type),
     DECIMAL_ORDER: (order_key, _decimal_order_type),
     DURATION_ORDER: (order_key, _duration_order_type),
+    AS_NUMBER: (_as_number, lambda types: types[0] if types[0].is_number else UNKNOWN),
     WITH_ORDER: (_with_order, lambda types: UNKNOWN if types[0].is_number else types[0]),
     WITHOUT_ORDER: (_without_order, first_type),
 }

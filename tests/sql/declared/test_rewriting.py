@@ -1,4 +1,4 @@
-"""A field that SQL reads as text can still be converted explicitly."""
+"""The rewriting of a query leaves explicit conversions alone, and stays the same while the query is stored."""
 
 from dataclasses import dataclass
 from datetime import timedelta
@@ -47,3 +47,14 @@ def test_converted_fields_are_ordered_without_a_warning(cluster):
     """)
     assert [row.wait for row in cluster.sql("SELECT * FROM t")] == [2700]
     assert pitfalls.take() == []
+
+
+def test_stored_query_keeps_its_order_when_its_source_is_replaced(cluster):
+    cluster.sql("CREATE STREAM waits AS SELECT name, wait FROM trips")
+    cluster.sql("CREATE TABLE longest AS SELECT name, MAX(wait) AS wait FROM waits GROUP BY name")
+    cluster.sql.run(stop_at_end=True)
+    cluster.sql("PAUSE longest")
+    cluster.sql("CREATE OR REPLACE STREAM waits AS SELECT name, TRIM(wait) AS wait FROM trips")
+    cluster.sql("INSERT INTO waits (name, wait) VALUES ('a', 'P10D')")
+    cluster.sql("RESUME longest")
+    assert cluster.sql("SELECT wait FROM longest")[0].wait == "P10D"
