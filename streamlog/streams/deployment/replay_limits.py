@@ -132,7 +132,7 @@ def has_lost_rows(program: Program, store: str) -> bool:
     keys = {key for part in read_committed(cluster, topic, committed, ("key",)) for key in part.keys or ()}
     if not keys or not _has_holes(cluster, topic):
         return False
-    if store in program.table_stores:  # it has the topic's keys, so new rows can be told apart
+    if store in program.table_stores:  # it has the topic's keys, which show the rows that are new
         keys &= result_keys(cluster, program.name, [store])
     for part in read_committed(cluster, topic, {}, ("key",)):
         count = bisect_left(part.offsets, committed.get(TopicPartition(topic, part.partition), 0))

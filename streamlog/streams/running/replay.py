@@ -122,7 +122,7 @@ class ReplayEngine(Engine):
     """An engine that reads up to the application's committed offsets and writes only to internal topics."""
 
     added_grace_ms: Mapping[str, int]
-    """How far the stream time of each store moves ahead with this rebuild."""
+    """The duration by which the stream time of each store moves ahead with this rebuild."""
     lags: TimeLags
 
     def step(self, timeout: float = POLL_SECONDS) -> int:

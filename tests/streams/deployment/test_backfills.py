@@ -397,3 +397,45 @@ def test_invalid_options_are_rejected(cluster):
         application.rebuild(include_late="no")
     with pytest.raises(ConfigError, match="needs the name of a store"):
         application.app.reset(include_late=True)
+
+
+def daily_sums(sales):
+    return sales.group_by_key().window(tumbling("1d")).aggregate("totals", sum_(col.n))
+
+
+CHAINS = {
+    "top": lambda sales: daily_sums(sales).top(2),
+    "top_of_final": lambda sales: daily_sums(sales).emit("final").top(2),
+    "regrouped": lambda sales: daily_sums(sales).group_by(col * 0).aggregate("all", sum_(col)),
+    "regrouped_final": lambda sales: (
+        daily_sums(sales).emit("final").group_by(col * 0).aggregate("all", sum_(col))
+    ),
+    "weeks": lambda sales: (
+        daily_sums(sales)
+        .emit("final")
+        .to_stream()
+        .group_by(col * 0)
+        .window(tumbling("7d"))
+        .aggregate("weeks", sum_(col))
+    ),
+}
+
+
+@pytest.mark.parametrize("chain", CHAINS.values(), ids=CHAINS)
+def test_later_steps_get_the_same_results_as_for_sorted_input(chain):
+    def results(records, **options):
+        with streamlog.open(":memory:") as cluster:
+            pipeline = Pipeline(cluster)
+            for day, key, amount in records:
+                pipeline.sales.write(Sale(key, amount), key=key, timestamp=START + day * DAY)
+            pipeline.sell(100, LAST_DAY)
+            app = Streams(cluster, "app", commit_records=6)
+            chain(app.stream(pipeline.sales)).to("out")
+            app.run(stop_at_end=True)
+            if options:
+                app.reset("totals", publish=True, **options)
+            return latest(cluster, "out")
+
+    choices = random.Random(1)
+    records = [(choices.randrange(0, 30, 5), choices.choice(KEYS), amount) for amount in range(1, 40)]
+    assert results(records, include_late=True) == results(sorted(records))
