@@ -65,7 +65,7 @@ class Condition:
     read_as: type | None = None
     """A class that is declared after the records were written."""
     layout: str = "batches"
-    """How the records are written: "batches", "singly", "transactions", "aborts" or "kafka"."""
+    """The write pattern: "batches", "singly", "transactions", "aborts" or "kafka"."""
     headers: dict[str, str] | None = None
     cluster_options: dict[str, Any] = field(default_factory=dict)
     topic_options: dict[str, Any] = field(default_factory=dict)
