@@ -144,7 +144,7 @@ def test_entry_that_was_missing_from_the_summary_is_found(environment, small_blo
             assert long in aborted_between(older if history == "older snapshot" else newer, 7, 0, 2)
 
 
-@pytest.mark.parametrize("reader", ["consumer", "queue"])
+@pytest.mark.parametrize("reader", ["consumer", "table", "queue"])
 def test_fetches_do_not_scan_the_rest_of_the_index(tmp_path, monkeypatch, small_blocks, reader):
     visited = []
     with streamlog.open(tmp_path / "cluster", sync="off") as cluster:

@@ -145,7 +145,11 @@ class LogFollower:
         start, end = max(start, view.log_start_offset), max(end, view.high_watermark)
         try:
             with snapshot:
-                aborted = () if partition.producers is None else aborted_of(partition, snapshot, start, end)
+                aborted = (
+                    ()
+                    if partition.producers is None
+                    else aborted_of(partition, snapshot, start, end, bytes_max)
+                )
                 return read_columns(
                     snapshot, partition.log_id, *tp, start, end, bytes_max, True, aborted, fields
                 )

@@ -135,9 +135,16 @@ def test_closing_a_session_releases_only_the_records_of_its_broker() -> None:
 @pytest.mark.parametrize(
     ("level", "visible"), [("read_committed", [2, 6]), ("read_uncommitted", [0, 2, 4, 6])]
 )
+@pytest.mark.parametrize("lookup_offsets", [1, 3, 100])
 def test_markers_and_aborted_records_are_finished_unseen(
-    cluster: Cluster, member: Member, level: str, visible: list[int]
+    cluster: Cluster,
+    member: Member,
+    monkeypatch: pytest.MonkeyPatch,
+    level: str,
+    visible: list[int],
+    lookup_offsets: int,
 ) -> None:
+    monkeypatch.setattr(share_reading, "ABORTED_LOOKUP_OFFSETS", lookup_offsets)
     configure(member.client, "share.isolation.level", level)
     with cluster.producer(transactional_id="t") as producer:
         for aborts in (True, False) * 2:
