@@ -35,6 +35,7 @@ from streamlog.sql.pull.prepared import PreparedQueries
 from streamlog.sql.statements import alter, assertions, definitions, inserts, queries, show, type_aliases
 from streamlog.sql.statements.scripts import Scripts
 from streamlog.sql.typedefs import Parameters
+from streamlog.values.text_classes import is_text_instance
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -260,7 +261,7 @@ def _parameter(value: Any) -> Any:
         return value
     if isinstance(value, Enum):
         return _parameter(value.value)
-    if isinstance(value, UUID):
+    if isinstance(value, UUID) or is_text_instance(value):
         return str(value)
     if isinstance(value, (bytearray, memoryview)):
         return bytes(value)

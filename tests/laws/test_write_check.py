@@ -65,6 +65,15 @@ def test_text_class_works_in_every_format(scene, writer, format, field):
     assert details(scene) == field.values[1:2]
 
 
+@cells(writer=MAIN_WRITERS, key=only(TEXT_FIELDS, "path", "ipv4", "zone"), sample=9)
+def test_text_class_is_a_key(scene, writer, key):
+    model = dataclass(int)
+    scene.declare_target(model.declared, key.type, table=True)
+    writer(scene, [(value, model.item(n)) for n, value in enumerate(key.values)])
+    assert scene.target.get(key.values[1]) == model.item(1)
+    assert scene.sql("SELECT detail FROM copies WHERE key = ?", key.values[1]) == [(1,)]
+
+
 @cells(writer=WRITERS, annotation={"address": IPv4Address, "zone": ZoneInfo}, where=exists)
 def test_invalid_text_is_rejected_or_reported(scene, warned, writer, annotation):
     model = dataclass(annotation)

@@ -18,6 +18,7 @@ Color = Enum("Color", {"RED": "red"})
     [
         ("STRING", UUID(int=7)),
         ("STRING", Color.RED),
+        ("STRING", PurePath("a")),
         ("ARRAY<STRING>", (UUID(int=7),)),
         ("BYTES", bytearray(b"a")),
         ("TIME", time(10, tzinfo=EAST)),
@@ -31,4 +32,4 @@ def test_parameter_matches_the_row_that_it_inserted(cluster, type, value):
 
 
 def test_parameter_without_a_sql_type_causes_a_warning(cluster):
-    assert "has no SQL type" in str(cluster.sql("SELECT 'a' = ?", PurePath("a")).warnings)
+    assert "has no SQL type" in str(cluster.sql("SELECT 'a' = ?", object()).warnings)

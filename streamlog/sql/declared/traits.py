@@ -1,4 +1,4 @@
-"""What a declaration says about a column, beyond its SQL type.
+"""The facts about a declared column that its SQL type does not show.
 
 The result of a persistent query has plain STRING columns, so the query stores their traits for its readers. It also
 stores those of the results that it reads, because its state depends on them.

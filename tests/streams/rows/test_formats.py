@@ -7,6 +7,8 @@ import json
 from collections import defaultdict
 from datetime import datetime, timedelta
 from decimal import Decimal
+from ipaddress import ip_interface
+from pathlib import Path
 from zoneinfo import ZoneInfo, available_timezones
 
 import msgspec
@@ -33,6 +35,16 @@ def round_trip(value, given="json"):
 def test_values_keep_their_types(given):
     column = [None, *(make(n) for make in MAKERS.values() for n in (0, 7)), 10**40]
     assert described(exact(given).decode(exact(given).encode(column))) == described(column)
+
+
+def test_paths_addresses_and_zones_keep_their_types():
+    values = [Path("in/a.csv"), ip_interface("192.0.2.9/24"), ZoneInfo("Europe/Oslo")]
+    assert round_trip(values) == values
+
+
+def test_model_with_a_path_keeps_the_form_that_earlier_releases_read():
+    upload = pydantic.create_model("Upload", file=(Path, ...))(file="a")
+    assert exact().encode([upload])[0].startswith(b'!["model",')
 
 
 def test_integer_with_more_digits_than_json_allows():
