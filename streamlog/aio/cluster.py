@@ -17,7 +17,7 @@ from functools import partial
 from inspect import isawaitable
 from pathlib import Path
 from re import Pattern
-from typing import TYPE_CHECKING, Any, overload
+from typing import TYPE_CHECKING, Any, cast, overload
 from weakref import WeakKeyDictionary
 
 from streamlog.aio.consumer import Consumer
@@ -820,7 +820,7 @@ class Topic(TopicInfo[K, V]):
     @overload
     async def get(self, key: K) -> V | None: ...
     @overload
-    async def get(self: Topic[K, RowT | None], key: K, default: T) -> RowT | T: ...
+    async def get(self: Handle[Any, RowT | None], key: K, default: T) -> RowT | T: ...
     async def get(self, key: K, default: Any = None) -> Any:
         """Return the current value of a key in a table, or `default`. See `streamlog.Topic.get`."""
         # The task's context identifies its `process` worker.
@@ -829,16 +829,17 @@ class Topic(TopicInfo[K, V]):
         )
 
     async def items(
-        self: Topic[K, RowT | None], *, on_error: str | Callable[[Record, Exception], Any] = "raise"
+        self: Handle[Any, RowT | None], *, on_error: str | Callable[[Record, Exception], Any] = "raise"
     ) -> list[tuple[K, RowT]]:
         """Return a snapshot of a table's rows. See `streamlog.Topic.items`.
 
         An `on_error` function runs in the event loop, and may be a coroutine function.
         """
+        topic = cast("Topic", self)
         policy = DecodingPolicy("items", on_error)
-        read = partial(copy_context().run, lambda: list(records_of(self._blocking).rows.items()))
+        read = partial(copy_context().run, lambda: list(records_of(topic._blocking).rows.items()))
         items = []
-        for batch in await self._workers.submit(read, waits=True):
+        for batch in await topic._workers.submit(read, waits=True):
             if isinstance(batch, list):
                 items += [(row.key, row.value) for row in batch]
             elif isawaitable(result := policy.give_up(batch)):
@@ -847,25 +848,28 @@ class Topic(TopicInfo[K, V]):
 
     @overload
     async def update(
-        self: Topic[K, RowT | None],
+        self: Handle[Any, RowT | None],
         key: K,
         function: Callable[[RowT | None], Awaitable[RowT] | RowT],
         default: None = None,
     ) -> RowT: ...
     @overload
     async def update(
-        self: Topic[K, RowT | None],
+        self: Handle[Any, RowT | None],
         key: K,
         function: Callable[[RowT | None], Awaitable[RowT | None] | RowT | None],
         default: None = None,
     ) -> RowT | None: ...
     @overload
     async def update(
-        self: Topic[K, RowT | None], key: K, function: Callable[[RowT], Awaitable[RowT] | RowT], default: RowT
+        self: Handle[Any, RowT | None],
+        key: K,
+        function: Callable[[RowT], Awaitable[RowT] | RowT],
+        default: RowT,
     ) -> RowT: ...
     @overload
     async def update(
-        self: Topic[K, RowT | None],
+        self: Handle[Any, RowT | None],
         key: K,
         function: Callable[[RowT], Awaitable[RowT | None] | RowT | None],
         default: RowT,

@@ -35,9 +35,9 @@ _KEYS: Final = frozenset({"key"})
 def update_rejection(turn: Turn, draft: PartitionDraft, condition: RowCondition) -> StreamlogError | None:
     """Return the error for an update, or None if it may be appended. Raises StorageError."""
     partition = draft.partition
-    if _is_changing_leader(draft, condition):
+    if _is_changing_leader(draft, condition) or _lacks_partitions(draft, condition):
         return OffsetNotAvailableError(
-            f"the leader of {partition.name} is changing", topic=partition.topic, partition=partition.number
+            f"the metadata of {partition.name} is changing", topic=partition.topic, partition=partition.number
         )
     claims = partition.home.key_claims
     key = partition.log_id, condition.keys[0]
@@ -95,6 +95,16 @@ def _is_aborted(reader: log.Reader, log_id: int, batch: Batch) -> bool:
 
     aborted = aborted_between(reader, log_id, batch.base_offset, batch.next_offset)
     return any(transaction.producer_id == batch.producer_id for transaction in aborted)
+
+
+def _lacks_partitions(draft: PartitionDraft, condition: RowCondition) -> bool:
+    """Return whether the caller has seen new partitions just before this broker."""
+    topic = draft.partition.home.topics.get(draft.partition.topic)
+    return (
+        topic is not None
+        and topic.topic_id == condition.topic_id
+        and len(topic.partitions) < condition.partitions
+    )
 
 
 def _is_changing_leader(draft: PartitionDraft, condition: RowCondition) -> bool:

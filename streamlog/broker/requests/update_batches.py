@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 UPDATE: Final = 0x4000
 """An attribute that Kafka does not use, and that is never stored."""
 OUTDATED: Final = -1
-"""The `read_offset` of a caller that knows of a conflict, and sends its batch only to claim the key."""
+"""The `read_offset` of a batch that must be rejected. It only claims its key, or waits for the partition."""
 _CONDITION: Final = "__streamlog.unchanged"
 _OLD_REJECTIONS: Final = ("is not an event store", "lacks its list of versions")
 

@@ -45,6 +45,14 @@ class CommittedRecords:
                 spans.append((number, offsets))
         return spans
 
+    def skip(self, number: int, offset: int) -> bool:
+        """Pass over a record that is in no transaction, if it is the next one. Return whether it is."""
+        progress = self._partitions[number]
+        if progress.next_offset != offset:
+            return False
+        progress.next_offset += 1
+        return True
+
     def is_undecided(self, key: bytes, spelling: Spelling) -> bool:
         """Return whether a canonical key has a record that was passed over, because its transaction was open."""
         for number, progress in self._partitions.items():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -43,7 +44,10 @@ class LogFollower:
     def __init__(self, cluster: Cluster, topic: str) -> None:
         self._cluster, self._backend, self._topic = cluster, backend_of(cluster), topic
         self._consumer: Consumer | None = None
-        self.is_remote = is_remote(cluster)
+
+    @cached_property
+    def is_remote(self) -> bool:
+        return is_remote(self._cluster)
 
     @property
     def consumer(self) -> Consumer:

@@ -9,24 +9,31 @@ other partitions and spellings, which the leader does not.
 Invariants:
  1. A batch is sent only if no record of its key that the caller has read past is undecided.
  2. Only a conflict leads to another batch. After any other error, the `Appender` resends the same one or raises.
+ 3. After `add_partitions`, the key's former partition may have accepted an update that is not visible yet. The caller
+    first gets a conflict from that leader, which reports one only when its whole log is replicated.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from copy import deepcopy
 from inspect import iscoroutine
 from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
 
 from streamlog.broker.requests.update_batches import OUTDATED, RowCondition, update_batch
 from streamlog.client.producing.producer import place_alone
 from streamlog.client.services.appender import Appender
 from streamlog.client.services.internals import component_of, runtime_of
 from streamlog.client.services.record_sizes import explained
+from streamlog.client.topics.table_replica import Found, replica_of
 from streamlog.errors import RecordTooLargeError, StreamlogTimeoutError, VersionConflictError
 from streamlog.errors.wording import invalid_argument
 
 if TYPE_CHECKING:
+    from streamlog.broker.requests.api import Produced
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.producer import Producer
     from streamlog.client.topics.table_rows import CurrentRow
@@ -69,6 +76,9 @@ class RowUpdate:
         self._proposed: Record | None = None
         self._attempt_ms = self._waited_ms = 0
         self._has_claimed = False
+        self._partitions = self._rows.updated_partitions
+        self._awaited: set[int] = set()
+        """The partitions that have been waited for (invariant 3)."""
         self.key = self._rows.canonical_key(key)
         self.value: Any = None
         self.needs_call = False
@@ -136,30 +146,23 @@ class RowUpdate:
         if buffer.count != len(found.views):
             self._pause("the number of partitions is changing")
             return False
+        if self._await_former_partitions(current, number, timestamp_ms):
+            return False
         if current.latest is not None:
             # Between partitions, the later timestamp wins.
             timestamp_ms = max(timestamp_ms, current.latest.timestamp + (current.latest.partition != number))
         claims = self.conflicts >= CLAIM_CONFLICTS
-        condition = RowCondition(
-            found.topic_id,
-            buffer.count,
-            found.views[number].leader_epoch,
-            OUTDATED if is_outdated else found.views[number].high_watermark,
-            [record.key, *[stored.key for stored in found.records if stored.key != record.key]],
-            self._ticket,
-            2 * self._attempt_ms + CLAIM_MS * self.conflicts if claims else 0,
-            self._waited_ms,
-        )
-        appender = component_of(self._cluster, Appender, Appender)
+        claim_ms = 2 * self._attempt_ms + CLAIM_MS * self.conflicts if claims else 0
+        read_offset = OUTDATED if is_outdated else found.views[number].high_watermark
         try:
-            appender.append(
-                record.topic, number, update_batch(record, timestamp_ms, condition), self._timeout_ms
-            )
-        except RecordTooLargeError as error:
-            raise error if error.indefinite else explained(self._cluster, error) from None
+            produced = self._append(found, number, timestamp_ms, read_offset, claim_ms)
         except VersionConflictError as conflict:
             must_wait = conflict.facts.get("must_wait")
         else:
+            if produced.log_append_time >= 0:
+                timestamp_ms = produced.log_append_time
+            stored = replace(record, partition=number, offset=produced.base_offset, timestamp=timestamp_ms)
+            replica_of(self._cluster, record.topic).add_update(stored, found)
             return True
         if must_wait:
             self._pause("earlier calls were still updating it")
@@ -167,6 +170,43 @@ class RowUpdate:
             self._has_claimed = claims
             self._note_conflict()
         return False
+
+    def _await_former_partitions(self, current: CurrentRow, number: int, timestamp_ms: int) -> bool:
+        """Wait for the partitions in which the key may have been, and return whether there were any."""
+        count = len(current.found.views)
+        former = set(range(self._partitions)) if self._partitions < count else set()
+        if current.latest is not None and current.latest.partition not in self._awaited:
+            former.add(current.latest.partition)
+        former.discard(number)
+        for other in sorted(former):
+            with suppress(VersionConflictError):
+                self._append(current.found, other, timestamp_ms, OUTDATED, 0)
+        self._awaited |= former
+        self._partitions = self._rows.updated_partitions = count
+        return bool(former)
+
+    def _append(
+        self, found: Found, number: int, timestamp_ms: int, read_offset: int, claim_ms: int
+    ) -> Produced:
+        record = self._proposed
+        assert record is not None
+        condition = RowCondition(
+            found.topic_id,
+            len(found.views),
+            found.views[number].leader_epoch,
+            read_offset,
+            [record.key, *[stored.key for stored in found.records if stored.key != record.key]],
+            self._ticket,
+            claim_ms,
+            self._waited_ms,
+        )
+        batch = update_batch(record, timestamp_ms, condition)
+        try:
+            return component_of(self._cluster, Appender, Appender).append(
+                record.topic, number, batch, self._timeout_ms
+            )
+        except RecordTooLargeError as error:
+            raise error if error.indefinite else explained(self._cluster, error) from None
 
     def _note_conflict(self) -> None:
         self.conflicts += 1

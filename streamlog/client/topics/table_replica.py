@@ -21,13 +21,14 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.client.reading.committed_records import CommittedRecords
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
-from streamlog.client.reading.log_follower import LogFollower, Span
+from streamlog.client.reading.log_follower import ALL_FIELDS, LogFollower, Span
 from streamlog.client.reading.record_decoder import AS_STORED, Spelling
 from streamlog.client.reading.retention_limits import RetentionLimits
 from streamlog.client.reading.stale_copies import LogPosition, may_have_diverged, may_lack_tombstones
 from streamlog.client.services.internals import backend_of, closed_with, component_of, runtime_of
 from streamlog.client.topics.hidden_writes import HiddenWrites
 from streamlog.client.topics.stored_rows import Check, StoredRows
+from streamlog.columns import columns_of
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.errors.wording import invalid_argument
 
@@ -132,6 +133,18 @@ class TableReplica:
         ]
         return parts, views
 
+    def add_update(self, record: Record, found: Found) -> None:
+        """Apply the stored result of an update that had read `found`, to spare the next lookup a read of the log."""
+        with self._lock:
+            rows = self._rows
+            if rows is None or self._views is not found.views:
+                return
+            self._rows = None  # as in `_caught_up`
+            if self._progress.skip(record.partition, record.offset):
+                rows.add(columns_of([record], ALL_FIELDS))
+            if rows.size_bytes <= self._limit_bytes:
+                self._rows = rows
+
     # -- catching up -----------------------------------------------------------------------------------------
 
     def _updated(self) -> StoredRows | None:
@@ -207,6 +220,8 @@ class TableReplica:
 
     def _read(self, rows: StoredRows, spans: list[Span]) -> bool:
         """Apply some records. Return False if the rows exceed the memory limit."""
+        if not spans:
+            return True
         with closing(self._follower.read_spans(spans)) as parts:
             count = self._add_within_limit(rows, parts)
         self._has_gaps = count is not None and count < sum([len(offsets) for _, offsets in spans])

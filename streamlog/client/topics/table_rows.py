@@ -59,6 +59,8 @@ class TableRows:
         self._versions = ClassVersions(cluster, self.topic, decoder.formats)
         self._read_values: dict[bytes, bytes] = {}
         self._read_bytes = 0
+        self.updated_partitions = 0
+        """The topic's number of partitions at the last update."""
 
     def get(self, key: Any, default: Any) -> Any:
         """Implement `Topic.get`."""

@@ -535,7 +535,7 @@ class Topic(TopicInfo[K, V]):
     @overload
     def get(self, key: K) -> V | None: ...
     @overload
-    def get(self: Topic[K, RowT | None], key: K, default: T) -> RowT | T: ...
+    def get(self: Handle[Any, RowT | None], key: K, default: T) -> RowT | T: ...
     def get(self, key: K, default: Any = None) -> Any:
         """Return the current value of a key in a table. This method is thread-safe, and works after a fork.
 
@@ -558,7 +558,7 @@ class Topic(TopicInfo[K, V]):
         return records_of(self).rows.get(key, default)
 
     def items(
-        self: Topic[K, RowT | None], *, on_error: str | Callable[[Record, Exception], Any] = "raise"
+        self: Handle[Any, RowT | None], *, on_error: str | Callable[[Record, Exception], Any] = "raise"
     ) -> list[tuple[K, RowT]]:
         """Return a snapshot of a table's rows, as `get` sees them.
 
@@ -574,27 +574,27 @@ class Topic(TopicInfo[K, V]):
         """
         from streamlog.client.topics.topic_reading import DecodingPolicy
 
-        rows = DecodingPolicy("items", on_error).records(records_of(self).rows.items())
+        rows = DecodingPolicy("items", on_error).records(records_of(cast("Topic", self)).rows.items())
         return [(row.key, row.value) for row in rows]
 
     @overload
     def update(
-        self: Topic[K, RowT | None], key: K, function: Callable[[RowT | None], RowT], default: None = None
+        self: Handle[Any, RowT | None], key: K, function: Callable[[RowT | None], RowT], default: None = None
     ) -> RowT: ...
     @overload
     def update(
-        self: Topic[K, RowT | None],
+        self: Handle[Any, RowT | None],
         key: K,
         function: Callable[[RowT | None], RowT | None],
         default: None = None,
     ) -> RowT | None: ...
     @overload
     def update(
-        self: Topic[K, RowT | None], key: K, function: Callable[[RowT], RowT], default: RowT
+        self: Handle[Any, RowT | None], key: K, function: Callable[[RowT], RowT], default: RowT
     ) -> RowT: ...
     @overload
     def update(
-        self: Topic[K, RowT | None], key: K, function: Callable[[RowT], RowT | None], default: RowT
+        self: Handle[Any, RowT | None], key: K, function: Callable[[RowT], RowT | None], default: RowT
     ) -> RowT | None: ...
     def update(self, key: K, function: Callable[[Any], Any], default: Any = None) -> Any:
         """Change a row of a table atomically, whatever other threads and processes write.

@@ -109,6 +109,13 @@ def test_mistakes_are_reported(cluster):
     for read in (table.items, lambda: table.get("bad")):
         with pytest.raises(DeserializationError, match=r"b'bad'.*None to delete"):
             read()
+    skipped = []
+    assert (
+        table.items(on_error="skip")
+        == table.items(on_error=lambda row, _: skipped.append(row.key))
+        == [("good", 1)]
+    )
+    assert skipped == [b"bad"]
     table.write(None, key="bad")
     assert table.items() == [("good", 1)]
 
@@ -254,6 +261,10 @@ def test_asyncio(yields):
             group = cluster.consumer_group("sum", [amounts], max_poll_records=3)
             await cluster.process(group, add_in_steps if yields else add, to=table, stop_at_end=True)
             assert await table.items() == [("a", 6)] and "a" in table and table[0] in table
+            await cluster.topic("t").write(b"x", key=b"bad")
+            skipped = asyncio.Queue()
+            assert await table.items(on_error=lambda row, _: skipped.put(row.key)) == [("a", 6)]
+            assert skipped.get_nowait() == b"bad"
 
     asyncio.run(main())
 

@@ -207,3 +207,26 @@ async def declared_with_asyncio(cluster: streamlog.aio.Cluster) -> None:
     await orders.write(Order("a", 1), key="a")
     async for record in cluster.consumer_group("billing", [orders]).consumer():
         assert_type(record, Record[str, Order])
+
+
+def table_rows(cluster: streamlog.Cluster) -> None:
+    stock = cluster.declare_topic("stock", key=str, value=int, table=True)
+    seats = cluster.declare_topic("seats", key=str, value=str, table=True)
+    assert_type(stock.get("tea"), int | None)
+    assert_type(stock.get("tea", 0), int)
+    assert_type(stock.items(on_error="skip"), list[tuple[str, int]])
+    assert_type(stock.update("tea", lambda count: count - 1, default=0), int)
+    assert_type(stock.update("tea", lambda count: count - 1 or None, default=0), int | None)
+    assert_type(seats.update("12A", lambda holder: holder or "alice"), str)
+    assert_type(seats.update("12A", lambda holder: None), str | None)
+
+
+async def table_rows_in_asyncio(cluster: streamlog.aio.Cluster) -> None:
+    async def sell(count: int) -> int:
+        return count - 1
+
+    stock = await cluster.declare_topic("stock", key=str, value=int, table=True)
+    assert_type(await stock.get("tea", 0), int)
+    assert_type(await stock.items(), list[tuple[str, int]])
+    assert_type(await stock.update("tea", sell, default=0), int)
+    assert_type(await stock.update("tea", lambda count: count - 1, default=0), int)

@@ -81,3 +81,7 @@ def declared_topics(cluster: streamlog.Cluster) -> None:
     for row in cluster.declare_topic("rows", key=str, value=Order, table=True).read():
         print(row.value.cents)  # wrong
     streamlog.Streams(cluster, "app").stream(orders).map(lambda order: order.cent)  # wrong
+    stock = cluster.declare_topic("stock", key=str, value=int, table=True)
+    stock.update("tea", lambda count: count - 1)  # wrong
+    stock.update("tea", lambda count: "none", default=0)  # wrong
+    stock.update(7, lambda count: 1)  # wrong

@@ -1,0 +1,34 @@
+"""The warning about shared rows, for members that cannot see each other, as in separate processes."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.support.named_warnings import warnings_as_errors
+from tests.support.waiting import until
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_members_with_one_partition_each(cluster, is_shared):
+    def count(sale):
+        key = "all" if is_shared else f"total of {sale.key}"
+        return key, totals.get(key, 0) + 1
+
+    def is_balanced():
+        return [len(member.assignment) for member in groups[0].members()] == [1, 1]
+
+    sales = cluster.declare_topic("sales", key=int, value=int, partitions=2)
+    totals = cluster.declare_topic("totals", key=str, value=int, table=True, partitions=2)
+    groups = [cluster.consumer_group("count", [sales]) for _ in range(2)]
+    with warnings_as_errors(*["lost-update"] * is_shared), ThreadPoolExecutor() as pool:
+        runs = [pool.submit(cluster.process, group, count, to=totals) for group in groups]
+        try:
+            until(is_balanced)
+            for number in range(4):
+                sales.write(1, key=number % 2, partition=number % 2)
+                until(lambda done=number + 1: sum(dict(totals.items()).values()) == done)
+        finally:
+            for group in groups:
+                group.stop()
+        for run in runs:
+            run.result()
