@@ -110,10 +110,9 @@ class RowChanges:
             self._warn(row, "for records with other keys, and another writer changes it too")
 
     def _lacks_partitions(self) -> bool:
-        topics = self._consumer.subscription
-        return len(self._consumer.assignment) < sum(
-            len(self._backend.topic(name).partitions) for name in topics
-        )
+        topics = self._backend.topics
+        counts = [len(topics[name].partitions) for name in self._consumer.subscription if name in topics]
+        return len(self._consumer.assignment) < sum(counts)
 
     def _is_copartitioned(self, other: tuple[str, int], number: int) -> bool:
         return other[1] == number and TopicPartition(*other) in self._consumer.assignment
