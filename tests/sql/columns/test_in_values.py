@@ -66,3 +66,19 @@ def test_parameters_are_neither_compiled_nor_compared_one_at_a_time(cluster, mon
         rows = cluster.sql(query, *map(MAKERS[column], range(first, first + 100)))
         assert sorted(row.number for row in rows) == list(range(first, 10))
     assert len(loops) < 10
+
+
+@pytest.mark.parametrize("source", ["prices", "totals"])
+def test_repeated_statement_uses_its_new_parameters(source):
+    with streamlog.open(":memory:") as cluster:
+        prices = cluster.declare_topic("prices", key=int, value=Item, table=True, partitions=2)
+        for number in range(4):
+            prices.write(Item(*(make(number) for make in MAKERS.values())), key=number)
+        cluster.sql("CREATE TABLE totals AS SELECT number, SUM(price) AS price FROM prices GROUP BY number")
+        key = "rowkey" if source == "prices" else "number"
+        for number in 1, 2, 3:
+            by_keys = cluster.sql(f"SELECT number FROM {source} WHERE {key} IN (?, ?, NULL)", number, 9)
+            assert [row.number for row in by_keys] == [number]
+            query = f"SELECT number FROM {source} WHERE {key} = ? AND price IN (?, ?)"
+            by_price = cluster.sql(query, number, Decimal(number) / 10, Decimal(9))
+            assert [row.number for row in by_price] == [number]
