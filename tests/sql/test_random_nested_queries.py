@@ -21,6 +21,7 @@ import pytest
 import streamlog
 from tests.laws.random_values import seeds, zoned
 from tests.sql.batch_sizes import use_batches_of
+from tests.sql.cleaning import clean_for_most_seeds
 from tests.sql.random_nested_sql import COLUMNS, LOOKUP, STREAMS, TABLE, Generator
 
 QUERIES = 6
@@ -156,13 +157,16 @@ def test_nested_queries_agree_with_duckdb(seed, has_classes, monkeypatch):
             cluster, duck, rng, PARTITIONS[seed % len(PARTITIONS)]
         )
         databases.write(0)
+        clean_for_most_seeds(cluster, seed)
         for name, (relation, query) in queries.items():
             cluster.sql(f"CREATE {'STREAM' if relation.is_stream else 'TABLE'} {name} AS {query}")
         for number in range(1, ROUNDS):
             cluster.sql.run(stop_at_end=True)
             cluster.sql("PAUSE ALL")
             databases.write(number)
+            clean_for_most_seeds(cluster, seed)
             cluster.sql("RESUME ALL")
+        clean_for_most_seeds(cluster, seed)
         for name, (relation, query) in queries.items():
             expected = Counter(duck.execute(relation.duckdb).fetchall())
             assert Counter(map(tuple, cluster.sql(relation.streamlog))) == expected, (

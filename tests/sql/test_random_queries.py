@@ -23,6 +23,7 @@ import streamlog
 from streamlog.sql.columns import scan
 from streamlog.sql.pull import group_by, hash_join
 from tests.laws.random_values import seeds, zoned
+from tests.sql.cleaning import clean_for_most_seeds
 from tests.sql.random_sql import COLUMNS, FIRST_MS, KEYS, STREAMS, TABLES, Generator, random_row
 
 QUERIES = 30
@@ -214,11 +215,13 @@ def test_pull_and_persistent_queries_agree_with_duckdb(seed, has_classes, monkey
         databases = (DatabasesWithClasses if has_classes else Databases)(cluster, duck, rng)
         databases.write("places", range(1, 9))
         databases.write_half_minute(FIRST_MS)
+        clean_for_most_seeds(cluster, seed)
         for name, query in queries.items():
             if query.creates:
                 cluster.sql(f"CREATE {query.creates} {name} AS {query.streamlog}")
             check(databases, query, name)
         databases.write_half_minute(FIRST_MS + 25_000)
+        clean_for_most_seeds(cluster, seed)
         for name, query in queries.items():
             check(databases, query, name)
 

@@ -25,6 +25,7 @@ import pytest
 import streamlog
 from tests.laws.random_values import seeds, zoned
 from tests.sql.batch_sizes import use_batches_of
+from tests.sql.cleaning import clean_for_most_seeds
 
 QUERIES = 8
 TABLE, STREAM, UNDECLARED = "stock", "changes", "raw"
@@ -175,14 +176,17 @@ def test_each_set_of_rules_agrees_with_duckdb(seed, has_classes, monkeypatch, tm
         if not has_classes:
             create_sources(cluster)
         write(cluster, first)
+        clean_for_most_seeds(cluster, seed)
         for number, query in enumerate(queries):
             for name, options in (f"plain{number}", ""), (f"exact{number}", "WITH (semantics='standard')"):
                 cluster.sql(
                     f"CREATE {'TABLE' if query.is_table else 'STREAM'} {name} {options} AS {query.text}"
                 )
         cluster.sql.run(stop_at_end=True)
+        clean_for_most_seeds(cluster, seed)
     with streamlog.open(tmp_path, sync="off") as cluster, duckdb.connect(config={"threads": 1}) as duck:
         write(cluster, second)
+        clean_for_most_seeds(cluster, seed)
         for number, query in enumerate(queries):
             plan = [row.plan for row in cluster.sql(f"EXPLAIN plain{number}")]
             default = "ksqldb" if "semantics: ksqldb" in plan else "standard"

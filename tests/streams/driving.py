@@ -1,6 +1,6 @@
 """Run one program in every way that must not affect its results.
 
-The ways differ in batch size, in restarts from changelogs or checkpoints, and in where state is kept.
+The ways differ in batch size, in compaction, in restarts from changelogs or checkpoints, and in where state is kept.
 """
 
 from __future__ import annotations
@@ -25,6 +25,13 @@ def small_limits(checkpoints):
         yield
 
 
+def clean(driver, tables=()):
+    """Compact a driver's changelogs, and the named inputs."""
+    for name in tables:
+        driver._cluster.topic(name).alter_config(cleanup_policy="compact")
+    driver._cluster.clean()
+
+
 def drive(build, script, way="one by one", partitions=None, seed=0, **options):
     """Run a program, and return a list of (key, value) for each of its output topics.
 
@@ -35,6 +42,7 @@ def drive(build, script, way="one by one", partitions=None, seed=0, **options):
         script: The input, as (topic, value, key, timestamp).
     """
     rng = random.Random(f"{way} {seed}")
+    cleaning = random.Random(f"cleaning {way} {seed}")
     options.setdefault("store", ("memory", "disk")[(WAYS.index(way) + seed) % 2])
     with small_limits("checkpoints" in way), streamlog.open(":memory:") as cluster:
         app = Streams(cluster, "app", **options)
@@ -44,6 +52,8 @@ def drive(build, script, way="one by one", partitions=None, seed=0, **options):
                 driver.send(topic, value, key=key, timestamp=timestamp, run=way == "one by one")
                 if ("random" in way or "restarts" in way) and rng.random() < 0.3:
                     driver.run()
+                    if cleaning.random() < 0.5:
+                        clean(driver)
                     if "restarts" in way and rng.random() < 0.5:
                         driver.restart()
             driver.run()

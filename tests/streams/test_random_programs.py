@@ -21,7 +21,7 @@ import streamlog
 from streamlog.streams import Streams, aggregate_with, col, max_, session, sum_, tumbling
 from streamlog.testing.topology import TopologyDriver
 from tests.laws.random_values import Token
-from tests.streams.driving import WAYS, drive, last_values
+from tests.streams.driving import WAYS, clean, drive, last_values
 
 STEPS = {
     "filter": (lambda value: value % 3 != 0, lambda key, value, keep: [(key, value)] if keep(value) else []),
@@ -162,10 +162,11 @@ records = st.lists(
     aggregate=st.sampled_from([None, "all", "windows", "sessions"]),
     cuts=st.sets(st.integers(0, 25), max_size=6),
     restarts=st.booleans(),
+    cleans=st.booleans(),
     has_classes=st.booleans(),
 )
 def test_random_program_matches_the_naive_interpreter(
-    records, steps, join, aggregate, cuts, restarts, has_classes
+    records, steps, join, aggregate, cuts, restarts, cleans, has_classes
 ):
     if join == ("left_join", "stream") and aggregate == "windows":
         # An unmatched record is emitted when its join window closes, which is too late for another window.
@@ -189,6 +190,8 @@ def test_random_program_matches_the_naive_interpreter(
                         timestamp=time,
                         run=index in cuts,
                     )
+                    if cleans and index in cuts:
+                        clean(driver, topics & {"t"})
                     if restarts and index in cuts:
                         driver.restart()
             driver.run()
