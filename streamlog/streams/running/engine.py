@@ -405,9 +405,10 @@ class Engine:
         if self._recovery is not Recovery.NONE:
             return
         if self._reader.buffers and not self._reader.buffered:
-            self._consumer.commit(
-                self._with_progress({tp: self._reader.offset(tp) for tp in self._reader.buffers})
-            )
+            offsets = {tp: self._reader.offset(tp) for tp in self._reader.buffers}
+            self._consumer.commit(self._with_progress(offsets))
+            for context in self._lookups.values():
+                context.on_commit(offsets)
         self._trim()
 
     # -- one batch -----------------------------------------------------------------------------------------------
@@ -639,6 +640,8 @@ class Engine:
         for fold in self._folds():
             fold.commit(offsets)
         self._committed |= offsets
+        for context in self._lookups.values():
+            context.on_commit(offsets)
         if self._deployment is not None:
             self._deployment.on_commit()
 

@@ -132,7 +132,9 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
         )
     for topic, (count, config) in missing.items():
         # Outputs without a description are for dead letters and late records, which a reset should not repeat.
-        if topic in program.output_descriptions and cluster.consumer_group(program.name).offsets():
+        if topic in program.output_descriptions and any(
+            cluster.consumer_group(program.name).offsets().values()
+        ):
             message = "this missing output is created, and lacks the results of earlier runs"
             subject, remedy = f"{program.subject}, topic {topic!r}", program.hooks.reset_advice
             pitfalls.warn("output-topic-missing", subject, message, count=0, remedy=remedy)

@@ -56,7 +56,7 @@ def test_reader_holds_from_its_first_run_until_it_catches_up_or_is_deleted(price
     assert not prices.kept
 
 
-def test_first_run_holds_even_if_it_fails(prices):
+def test_first_run_holds_even_if_it_fails(prices, caplog):
     prices.table.write(1, key="a", timestamp=1)
     prices.orders.write(1, key="a")
     with pytest.raises(streamlog.errors.StreamProcessingError):
@@ -64,6 +64,9 @@ def test_first_run_holds_even_if_it_fails(prices):
     prices.change()
     prices.wait()
     assert prices.kept == BOTH
+    prices.cluster.delete_topic("priced")
+    lookup(prices)
+    assert "output-topic-missing" not in caplog.text  # no result has been written
 
 
 @pytest.mark.parametrize("was_lookup", [False, True])
@@ -280,3 +283,26 @@ def test_table_whose_reader_keeps_up_is_as_small_as_a_compacted_topic(prices, re
         read(prices)
         prices.wait()
         assert len(list(prices.table.read())) == len(list(plain.read())) < 100
+
+
+def test_running_join_does_not_miss_the_aborted_records_that_it_has_released(prices, caplog):
+    def catch_up():
+        prices.cluster.sql.run(stop_at_end=True)
+        ends = {partition.topic_partition: partition.high_watermark for partition in prices.table}
+        until(lambda: ends.items() <= prices.cluster.consumer_group("priced").offsets().items())
+
+    prices.cluster.sql(
+        "CREATE STREAM priced AS SELECT o.key, p.value AS price FROM orders o LEFT JOIN prices p ON o.key = p.key"
+    )
+    with prices.cluster.producer(transactional_id="t") as producer:
+        with pytest.raises(KeyError), producer.transaction():
+            producer.send(prices.table, 1, key="a").result()
+            raise KeyError
+        prices.orders.write(1, key="a", timestamp=1)
+        catch_up()
+        prices.cluster.clean()
+    prices.table.write(2, key="a", timestamp=30)
+    catch_up()
+    prices.orders.write(1, key="a", timestamp=20)
+    catch_up()
+    assert "compaction" not in caplog.text

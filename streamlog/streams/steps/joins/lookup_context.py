@@ -91,6 +91,11 @@ class LookupContext:
             if offset is not None:
                 self._index_gap(tp, offset)
 
+    def on_commit(self, offsets: Mapping[TopicPartition, int]) -> None:
+        """Note that compaction may now remove the markers and aborted records after the last record read."""
+        for tp in self._finders.keys() & offsets.keys():
+            self._finders[tp].skip_to(offsets[tp])
+
     def _index_gap(self, tp: TopicPartition, offset: int) -> None:
         """Find the oldest version of each key now, because compaction may remove more once they have been read."""
         join = self._join
