@@ -88,13 +88,16 @@ def _omits_changes(step: Node) -> bool:
 
 def _has_other_writer(program: Program, cluster: Cluster, sink: Node) -> bool:
     """Return whether another application writes a table to the same topic. Its rows would be taken for stale."""
-    topics = set(cluster.topics)
-    for name in cluster.groups:
-        if name != program.name and stores_topic(name) in topics:
-            with suppress(AuthorizationError):
-                manifest = read_recorded(cluster, name).manifest
-                if manifest is not None and repr(sink) in manifest.outputs:
-                    return True
+    # The topics are searched first, because an application on Kafka may not be allowed to list groups.
+    suffix = stores_topic("")
+    names = {topic.removesuffix(suffix) for topic in cluster.topics if topic.endswith(suffix)}
+    for name in sorted(names - {program.name}):
+        with suppress(AuthorizationError):
+            if not cluster.consumer_group(name).offsets():
+                continue  # it is not an application, or has never written
+            manifest = read_recorded(cluster, name).manifest
+            if manifest is not None and repr(sink) in manifest.outputs:
+                return True
     return False
 
 
