@@ -254,7 +254,7 @@ class Planner:
 
     def _has_current_rows(self, node: syntax.TableReference, use: _Use) -> bool:
         """Return whether a source is read as a table because one of our writers has described it as one."""
-        reading = self._reading(self._topic_of(node.name), use, may_be_table=not node.is_topic)
+        reading = self._reading(self.topic_of(node.name), use, may_be_table=not node.is_topic)
         return reading is not None and reading.is_table and not reading.description.is_declared
 
     def is_table(self, entry: CatalogueEntry, node: syntax.TableReference) -> bool:
@@ -262,7 +262,7 @@ class Planner:
         if (source := self._catalogue.find(node.name)) is not None and source.create is not None:
             return source.declared.kind == "TABLE"
         use = _Use(before=entry, is_new=False)
-        reading = self._reading(self._topic_of(node.name), use, may_be_table=not node.is_topic)
+        reading = self._reading(self.topic_of(node.name), use, may_be_table=not node.is_topic)
         return reading is not None and reading.is_table
 
     def _is_windowed_stream(self, source: syntax.TableReference) -> bool:
@@ -437,7 +437,7 @@ class Planner:
         assert target is not None
         return replace(target.declared, target_class=entry.target_class)
 
-    def _topic_of(self, name: str) -> str:
+    def topic_of(self, name: str) -> str:
         """Return the topic that a source name refers to."""
         entry = self._catalogue.find(name)
         if entry is not None and entry.create is not None:
@@ -446,7 +446,7 @@ class Planner:
 
     def inputs(self, entry: CatalogueEntry) -> list[str]:
         """Return the topics that a query reads. Unlike planning the query, this needs none of its functions."""
-        return list(dict.fromkeys(self._topic_of(source.name) for source in sources_of(query_of(entry))))
+        return list(dict.fromkeys(self.topic_of(source.name) for source in sources_of(query_of(entry))))
 
     def output(self, entry: CatalogueEntry) -> str:
         """Return the topic that a query writes."""

@@ -67,3 +67,21 @@ def view_changes_after_its_lookup(shop, way):
     pricing.price(0, 6, 60)
     assert total() == (150 if way == "subquery" else 40)
     assert "lookup-misses-changes" not in warned()
+
+
+@follows("To use the view's current rows", ways="subquery table")
+def view_lacks_versions(shop, way):
+    pricing = Pricing(shop.cluster, min_compaction_lag_ms="7d")
+    pricing.price(0, 0, 40)
+    pricing.pickup(0, 2)
+    pricing.price(0, 4, 50)
+    select = "SELECT p.id, v.cents FROM pickups p JOIN {} v ON p.key = v.farm"
+    shop.sql("CREATE TABLE listed AS SELECT key AS farm, cents FROM prices; SELECT * FROM listed")
+    shop.sql(f"CREATE STREAM paid AS {select.format('listed')}; DROP STREAM paid DELETE TOPIC")
+    shop.warning("rows-newer-than-events")
+    if way == "table":
+        assert pricing.run("sql") == [40]
+    else:
+        shop.sql(f"CREATE TABLE paid AS {select.format('(SELECT * FROM listed)')}")
+        assert [row.cents for row in shop.sql("SELECT cents FROM paid")] == [50]
+    assert not warned()

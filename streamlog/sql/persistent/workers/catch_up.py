@@ -36,6 +36,7 @@ from streamlog.sql.persistent.planner import (
 )
 from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, polling
 from streamlog.sql.persistent.workers.supervisor import is_runnable
+from streamlog.sql.persistent.workers.view_versions import check_view_versions
 from streamlog.sql.semantics import SEMANTICS
 from streamlog.streams.running.writers import Committed, Writers
 
@@ -170,8 +171,9 @@ class CatchUp:
 
         tables = self._computed_tables(entry)
         with suppress(AuthorizationError, UnknownTopicOrPartitionError):
-            if not tables or self.cluster.consumer_group(entry.name).offsets():
+            if not _has_join(entry.query or "") or self.cluster.consumer_group(entry.name).offsets():
                 return
+            check_view_versions(self.cluster, self._planner, entry)
             outputs = {self._planner.output(writer) for writer in self._planner.feeding(list(tables))}
             early = tuple(
                 name

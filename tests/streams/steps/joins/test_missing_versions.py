@@ -171,3 +171,23 @@ def test_old_events_that_are_imported_after_the_last_edit(cluster, is_repartitio
     (events.repartition() if is_repartitioned else events).join(app.table(pricing.prices)).to("paid")
     app.run(stop_at_end=True)
     assert not warned()
+
+
+@pytest.mark.parametrize("hour", [2, 5])
+@pytest.mark.parametrize("history", ["compacted", "one batch", "kept up", "unedited"])
+def test_new_lookup_in_a_view(cluster, history, hour):
+    view = "CREATE TABLE IF NOT EXISTS listed AS SELECT key AS farm, cents FROM prices; SELECT * FROM listed"
+    pricing = Pricing(cluster, min_compaction_lag_ms="7d" if history == "one batch" else 0)
+    pricing.price_all(0, 40)
+    if history == "kept up":
+        cluster.sql(view)
+        cluster.topic("listed").alter_config(min_compaction_lag_ms="7d")
+    if history != "unedited":
+        pricing.price_all(4, 50)
+    pricing.pickup(0, hour)
+    cluster.clean()
+    cluster.sql(view)
+    cluster.sql("CREATE STREAM paid AS SELECT v.cents FROM pickups p LEFT JOIN listed v ON p.key = v.farm")
+    is_warned = blames_compaction()
+    is_wrong = [row.cents for row in cluster.sql("SELECT cents FROM paid")] != pricing.expected()
+    assert is_warned == is_wrong == (hour == 2 and history in ("compacted", "one batch"))
