@@ -49,6 +49,7 @@ from streamlog.errors import (
 )
 from streamlog.metrics import MetricsRegistry
 from streamlog.runtime import Runtime, Service
+from streamlog.runtime.nonblocking import check_may_block
 from streamlog.storage.env import Environment
 
 if TYPE_CHECKING:
@@ -114,8 +115,10 @@ class Broker(RequestHandler):
         partition = self.partitions.get((topic, number))
         image = self.topics.get(topic)
         if partition is None or image is None or image.topic_id != partition.topic_id:
+            check_may_block()
             partition = self.load_partition(topic, number)
         if not partition.has_one_replica and partition.role_epoch < 0 and self.replication is not None:
+            check_may_block()
             self.replication.wait_for_role(partition)
         return partition
 

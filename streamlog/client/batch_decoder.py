@@ -12,7 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from streamlog.client import serde
-from streamlog.client.record_serdes import ByTopic
+from streamlog.client.record_serdes import ByTopic, is_built_in
 from streamlog.columns import Columns
 from streamlog.record import Headers, Record
 
@@ -63,8 +63,7 @@ class BatchDecoder:
 def _built_in(spec: object, topic: str) -> serde.Serde[Any] | None:
     """Return a topic's serde, unless it needs whole records or is custom. A custom one may depend on earlier calls."""
     codec = serde.named(spec.serdes.get(topic) if isinstance(spec, ByTopic) else spec, "deserializer")
-    is_built_in = isinstance(codec, serde.TypedSerde) or codec in (serde.BYTES, serde.STR, serde.INT64)
-    return codec if is_built_in else None
+    return codec if is_built_in(codec) else None
 
 
 def _decoded(decode: Callable[[bytes], Any], column: Column) -> Any:

@@ -38,6 +38,11 @@ def needs_record(spec: object) -> bool:
     return _of_registry(spec) is not None or _is_confluent(spec)
 
 
+def is_built_in(codec: serde.Serde[Any] | None) -> bool:
+    """Return whether a serde is one of the library's own, and needs no schema registry."""
+    return isinstance(codec, serde.TypedSerde) or codec in (serde.BYTES, serde.STR, serde.INT64)
+
+
 def _of_registry(spec: object) -> serde.SchemaSerde[Any] | None:
     if isinstance(spec, str):
         return serde.SCHEMA if spec == "schema" else None
@@ -157,6 +162,8 @@ class RecordSerializer:
         self._given, self._cluster = (key, value), cluster
         self._declared, self._keeps_classes, self._check_size = declared, keeps_classes, check_size
         self._sides: list[_Side] = []
+        self.may_block = False
+        """Whether a serializer is custom or uses the schema registry."""
         self._plain_key, self._key = self._functions(key, options[0])
         self._plain_value, self._value = self._functions(value, options[1])
         self.converts = self._plain_key is not None or self._plain_value is not None
@@ -189,6 +196,7 @@ class RecordSerializer:
                 )
             )
         plain = serde.resolve_serializer(spec, option) if check is None else check.serialize
+        self.may_block |= not is_built_in(serde.named(spec, option))
         if needs_record(spec):
             self._sides.append(_Side(spec, option, self._cluster, check))
             return plain, self._sides[-1].serialize

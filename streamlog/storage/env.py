@@ -45,6 +45,7 @@ from streamlog.errors import (
 from streamlog.runtime import ThreadWaiter, new_process_lock, platform
 from streamlog.runtime.address_space import address_space_hint, address_space_limit
 from streamlog.runtime.hooks import forks
+from streamlog.runtime.nonblocking import check_may_block
 from streamlog.storage import failed_syncs, filesystem, map_size
 from streamlog.storage.durable_snapshots import DurableSnapshots
 from streamlog.storage.env_files import (
@@ -485,6 +486,7 @@ class Environment:
                     return function(self._live_engine())
             finally:
                 self._calls.pop()
+            check_may_block()
             with gate:
                 pass
 

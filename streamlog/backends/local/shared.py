@@ -24,7 +24,7 @@ from __future__ import annotations
 import os
 import weakref
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast, get_args
 
@@ -50,6 +50,7 @@ from streamlog.errors import (
 from streamlog.runtime import WARNING, Logger, Runtime, ThreadedRuntime, call_all, new_process_lock, prefork
 from streamlog.runtime.greenlets import ThreadKind
 from streamlog.runtime.hooks import forks
+from streamlog.runtime.nonblocking import NeedsThread, may_block
 from streamlog.storage import guests
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env_files import Sync
@@ -113,6 +114,8 @@ class SharedDirectory:
         self.handlers: list[Handler] = []
         self._host: Host | None = None
         self._reader: ClusterReader | None = None
+        self._unloaded_topics: set[str] = set()
+        """The topics whose partitions an event loop has needed. The next blocking lookup loads them."""
         self._admins: dict[object, Admin] = {}
         self._connecting = new_process_lock()
         self._deciding = new_process_lock()
@@ -533,7 +536,27 @@ class SharedDirectory:
 
     def topic_views(self, name: str) -> Any:
         """Forward the call without `__getattr__`, which is slow for something that every key lookup needs."""
-        return self.connect().topic_views(name)
+        guest = self.connect()
+        if name in self._unloaded_topics and may_block():
+            self._unloaded_topics.discard(name)
+            with suppress(StreamlogError):  # the guest reports any problem
+                (self._staying_brokers() or guest).topic_views(name)
+        try:
+            return guest.topic_views(name)
+        except NeedsThread:
+            return self._views_in_memory(name)
+
+    def _views_in_memory(self, name: str) -> Any:
+        """Return the owner's own views. After a commit to any topic, the guest would have to read the stores."""
+        local = self._staying_brokers()
+        # During a turn, they can lack a commit that other readers already see.
+        if local is None or local.has_replicas or local.broker.busy:
+            raise NeedsThread
+        try:
+            return local.topic_views(name)
+        except (NeedsThread, StreamlogError):
+            self._unloaded_topics.add(name)
+            raise NeedsThread from None
 
     def partition(self, topic: str, number: int) -> Any:
         return self.for_clients().partition(topic, number)

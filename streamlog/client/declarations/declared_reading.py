@@ -21,6 +21,7 @@ from streamlog.client.services.internals import runtime_of, without_handle
 from streamlog.errors import ClosedError, StreamlogError, UnknownTopicOrPartitionError
 from streamlog.files.column_types import HEADER
 from streamlog.files.imported_rows import ImportedRows
+from streamlog.runtime.nonblocking import check_may_block
 from streamlog.values.dataclass_unions import TAG
 from streamlog.values.descriptions import Description, merged
 from streamlog.values.foreign_types import union_members
@@ -74,6 +75,7 @@ def bound_formats(cluster: Cluster, topic: str, formats: Formats, stored: Encodi
 
 def _descriptions(cluster: Cluster, topic: str) -> list[Description]:
     """Read a topic's descriptions while one of its records is being decoded."""
+    check_may_block()
     try:
         return descriptions_of(cluster, topic)
     except (

@@ -55,6 +55,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.record import NO_OFFSET, NO_TIMESTAMP, Record
+from streamlog.runtime.nonblocking import check_may_block, may_block
 from streamlog.values.foreign_types import is_pydantic
 
 if TYPE_CHECKING:
@@ -62,12 +63,16 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.schemas import SchemasMixin
     from streamlog.client.groups.error_policy import ErrorPolicy
     from streamlog.client.producing.producer import Producer
+    from streamlog.client.producing.topic_buffer import TopicBuffer
     from streamlog.client.reading.record_decoder import Spelling
     from streamlog.client.services.letters import DeadLetters
     from streamlog.client.services.offset_history import OffsetHistory
     from streamlog.client.services.record_sizes import OutputSizes
 
 Output = tuple[Any, Any] | Record
+Outputs = list[tuple[str | None, Output]]
+"""The serialized outputs of one record, each with its topic, or with None if it has none."""
+BufferOf = Callable[[str], "TopicBuffer"]
 _Indexes = dict[tuple[str, Hashable], tuple[int, dict[bytes, Record]]]
 """For a table and the name of a `Spelling`, the number of results indexed so far and the last output of each key."""
 NO_PARTITION: Final = -1
@@ -114,6 +119,7 @@ class ProcessRun(GroupRun):
         self.history = history
         sources: Sources = {}
         self.make_row_changes = partial(RowChanges, backend, sources=sources, workers=workers)
+        self.make_worker: Callable[[ProcessRun, Consumer, Producer], ProcessWorker] = ProcessWorker
         self._make_producer = make_producer
         self._producer_options = _merged(producer_options, serializers)
         config = ProducerConfig.from_options({}, self._producer_options)
@@ -163,7 +169,7 @@ class ProcessRun(GroupRun):
             is_finished = False
             try:
                 with self._make_producer(self._producer_options, **own) as producer:
-                    failure = complete(ProcessWorker(self, consumer, producer).work())
+                    failure = complete(self.make_worker(self, consumer, producer).work())
                 is_finished = True
             except StreamlogError as error:
                 if self.is_stopping and isinstance(error, _FENCED):
@@ -183,14 +189,20 @@ class ProcessRun(GroupRun):
             consumer = self.group.consumer(**self._consumers[first])
             self._consumers[consumer] = self._consumers[first]
 
-    def outputs_of(self, producer: Producer, record: Record) -> list[tuple[str | None, Output]]:
-        """Call the handler and return its serialized outputs, each with its topic (None if it has none)."""
-        result, key = self.handler(record), record.key
+    def outputs_of(self, buffer_of: BufferOf, record: Record) -> Outputs:
+        """Call the handler, and return its outputs."""
+        return self.serialized(buffer_of, record, self.handler(record))
+
+    def serialized(self, buffer_of: BufferOf, record: Record, result: Any) -> Outputs:
+        """Convert the handler's result for a record to outputs."""
+        key = record.key
         is_bytes = type(result) is bytes and (key is None or type(key) is bytes)
         if is_bytes and len(result) + len(key or b"") < self._plain_bytes_max:
             return [(self.to, (key, result))]  # fast path
         is_declared = type(result) is self._value_class and (key is None or type(key) is self._key_class)
         if is_declared and result is not None and not is_record_like(result):
+            if self._to_serializer.may_block:
+                check_may_block()
             key, value, _ = self._to_serializer.serialize(self._to_name, key, result, None)
             self.sizes.check(RECORD_OVERHEAD_BYTES + len(key or b"") + len(value), self._to_name)
             return [(self.to, (key, value))]
@@ -199,9 +211,9 @@ class ProcessRun(GroupRun):
                 for output in result:
                     results.append(output)
             result = results
-        return [self._checked(producer, record, output) for output in results_of(result)]
+        return [self._checked(buffer_of, record, output) for output in results_of(result)]
 
-    def _checked(self, producer: Producer, read: Record, result: Any) -> tuple[str | None, Output]:
+    def _checked(self, buffer_of: BufferOf, read: Record, result: Any) -> tuple[str | None, Output]:
         """Serialize and validate one output, and return it with its topic (None if it has none).
 
         Raise the errors that `send` would raise, but before anything is added to a batch.
@@ -217,9 +229,12 @@ class ProcessRun(GroupRun):
         if destination is None:
             return None, (key, result)
         topic, serializer = self._serializer.for_topic(destination)
+        headers = getattr(named, "headers", None)
+        if serializer.may_block or hasattr(headers, "__next__"):  # an iterator cannot be read again
+            check_may_block()
         if key is read.key and key is not None and self._passed_keys is not None:
             key = self._passed_keys.converted(read, destination, serializer)
-        key, result, headers = serializer.serialize(topic, key, result, getattr(named, "headers", None))
+        key, result, headers = serializer.serialize(topic, key, result, headers)
         if headers and named is None:
             named = Record(topic)
         key, value = to_bytes(key, "key_serializer"), to_bytes(result, "value_serializer")
@@ -229,7 +244,7 @@ class ProcessRun(GroupRun):
             return topic, (key, value)
         headers = check_headers(headers or ())
         self.sizes.check(size + headers_bytes(headers), topic)
-        buffer = backend_of(producer).buffer_of(topic)
+        buffer = buffer_of(topic)
         partition, timestamp = getattr(named, "partition", None), getattr(named, "timestamp", None)
         if partition in (None, NO_PARTITION) or _was_read(named):
             partition = NO_PARTITION  # the input partition does not determine the output partition
@@ -250,7 +265,9 @@ class ProcessWorker(GroupWorker):
     def __init__(self, run: ProcessRun, consumer: Consumer, producer: Producer) -> None:
         super().__init__(run)
         self.consumer, self._producer = consumer, producer
-        self._attempt = partial(run.outputs_of, producer)
+        self._attempt: Callable[[Record], Any] = partial(run.outputs_of, self.buffer_of)
+        self._buffers: dict[str, TopicBuffer] = {}
+        """The output topics that have been looked up in this poll."""
         self._outputs: dict[str, list[Output]] = defaultdict(list)
         self._by_key: dict[str, dict[bytes | None, list[Output]]] = {}
         """The same outputs by key, for the topics that the handler has read in this poll."""
@@ -274,15 +291,38 @@ class ProcessWorker(GroupWorker):
             return []
         return records
 
-    def _accept(self, record: Record, result: list[tuple[str | None, Output]]) -> None:
-        if self._run.to is None and not all(map(itemgetter(0), result)):
+    def buffer_of(self, topic: str) -> TopicBuffer:
+        """Look an output topic up. An attempt in the event loop uses the last result of this poll."""
+        if may_block() or topic not in self._buffers:
+            check_may_block()
+            self._buffers[topic] = backend_of(self._producer).buffer_of(topic)
+        return self._buffers[topic]
+
+    def _accept(self, record: Record, result: Outputs) -> None:
+        self.check_outputs(record, result)
+        self.add_outputs(result)
+
+    def check_outputs(self, record: Record, outputs: Outputs) -> None:
+        """Raise ConfigError if an output has no topic, and warn of lost updates."""
+        if self._run.to is None and not all(map(itemgetter(0), outputs)):
             raise _no_topic(record)
-        for topic, output in result:
+        if self.row_changes.tables:
+            self.row_changes.check(record, outputs, self.stored)
+
+    def add_outputs(self, outputs: Outputs) -> None:
+        """Add a finished record's outputs to those of the poll."""
+        for topic, output in outputs:
             self._outputs[topic or ""].append(output)
             if topic in self._by_key:
                 self._by_key[topic][_key_of(output)].append(output)
-        if self.row_changes.tables:
-            self.row_changes.check(self.stored(record), result)
+
+    def take_outputs(self) -> dict[str, list[Output]]:
+        """Remove the outputs of the current poll, and return them."""
+        outputs = self._outputs
+        self._outputs = defaultdict(list)
+        self._by_key = {}
+        self._rows = {}
+        return outputs
 
     def runs_on(self, backend: object) -> bool:
         return backend is self._run._backend
@@ -304,18 +344,23 @@ class ProcessWorker(GroupWorker):
         """Return each key's last output of the current poll to a cluster's table, by canonical key."""
         if backend is not self._run._backend:
             return {}
-        name, outputs = (topic, spelling.name), self._outputs.get(topic, [])
-        count, rows = self._rows.get(name, (0, {}))
-        rows |= _rows_of(topic, outputs[count:], spelling)
+        name = topic, spelling.name
+        outputs = self._outputs.get(topic, ())
+        count, rows = self._rows.get(name) or (0, {})
+        _add_rows(rows, topic, outputs[count:], spelling)
         self._rows[name] = len(outputs), rows
         if self._yields is None:
             return rows
         # These have their own index, because they are discarded if the handler fails.
         record, results, indexes = self._yields
         count, yielded = indexes.get(name, (0, {}))
+        if count < len(results):
+            check_may_block()  # an attempt could not be repeated after the next line
         indexes[name] = len(results), yielded  # first, because an output's validator may read the table too
-        checked = (self._run._checked(self._producer, record, one) for one in results_of(results[count:]))
-        yielded |= _rows_of(topic, [output for to, output in checked if to == topic], spelling)
+        checked = (
+            self._run._checked(self.buffer_of, record, result) for result in results_of(results[count:])
+        )
+        _add_rows(yielded, topic, [output for to, output in checked if to == topic], spelling)
         return ChainMap(yielded, rows)
 
     async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
@@ -341,10 +386,9 @@ class ProcessWorker(GroupWorker):
         return None if isinstance(failure, Exception) else failure
 
     async def _process_poll(self) -> Handled:
+        self._buffers = {}
         if self._run.to is not None:
-            backend_of(self._producer).buffer_of(
-                self._run.to
-            )  # a missing topic must not be blamed on a record
+            self.buffer_of(self._run.to)  # a missing topic must not be blamed on a record
         handled, rest = await self._poll_and_handle(1 if self._singly else None)
         self._singly = max(0, self._singly - len(handled.records))
         await self._rewind(rest)
@@ -353,13 +397,13 @@ class ProcessWorker(GroupWorker):
     async def _transact(self, handle: Callable[[], Awaitable[Handled]]) -> BaseException | None:
         """Call `handle`, and commit its outputs and the positions. Return the error that ends the run."""
         run, producer = self._run, self._producer
-        self._outputs, self._by_key, self._rows = defaultdict(list), {}, {}
+        self.take_outputs()
         self._handled = Handled([], 0, 0, 0)
         try:
             with producer.transaction(self.consumer) if run.exactly_once else nullcontext():
                 self._handled = handled = await handle()
                 # A task that the handler has left behind must not see them as both pending and stored.
-                sent, self._outputs, self._by_key, self._rows = self._outputs, defaultdict(list), {}, {}
+                sent = self.take_outputs()
                 self.written_topics.update(sent)
                 for topic, outputs in sent.items():
                     producer.send_many(topic, outputs)
@@ -404,9 +448,13 @@ def collecting_yields(record: Record) -> Iterator[list[Any]]:
         worker._yields = None
 
 
-def _rows_of(topic: str, outputs: list[Output], spelling: Spelling) -> dict[bytes, Record]:
-    records = (one if isinstance(one, Record) else Record(topic, key=one[0], value=one[1]) for one in outputs)
-    return {spelling.identify(record): record for record in records if record.key is not None}
+def _add_rows(rows: dict[bytes, Record], topic: str, outputs: Iterable[Output], spelling: Spelling) -> None:
+    added = {}  # a handler's concurrent lookups must not see an earlier output replace a later one
+    for output in outputs:
+        record = output if isinstance(output, Record) else Record(topic, key=output[0], value=output[1])
+        if record.key is not None:
+            added[spelling.identify(record)] = record
+    rows |= added
 
 
 def _key_of(output: Output) -> bytes | None:
@@ -445,6 +493,8 @@ def results_of(result: object) -> list[Any]:
         return [result]
     if is_pydantic(type(result)):
         return [result]  # iterating over a pydantic model would yield its fields as (key, value) outputs
+    if type(result) is not list:
+        check_may_block()  # an iterator may wait for its items, and yields them only once
     return [output for output in result if output is not None]
 
 

@@ -7,12 +7,14 @@ partition's member is in another process, it sees instead that the row differs f
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 from zlib import crc32
 
 from streamlog import pitfalls
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.record import Record, TopicPartition
+from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
@@ -69,8 +71,8 @@ class RowChanges:
         if record.topic in self.tables:
             self._direct_writes.append((record.topic, record))
 
-    def check(self, record: Record, outputs: _Outputs) -> None:
-        """Examine the handler's outputs for an input record, whose key is as it was stored."""
+    def check(self, record: Record, outputs: _Outputs, stored: Callable[[Record], Record]) -> None:
+        """Examine the handler's outputs for an input record. `stored` returns that record with its key as bytes."""
         for topic, output in self._direct_writes + outputs:
             table = self.tables.get(topic)
             if table is None:
@@ -80,8 +82,9 @@ class RowChanges:
             row = table.topic, table.spelling.identify(output)
             if row in self._reads:
                 table.check_replacement(row[1], output.value)
-                self._check_row(record, row, self._reads.pop(row))
-            if self._has_other_members and output.key != record.key and row in self._sources:
+                self._check_row(record, row, self._reads[row])
+                del self._reads[row]
+            if self._has_other_members and output.key != stored(record).key and row in self._sources:
                 self._written[row] = crc32(output.value or b"")
             else:
                 self._written.pop(row, None)
@@ -110,6 +113,7 @@ class RowChanges:
             self._warn(row, "for records with other keys, and another writer changes it too")
 
     def _lacks_partitions(self) -> bool:
+        check_may_block()
         topics = self._backend.topics
         counts = [len(topics[name].partitions) for name in self._consumer.subscription if name in topics]
         return len(self._consumer.assignment) < sum(counts)

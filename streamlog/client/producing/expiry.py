@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from streamlog import pitfalls
 from streamlog.errors import StreamlogError
 from streamlog.errors.wording import plural
+from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
     from streamlog.client.producing.topic_buffer import TopicBuffer
@@ -86,6 +87,7 @@ class ExpiredRecords:
 
     def _refresh(self, buffer: TopicBuffer) -> None:
         """Update a buffer's retention, which a new cluster default or another Kafka client may have changed."""
+        check_may_block()
         topic = buffer.image.name
         try:
             config = self._current_config(topic)

@@ -14,6 +14,7 @@ from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import CorruptRecordError, StreamlogTimeoutError
 from streamlog.record import TopicPartition
+from streamlog.runtime.nonblocking import check_may_block
 from streamlog.storage.columns import read_columns
 from streamlog.storage.log import iterate_headers
 
@@ -75,6 +76,7 @@ class LogFollower:
         try:
             return self._current_views()
         except TRANSIENT_ERRORS:  # preparing for retries would add a tenth to each lookup
+            check_may_block()
             return self._views_after_failover()
 
     @retried
@@ -86,6 +88,7 @@ class LogFollower:
         for number, view in enumerate(views):
             # Below `min.insync.replicas`, a new leader's high watermark can stay below acknowledged records.
             if view.high_watermark < view.log_end_offset and not self.is_remote:
+                check_may_block()
                 check_end_known(cast("LogBackend", self._backend).partition(self._topic, number), view)
         return topic_id, views
 

@@ -12,9 +12,15 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from streamlog.client import serde
 from streamlog.client.batch_decoder import BatchDecoder
 from streamlog.client.reading.latest import selected, selected_records
-from streamlog.client.record_serdes import RecordSerializer, bound_deserializer, record_deserializer
+from streamlog.client.record_serdes import (
+    RecordSerializer,
+    bound_deserializer,
+    is_built_in,
+    record_deserializer,
+)
 from streamlog.errors import DeserializationError, SerializationError
 from streamlog.record import Headers, Record
+from streamlog.runtime.nonblocking import check_may_block
 from streamlog.values.identity import identity
 
 if TYPE_CHECKING:
@@ -65,6 +71,11 @@ class RecordDecoder:
         codec = formats.key
         self._has_one_spelling = codec is serde.STR or codec is serde.BYTES or codec is serde.INT64
         self._serialize = RecordSerializer(formats.key, None, cluster, ("key", "value")).serialize
+        self.may_block = not (is_built_in(formats.key) and is_built_in(formats.value))
+        """Whether a serde is custom or uses the schema registry."""
+        is_int = isinstance(codec, serde.TypedSerde) and codec.format == "text" and codec.of_type is int
+        self._plain_class = str if codec is serde.STR else int if is_int else None
+        """The class of the keys whose canonical form is their text."""
         self._batch = BatchDecoder(formats.key, formats.value)
         self._key_of = record_deserializer(bound_deserializer(formats.key, "key", cluster), "key")
         self._value_of = record_deserializer(bound_deserializer(formats.value, "value", cluster), "value")
@@ -84,18 +95,17 @@ class RecordDecoder:
             key = record.key if self._key_of is None else self._key_of(record)
             value = record.value if self._value_of is None else self._value_of(record)
         except DeserializationError as error:
-            raise DeserializationError(
-                f"record {record.offset} of {record.topic}-{record.partition} cannot be read: {error}; "
-                + remedy.format(key=record.key),
-                topic=record.topic,
-                partition=record.partition,
-                offset=record.offset,
-                next_offset=record.offset + 1,
-                record=record,
-            ) from error
+            raise _unreadable(record, error, remedy) from error
         return Record(
             record.topic, record.partition, record.offset, record.timestamp, key, value, record.headers
         )
+
+    def value_of(self, record: Record, remedy: str) -> Any:
+        """Like `decoded`, but return only the value. The key must be known to be readable."""
+        try:
+            return record.value if self._value_of is None else self._value_of(record)
+        except DeserializationError as error:
+            raise _unreadable(record, error, remedy) from error
 
     def decoded_batch(self, part: Columns) -> list[Record] | None:
         """Decode a column at a time. Return None if each record must be decoded by itself."""
@@ -103,6 +113,11 @@ class RecordDecoder:
 
     def canonical_key(self, key: Any) -> bytes:
         """Return the canonical form of a key. Raise SerializationError unless it has the declared type."""
+        if type(key) is self._plain_class:
+            try:
+                return str(key).encode()
+            except ValueError:
+                pass  # the serializer explains it
         data, _, headers = self._serialize(self.topic, key, None, None)
         if (canonical := self._canonical(serde.to_bytes(data, "key"), headers or ())) is None:
             message = f"{key!r:.80} cannot be a key of {self.topic!r}, whose keys are {self.formats.key.name}"
@@ -123,6 +138,8 @@ class RecordDecoder:
     def _canonical(self, data: bytes | None, headers: Headers) -> bytes | None:
         if self._has_one_spelling or self._key_of is None:
             return data
+        if self.may_block:
+            check_may_block()
         try:
             key = self._key_of(Record(self.topic, key=data, headers=headers))
             if isinstance(key, (Decimal, tuple)) and isinstance(self.formats.key, serde.TypedSerde):
@@ -134,6 +151,18 @@ class RecordDecoder:
             return None
         except SerializationError:  # a custom serde need not accept what it returns
             return data
+
+
+def _unreadable(record: Record, error: DeserializationError, remedy: str) -> DeserializationError:
+    return DeserializationError(
+        f"record {record.offset} of {record.topic}-{record.partition} cannot be read: {error}; "
+        + remedy.format(key=record.key),
+        topic=record.topic,
+        partition=record.partition,
+        offset=record.offset,
+        next_offset=record.offset + 1,
+        record=record,
+    )
 
 
 def _indexes_of(key: bytes | None, keys: Sequence[bytes | None]) -> list[int]:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.internals import backend_of, is_remote, runtime_of
+from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -62,6 +63,7 @@ class RetentionLimits:
         return _NEVER if row_ms is None else range(self._clock.wall_ms() - row_ms)
 
     def _read(self) -> Limits:
+        check_may_block()
         config = readable_config(self._cluster, self._topic)
         row_ms = int(config.get("retention.ms", -1))
         deletes = row_ms >= 0 and "delete" in config.get("cleanup.policy", "")

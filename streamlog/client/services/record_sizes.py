@@ -17,6 +17,7 @@ from streamlog.client.services.derived_topics import MESSAGE_BYTES, MESSAGE_BYTE
 from streamlog.client.services.internals import is_remote
 from streamlog.config import ProducerConfig
 from streamlog.errors import RecordTooLargeError, StreamlogError
+from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -68,6 +69,7 @@ def check_fits(cluster: Cluster, topic: str, size_bytes: int) -> None:
     """
     if size_bytes <= MESSAGE_BYTES_DEFAULT:
         return
+    check_may_block()
     config = readable_config(cluster, topic)
     is_compressed = config.get("compression.type") not in ("producer", "uncompressed")
     if size_bytes > RECORD_BYTES_MAX or (not is_compressed and size_bytes > int(config[MESSAGE_BYTES])):

@@ -13,6 +13,7 @@ from streamlog.client.declared_formats import encoding_of
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import AuthorizationError, UnknownTopicOrPartitionError
+from streamlog.runtime.nonblocking import check_may_block
 from streamlog.values.accepted_types import Types, implied_by
 from streamlog.values.foreign_fields import may_drop_fields, with_foreign_fields
 
@@ -65,6 +66,7 @@ class ClassVersions:
         """Return the other declarations, or none if the two values show that they cannot matter."""
         if b"{" not in old or self._own.format != "json" or not may_drop_fields(old, new):
             return _Others([], [])
+        check_may_block()
         try:
             version = self._descriptions.views()
         except (UnknownTopicOrPartitionError, AuthorizationError):

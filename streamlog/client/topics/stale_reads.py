@@ -15,6 +15,7 @@ from streamlog.client.services.staleness import CHECK_SECONDS
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.errors import StreamlogError
 from streamlog.record import NO_TIMESTAMP, Record
+from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -31,6 +32,7 @@ class QueryCheck:
     def run_if_due(self) -> None:
         """Warn of a query that has unprocessed input, and that no process runs."""
         if (now_ms := self._clock.monotonic_ms()) >= self._due_ms:
+            check_may_block()
             self._due_ms = now_ms + CHECK_SECONDS * 1000
             with suppress(StreamlogError):  # the table may still be readable
                 if self._is_in_catalogue() and (export := sql_export(self._cluster, [self._topic])):
@@ -38,7 +40,7 @@ class QueryCheck:
 
     def _is_in_catalogue(self) -> bool:
         """Return whether SQL's catalogue mentions the topic. Other tables are spared the slow import of SQL."""
-        if CATALOGUE not in self._cluster.topics:
+        if CATALOGUE not in backend_of(self._cluster).topics:
             return False
         name, parts = self._topic.lower().encode(), replica_of(self._cluster, CATALOGUE).snapshot()[0]
         return any(name in value.lower() for part in parts for value in part.values or () if value)

@@ -16,6 +16,7 @@ from streamlog.columns import Columns
 from streamlog.files.column_types import HEADER, NATIVE_HEADER
 from streamlog.files.imported_rows import IMPORT_HEADERS
 from streamlog.record import Headers, Record
+from streamlog.runtime.nonblocking import check_may_block
 
 ROW_BYTES: Final = 170
 """The memory of a row apart from its key and value: two objects, the prefix and an entry in a dict."""
@@ -131,6 +132,7 @@ class StoredRows:
 
     def _aliases_of(self, spelling: Spelling) -> dict[bytes | None, set[bytes]]:
         if spelling.name not in self._aliases:
+            check_may_block()  # this decodes every key
             if len(self._aliases) >= _SPELLINGS_MAX:  # a program may create a new serde for each declaration
                 del self._aliases[next(iter(self._aliases))]
             aliases: dict[bytes | None, set[bytes]] = defaultdict(set)

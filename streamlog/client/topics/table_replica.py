@@ -5,6 +5,7 @@ Invariants:
  2. The copy continues only if it cannot have missed a change. Otherwise it is rebuilt (see `stale_copies`).
  3. A record below the start of its log is not a row.
  4. Nothing is logged under the lock, because a log handler may read the table.
+ 5. On Apache Kafka, the offsets are requested outside the lock, so that concurrent lookups share a request.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from streamlog.client.reading.latest import selected_records
 from streamlog.client.reading.log_follower import ALL_FIELDS, LogFollower, Span
 from streamlog.client.reading.record_decoder import AS_STORED, Spelling
 from streamlog.client.reading.retention_limits import RetentionLimits
+from streamlog.client.reading.shared_requests import SharedRequests
 from streamlog.client.reading.stale_copies import LogPosition, may_have_diverged, may_lack_tombstones
 from streamlog.client.services.internals import backend_of, closed_with, component_of, runtime_of
 from streamlog.client.topics.hidden_writes import HiddenWrites
@@ -31,6 +33,7 @@ from streamlog.client.topics.stored_rows import Check, StoredRows
 from streamlog.columns import columns_of
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.errors.wording import invalid_argument
+from streamlog.runtime.nonblocking import NeedsThread, may_block
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -46,6 +49,8 @@ GARBAGE_BYTES: Final = 1 << 20
 """A copy with deleted rows is rebuilt when it exceeds twice its initial size by this much."""
 ROUNDS_MAX: Final = 3
 """The number of times that one lookup catches up, if it meets gaps in the offsets."""
+VISITS_PER_LOAD: Final = 16
+"""The average number of other tables that are checked for deletion when one is first loaded."""
 
 
 class Found(Struct, frozen=True):
@@ -59,6 +64,14 @@ class Found(Struct, frozen=True):
     topic_id: str
     is_undecided: bool
     """Whether an open transaction has written to the key of an update."""
+
+
+class _Ends(Struct, frozen=True):
+    """The offsets that a lookup must reach."""
+
+    requested_ms: int
+    topic_id: str
+    views: Sequence[ReplicaState]
 
 
 def replica_of(cluster: Cluster, topic: str) -> TableReplica:
@@ -82,6 +95,8 @@ class TableReplica:
         self._updated_ms = self._retry_ms = self._loaded_bytes = self._limit_bytes = 0
         self._has_gaps = False
         self.hidden_writes = HiddenWrites(cluster, topic) if self._follower.is_remote else None
+        self._requests = SharedRequests(runtime_of(cluster), self._ends) if self._follower.is_remote else None
+        self._newest_response: tuple[int, _Ends] | None = None
 
     def close(self) -> None:
         """Free the rows. The cluster closes the consumer."""
@@ -95,8 +110,14 @@ class TableReplica:
         updated_key: bytes | None = None,
     ) -> Found:
         """Look up some canonical keys. An update also passes its key as `updated_key`."""
+        if not may_block() and check is None and updated_key is None:
+            return self._find_if_current(
+                keys,
+                spelling,
+            )
+        response = None if self._requests is None else self._requests.result()
         with self._lock:
-            rows = self._updated()
+            rows = self._updated(response)
             views = self._views
             topic_id = self._topic_id
             if rows is not None:
@@ -114,13 +135,37 @@ class TableReplica:
             is_undecided = updated_key is not None and progress.is_undecided(updated_key, spelling)
         if self.hidden_writes is not None:
             self.hidden_writes.check(views, keys, spelling)
-        records = [record for record in records if record.offset >= views[record.partition].log_start_offset]
-        return Found(records, views, passes and not rows.has_keyless_records, topic_id, is_undecided)
+        is_regular = passes and not rows.has_keyless_records
+        return Found(_retained(records, views), views, is_regular, topic_id, is_undecided)
+
+    def _find_if_current(self, keys: Collection[bytes | None], spelling: Spelling) -> Found:
+        """Look keys up without blocking. Raise NeedsThread unless the copy is current and its lock is free."""
+        if self._rows is None or self._requests is not None:
+            raise NeedsThread
+        ends = self._ends()
+        acquired: list[bool] = []
+        try:
+            # No signal handler can run between these two C calls, so an interrupt cannot leave the lock held.
+            acquired.extend(map(self._lock.acquire, (False,)))
+            rows = self._rows
+            if not acquired[0] or rows is None or not self._has_reached(ends):
+                raise NeedsThread
+            self._updated_ms = ends.requested_ms
+            records = _retained(rows.find(keys, spelling), ends.views)
+            return Found(records, ends.views, not rows.has_keyless_records, ends.topic_id, False)
+        finally:
+            if True in acquired:
+                self._lock.release()
+
+    def _has_reached(self, ends: _Ends) -> bool:
+        return ends.views is self._views or (ends.topic_id == self._topic_id and ends.views == self._views)
 
     def snapshot(self) -> tuple[list[Columns], Sequence[ReplicaState]]:
         """Return the last record of each stored key in each partition, in any order, and the partitions' offsets."""
+        response = None if self._requests is None else self._requests.result()
         with self._lock:
-            rows, views = self._updated(), self._views
+            rows = self._updated(response)
+            views = self._views
             parts = [] if rows is None else list(rows.parts())
         if rows is None:
             parts = list(self._scanned(views, None, AS_STORED, None)[0].parts())
@@ -147,33 +192,43 @@ class TableReplica:
 
     # -- catching up -----------------------------------------------------------------------------------------
 
-    def _updated(self) -> StoredRows | None:
-        """Bring the rows up to date, and return them. Return None if they exceed the memory limit."""
+    def _ends(self) -> _Ends:
         if self.hidden_writes is not None:
             self.hidden_writes.note_commits()
-        rows = self._caught_up()
-        rounds = 1
-        # During a read, compaction can remove a row in favor of a record that follows the read's end.
-        while self._has_gaps and rounds < ROUNDS_MAX and not self._follower.is_remote:
-            rows = self._caught_up()
-            rounds += 1
-        return rows
-
-    def _caught_up(self) -> StoredRows | None:
-        self._has_gaps = False
-        now_ms = self._clock.wall_ms()
         try:
-            topic_id, views = self._follower.views()
+            return _Ends(self._clock.wall_ms(), *self._follower.views())
         except UnknownTopicOrPartitionError:
             self._rows = None
             raise
-        if self._rows is not None and views is self._views:
+
+    def _updated(self, response: tuple[int, _Ends] | None) -> StoredRows | None:
+        """Bring the rows up to date, and return them. Return None if they exceed the memory limit."""
+        if response is not None:
+            # The caller of a later request may have got the lock first, and the copy must not go back.
+            if self._newest_response is None or response[0] > self._newest_response[0]:
+                self._newest_response = response
+            return self._caught_up(self._newest_response[1])
+        rows = self._caught_up(self._ends())
+        rounds = 1
+        # During a read, compaction can remove a row in favor of a record that follows the read's end.
+        while self._has_gaps and rounds < ROUNDS_MAX:
+            rows = self._caught_up(self._ends())
+            rounds += 1
+        return rows
+
+    def _caught_up(self, ends: _Ends) -> StoredRows | None:
+        self._has_gaps = False
+        now_ms = ends.requested_ms
+        topic_id = ends.topic_id
+        views = ends.views
+        rows = self._rows
+        if rows is not None and views is self._views:
             self._updated_ms = now_ms
-            return self._rows
-        rows, self._rows = self._rows, None  # an exception must not leave rows that are partly updated
+            return rows
+        self._rows = None  # an exception must not leave rows that are partly updated
         if topic_id != self._topic_id:
             self._follower.close()
-            self._free_deleted_tables()
+            component_of(self._cluster, _DeletedTables, _DeletedTables).free_if_due()
             rows, self._topic_id, self._retry_ms = None, topic_id, 0
         if rows is not None and views != self._views and not self._continue(rows, views):
             rows = None
@@ -181,16 +236,6 @@ class TableReplica:
             rows = self._loaded(views)
         self._views, self._updated_ms, self._rows = views, now_ms, rows
         return rows
-
-    def _free_deleted_tables(self) -> None:
-        """Free the rows of topics that no longer exist, since no lookup may ever notice that."""
-        loaded = [
-            other for other in closed_with(self._cluster) if isinstance(other, TableReplica) and other._rows
-        ]
-        topics = backend_of(self._cluster).topics if loaded else {}
-        for other in loaded:
-            if other._topic not in topics:
-                other.close()
 
     def _loaded(self, views: Sequence[ReplicaState]) -> StoredRows | None:
         rows, self._limit_bytes = StoredRows(self._topic), _limit_mb() << 20
@@ -256,6 +301,35 @@ class TableReplica:
                 passes = passes and (check is None or check.accepts(part))
                 self._add(rows, part if keys is None else spelling.select(part, keys))
         return rows, passes, progress
+
+
+class _DeletedTables:
+    """Frees the rows of topics that no longer exist, since no lookup may ever notice that."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._loads_to_skip = 0
+
+    def close(self) -> None:
+        """Do nothing, since the cluster closes each replica."""
+
+    def free_if_due(self) -> None:
+        """Count the first load of a table. The more tables there are, the more loads share one search."""
+        if self._loads_to_skip > 0:
+            self._loads_to_skip -= 1
+            return
+        loaded = [
+            other for other in closed_with(self._cluster) if isinstance(other, TableReplica) and other._rows
+        ]
+        self._loads_to_skip = len(loaded) // VISITS_PER_LOAD
+        topics = backend_of(self._cluster).topics if loaded else {}
+        for other in loaded:
+            if other._topic not in topics:
+                other.close()
+
+
+def _retained(records: list[Record], views: Sequence[ReplicaState]) -> list[Record]:
+    return [record for record in records if record.offset >= views[record.partition].log_start_offset]
 
 
 def _limit_mb() -> int:

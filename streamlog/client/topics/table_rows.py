@@ -26,12 +26,14 @@ from streamlog.client.transactions.queue import context_transactions
 from streamlog.columns import columns_of
 from streamlog.errors import IllegalStateError
 from streamlog.record import Record
+from streamlog.runtime.nonblocking import NeedsThread, check_may_block
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.core.replica.replica import ReplicaState
 
 _REMEDY: Final = "write a new value for its key, {key!r:.80}, or None to delete the row"
+_BRACE: Final = ord("{")
 READ_ROWS_MAX: Final = 1_000
 READ_BYTES_MAX: Final = 1 << 22
 """The limits of the results of `get` that are remembered, to compare them with a later `write`."""
@@ -67,12 +69,18 @@ class TableRows:
         canonical, record = self._look_up(key)
         if record is None:
             return default
+        if _BRACE in record.value:  # only a JSON object has fields that a write could drop
+            self._remember(canonical, record)
+        elif self._read_values:
+            self._read_values.pop(canonical, None)
+        return self._decoder.value_of(record, _REMEDY)
+
+    def _remember(self, canonical: bytes, record: Record) -> None:
         if len(self._read_values) >= READ_ROWS_MAX or self._read_bytes >= READ_BYTES_MAX:
             self._read_values = {}
             self._read_bytes = 0
         self._read_values[canonical] = record.value
         self._read_bytes += len(record.value)
-        return self._decoder.decoded(record, _REMEDY).value
 
     def contains(self, key: Any) -> bool:
         """Return whether a key has a row, which need not be readable."""
@@ -103,7 +111,11 @@ class TableRows:
         """Warn if a new value drops a later declaration's field from the row that `get` has returned."""
         old = self._read_values.pop(canonical, None)
         if old is not None and value is not None:
-            self._versions.check_replacement(old, value)
+            try:
+                self._versions.check_replacement(old, value)
+            except NeedsThread:
+                self._read_values[canonical] = old
+                raise
 
     def for_update(self, canonical: bytes) -> CurrentRow:
         """Read a row. Raise IllegalStateError if the update would have to wait for its own caller."""
@@ -123,7 +135,7 @@ class TableRows:
 
     def value_of(self, row: Record) -> Any:
         """Decode a row's value. Raises DeserializationError."""
-        return self._decoder.decoded(row, _REMEDY).value
+        return self._decoder.value_of(row, _REMEDY)
 
     def with_foreign_fields(self, old: Record | None, new: Record) -> Record:
         """Return a new record with the fields of the old one that only other declarations know."""
@@ -134,6 +146,8 @@ class TableRows:
 
     def _look_up(self, key: Any) -> tuple[bytes, Record | None]:
         """Return the canonical key and the row, as the caller sees it."""
+        if self._decoder.may_block:
+            check_may_block()
         check_open(self._cluster)
         self.queries.run_if_due()
         if key is None:

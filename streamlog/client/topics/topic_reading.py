@@ -99,12 +99,12 @@ class TopicReading:
         """Yield the records, and apply the error policy."""
         return self.policy.records(self.batches())
 
-    def batches(self) -> Generator[Batch, None, None]:
+    def batches(self, records_max: int = BATCH_RECORDS) -> Generator[Batch, None, None]:
         """Yield the matching records among those that are committed at the first call."""
         check_open(self._cluster)
         with closing(LogFollower(self._cluster, self._decoder.topic)) as follower:
             if self._last is None:
-                yield from self._all(follower)
+                yield from self._all(follower, records_max)
             elif self._last:
                 yield from self._one_by_one(self._newest(follower, self._last))
 
@@ -119,15 +119,15 @@ class TopicReading:
             }
         return ranges
 
-    def _all(self, follower: LogFollower) -> Iterator[Batch]:
+    def _all(self, follower: LogFollower, records_max: int) -> Iterator[Batch]:
         ranges, consumer = self._ranges(follower), follower.consumer
         consumer.assign(ranges)
         for tp, offsets in ranges.items():
             consumer.seek(tp, offsets.start)
         while ranges and not consumer.at_end:
             for part in map(self._matching, consumer.poll_columns(POLL_SECONDS, fields=FIELDS)):
-                for start in range(0, len(part), BATCH_RECORDS):
-                    batch = part.between(start, start + BATCH_RECORDS)
+                for start in range(0, len(part), records_max):
+                    batch = part.between(start, start + records_max)
                     records = self._decoder.decoded_batch(batch)
                     yield from self._one_by_one(records_in(batch)) if records is None else [records]
 

@@ -96,7 +96,7 @@ class TopicRecords:
         self, cluster: Cluster, name: str, formats: Formats | None, checks_sizes: bool = False
     ) -> None:
         """With `checks_sizes`, `serialized` rejects what is too large for `write`. Connectors may compress it."""
-        self._cluster, self._name = cluster, name
+        self.cluster, self._name = cluster, name
         self._formats = formats or _UNDECLARED
         self._is_remote = is_remote(cluster)
         self._serializer = RecordSerializer(
@@ -108,6 +108,8 @@ class TopicRecords:
             keeps_classes=True,
             check_size=partial(check_fits, cluster, name) if checks_sizes else None,
         )
+        self.prepares_quickly = not (self._is_remote or self._serializer.may_block)
+        """Whether `prepared` waits for no server and no custom serde, so that other writes can wait for it."""
 
     def write(
         self,
@@ -118,24 +120,34 @@ class TopicRecords:
         timestamp: int | datetime | None,
     ) -> RecordMetadata:
         """Implement `Topic.write`."""
-        check_open(self._cluster)
+        return self.store(self.prepared(value, key, headers), partition, timestamp)
+
+    def prepared(self, value: Any, key: Any, headers: HeadersLike | None) -> Record:
+        """Serialize and check the record of a `write`. This needs the caller's context."""
+        check_open(self.cluster)
         record = self.serialized(value, key, headers)
         warn_if_in_transaction("write()", self._name)
-        if "rows" in vars(self):  # otherwise this handle has had no lookup
+        if self.has_had_lookup:
             self.rows.check_write(record)
+        return record
+
+    def store(
+        self, record: Record, partition: int | None, timestamp: int | datetime | None
+    ) -> RecordMetadata:
+        """Write a prepared record by itself."""
         try:
-            written = component_of(self._cluster, _Writer, _Writer).write(record, partition, timestamp)
+            written = component_of(self.cluster, _Writer, _Writer).write(record, partition, timestamp)
         except RecordTooLargeError as error:
-            raise error if error.indefinite else explained(self._cluster, error) from None
+            raise error if error.indefinite else explained(self.cluster, error) from None
         if self._is_remote and self._formats.is_table:
-            hidden_writes = replica_of(self._cluster, self._name).hidden_writes
+            hidden_writes = replica_of(self.cluster, self._name).hidden_writes
             assert hidden_writes is not None
             hidden_writes.note(record.key, written.partition, written.offset)
         return written
 
     def updating(self, key: Any, function: object, default: Any) -> RowUpdate:
         """Check the arguments of `Topic.update`, and return its implementation after the first step."""
-        check_open(self._cluster)
+        check_open(self.cluster)
         if self._is_remote:
             raise UnsupportedOperationError(
                 "update() is not available on kafka://, because Apache Kafka cannot write conditionally; send each "
@@ -146,8 +158,8 @@ class TopicRecords:
             raise invalid_argument(
                 "function", function, "a function that takes a row's value and returns the new one"
             )
-        producer = component_of(self._cluster, _Writer, _Writer).producer()
-        update = RowUpdate(self._cluster, self, producer, key, default)
+        producer = component_of(self.cluster, _Writer, _Writer).producer()
+        update = RowUpdate(self.cluster, self, producer, key, default)
         update.step()
         warn_if_in_transaction("update()", self._name)
         return update
@@ -174,7 +186,12 @@ class TopicRecords:
 
     @cached_property
     def _decoder(self) -> RecordDecoder:
-        return RecordDecoder(self._cluster, self._name, self._formats)
+        return RecordDecoder(self.cluster, self._name, self._formats)
+
+    @property
+    def has_had_lookup(self) -> bool:
+        """Whether `rows` exists. Creating it takes a lock, and imports modules."""
+        return "rows" in self.__dict__
 
     @cached_property
     def rows(self) -> TableRows:
@@ -187,7 +204,7 @@ class TopicRecords:
                 "for the records of any other topic, use read(), as in read(key=..., last=1)",
                 topic=self._name,
             )
-        return TableRows(self._cluster, self._decoder)
+        return TableRows(self.cluster, self._decoder)
 
     def reading(
         self, key: Any, since: object, last: int | None, on_error: str | Callable[[Record, Exception], Any]
@@ -195,4 +212,4 @@ class TopicRecords:
         """Check the arguments of `Topic.read`, and return its implementation."""
         if self._formats.is_table:
             self.rows.queries.run_if_due()
-        return TopicReading(self._cluster, self._decoder, key, since, last, on_error)
+        return TopicReading(self.cluster, self._decoder, key, since, last, on_error)

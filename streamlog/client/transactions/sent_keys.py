@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
 from streamlog.record import Record
+from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
     from streamlog.client.producing.producer_batch import ProducerBatch
@@ -93,6 +94,7 @@ class SentKeys:
         batches = self._batches.get(topic_id)
         if batches is None:
             return False
+        check_may_block()
         with self._lock:
             counts = self._counts.get((topic_id, spelling.name))
             if counts is None:

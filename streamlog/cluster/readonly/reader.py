@@ -61,6 +61,7 @@ from streamlog.errors import (
 from streamlog.metrics import Meter, MetricsRegistry
 from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.runtime.hooks import forks
+from streamlog.runtime.nonblocking import check_may_block
 from streamlog.storage import log
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import Environment
@@ -197,6 +198,7 @@ class ClusterReader:
                 except ClosedError:
                     if self.closed or attempt + 1 == ATTEMPTS_MAX:
                         raise
+            check_may_block()
             with self._opening_lock:
                 if self._stores is stores and not self.closed:
                     if stores is not None:
@@ -298,6 +300,7 @@ class ClusterReader:
         stores.audit(self.directory)  # raises if the metadata store is stale
         if stores.metadata.last_transaction_id() == self._image_mark:  # faster than `visible_commit`
             return self._image
+        check_may_block()
         mark = visible_commit(stores.metadata)
         with self._refresh_lock:
             if mark != self._image_mark:
@@ -471,11 +474,13 @@ class ClusterReader:
         """Return a topic's ID and the offsets of each partition, which include all acknowledged records."""
         marks, known = self._topic_views
         if marks != self.with_stores(Stores.newest_marks):
+            check_may_block()
             # Read the marks before the views, so that the next call finds any commit made in between.
             known = {}
             self._topic_views = self.with_stores(Stores.marks), known
         if name in known:
             return known[name]
+        check_may_block()
         image = self.topic(name)
         numbers = range(len(image.partitions))
         views = list(filter(None, self.views([self.partition_in(image, number) for number in numbers])))

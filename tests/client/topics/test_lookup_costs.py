@@ -1,0 +1,31 @@
+"""The shortcuts of lookups."""
+
+from unittest import mock
+
+import pytest
+
+from streamlog.client.topics import table_replica
+from streamlog.client.topics.topic import records_of
+from tests.aio.clusters import outcome_of
+
+
+@pytest.mark.parametrize("cls", [int, str])
+def test_plain_keys_have_the_canonical_form_of_the_general_rule(cluster, cls):
+    decoder = records_of(cluster.declare_topic("t", key=cls, table=True, partitions=2))._decoder
+    keys = [0, -7, 2**80, 10**5000, True, 1.0, "", "7", "é", '"a"', "\ud800", b"7"]
+    assert decoder._plain_class is cls
+    quick = [outcome_of(decoder.canonical_key, key) for key in keys]
+    decoder._plain_class = None
+    assert quick == [outcome_of(decoder.canonical_key, key) for key in keys]
+
+
+def test_first_lookups_share_the_search_for_deleted_tables(cluster, monkeypatch):
+    monkeypatch.setattr(table_replica, "VISITS_PER_LOAD", 1)
+    tables = [cluster.declare_topic(f"t{number}", table=True) for number in range(32)]
+    with mock.patch.object(table_replica, "closed_with", wraps=table_replica.closed_with) as search:
+        for table in tables:
+            table.get(b"a")
+            if table is tables[9]:
+                table.delete()
+    assert search.call_count <= 6
+    assert table_replica.replica_of(cluster, "t9")._rows is None
