@@ -32,6 +32,8 @@ The package contains these modules:
     event_store      event stores, whose calls run in worker threads
     transactions     transactions, which begin and end in worker threads
     processing       `process` with coroutine handlers
+    handover         a coroutine that moves between a thread and the loop
+    writes           concurrent calls of `write`, which share commits
     sql              SQL statements for `await` and `async for`
     waiting          the thread pools, and wake-ups from threads into the loop
     missing_await    error messages for a missing `async` or `await`

@@ -17,21 +17,22 @@ from functools import partial
 from inspect import isawaitable
 from pathlib import Path
 from re import Pattern
-from typing import TYPE_CHECKING, Any, cast, overload
+from typing import TYPE_CHECKING, Any, Final, cast, overload
 from weakref import WeakKeyDictionary
 
 from streamlog.aio.consumer import Consumer
 from streamlog.aio.event_store import EventStore
 from streamlog.aio.group import ConsumerGroup
 from streamlog.aio.missing_await import NeedsAsyncWith, NeedsAwait
-from streamlog.aio.processing import in_loop, in_thread
+from streamlog.aio.processing import LoopProcessWorker, in_loop, in_thread
 from streamlog.aio.producer import Producer
 from streamlog.aio.row_updates import update_row
 from streamlog.aio.schemas import SchemaRegistry
 from streamlog.aio.share_consumer import ShareConsumer
 from streamlog.aio.share_group import ShareGroup
 from streamlog.aio.sql import Statement
-from streamlog.aio.waiting import Workers
+from streamlog.aio.waiting import Workers, listener_thread
+from streamlog.aio.writes import WriteQueue
 from streamlog.backends.connecting import connect as blocking_connect
 from streamlog.backends.local.opening import open_cluster
 from streamlog.backends.remote import KAFKA
@@ -60,6 +61,7 @@ from streamlog.client.report import Report
 from streamlog.client.services.internals import (
     AsyncCluster,
     backend_of,
+    component_of,
     make_producer,
     process_run,
     runs_of,
@@ -74,6 +76,7 @@ from streamlog.client.topics.topic import Topic as BlockingTopic
 from streamlog.client.topics.topic_reading import DecodingPolicy
 from streamlog.metrics import Metrics
 from streamlog.record import HeadersLike, Record, RecordMetadata
+from streamlog.runtime.nonblocking import NeedsThread, attempt
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
@@ -88,6 +91,9 @@ if TYPE_CHECKING:
     from streamlog.config.keywords import OpenOptions, TopicOptions
     from streamlog.runtime.activity import Event
     from streamlog.storage.cleaner_report import CleanerReport
+
+READ_RECORDS: Final = 500
+"""The number of records that `Topic.read` gets from a thread together, as many as a consumer's default poll."""
 
 
 def connect(url: str, **options: Any) -> Opening:
@@ -562,6 +568,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
             producer,
             options,
         )
+        run.make_worker = partial(LoopProcessWorker, asyncio.get_running_loop(), handler)
         await in_thread(runtime_of(self._blocking).spawn, partial(execute_run, blocking_group, run), run.stop)
         return run.report()
 
@@ -792,7 +799,12 @@ class Topic(TopicInfo[K, V]):
 
         If the task is cancelled, the record may still be stored.
         """
-        write = partial(records_of(self._blocking).write, value, key, headers, partition, timestamp)
+        records = records_of(self._blocking)
+        if records.prepares_quickly and listener_thread() is None:
+            self._workers.check_open()
+            writes = component_of(records.cluster, self._workers, partial(WriteQueue, self._workers))
+            return await writes.put(records, value, key, headers, partition, timestamp)
+        write = partial(records.write, value, key, headers, partition, timestamp)
         return await self._workers.submit(partial(copy_context().run, write), waits=True)
 
     async def read(
@@ -809,7 +821,7 @@ class Topic(TopicInfo[K, V]):
         """
         prepare = partial(copy_context().run, records_of(self._blocking).reading, key, since, last, on_error)
         reading = await self._workers.submit(prepare, waits=True)  # the key's schema may have to be looked up
-        batches = reading.batches()
+        batches = reading.batches(READ_RECORDS)
         while (batch := await self._workers.submit(partial(next, batches, None), waits=True)) is not None:
             if isinstance(batch, list):
                 for record in batch:
@@ -823,6 +835,15 @@ class Topic(TopicInfo[K, V]):
     async def get(self: Handle[Any, RowT | None], key: K, default: T) -> RowT | T: ...
     async def get(self, key: K, default: Any = None) -> Any:
         """Return the current value of a key in a table, or `default`. See `streamlog.Topic.get`."""
+        if self._workers.must_yield():
+            await asyncio.sleep(0)
+        self._workers.check_open()
+        records = records_of(self._blocking)
+        if records.has_had_lookup:
+            try:
+                return attempt(records.rows.get, key, default)
+            except NeedsThread:
+                pass
         # The task's context identifies its `process` worker.
         return await self._workers.submit(
             partial(copy_context().run, self._blocking.get, key, default), waits=True

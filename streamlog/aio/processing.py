@@ -1,6 +1,6 @@
 """`process` for asyncio: the blocking workers run in their own threads, and the handler in the loop.
 
-    worker thread --record--> handler in the loop --output--> worker thread --> transaction
+    worker thread --a poll's records--> handler in the loop, for each --outputs--> worker thread --> transaction
 
 Invariants:
  1. Handlers run in the loop, one record at a time per worker. Broker work never runs in the loop.
@@ -8,6 +8,8 @@ Invariants:
     finished work is committed.
  3. If a handler itself is cancelled, as all tasks are at loop shutdown, its record counts as neither finished
     nor failed.
+ 4. A signal can interrupt a worker in the loop between a record's outputs and its offset. Nothing of that poll
+    is then committed.
 """
 
 from __future__ import annotations
@@ -18,10 +20,22 @@ from concurrent import futures
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Any
+from types import CoroutineType
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from streamlog.client.groups.processing import collecting_yields
+from streamlog.aio.handover import Handover
+from streamlog.client.groups.processing import Outputs, ProcessRun, ProcessWorker, collecting_yields
+from streamlog.client.groups.worker import NextAttempt, RunFailed
+from streamlog.errors import InvalidTimestampError, UnknownTopicOrPartitionError
 from streamlog.runtime.hooks.signals import task_ended_by_sigterm
+from streamlog.runtime.nonblocking import NeedsThread, attempt
+
+if TYPE_CHECKING:
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.producing.producer import Producer
+    from streamlog.record import Record
+
+T = TypeVar("T")
 
 
 async def in_thread(
@@ -71,28 +85,108 @@ def in_loop(function: Any) -> Any:
         return function
     loop = asyncio.get_running_loop()
 
-    async def called(arguments: tuple[Any, ...]) -> Any:
-        result = function(*arguments)
-        if isinstance(result, Awaitable):
-            result = await result
-        if not isinstance(result, (AsyncGenerator, Generator)):
-            return result
-        with collecting_yields(arguments[0]) as results:
-            if isinstance(result, Generator):
-                for output in result:
-                    results.append(output)
-            else:
-                async for output in result:
-                    results.append(output)
-        return results
-
     def call(*arguments: Any) -> Any:
         if loop.is_closed():
             raise asyncio.CancelledError("the event loop is closed")
         try:
-            return asyncio.run_coroutine_threadsafe(called(arguments), loop).result()
+            return asyncio.run_coroutine_threadsafe(_result_of(function, *arguments), loop).result()
         except futures.CancelledError as error:
             # Unlike asyncio's CancelledError, this one is an Exception, so it would be passed to `on_error`.
             raise asyncio.CancelledError from error
 
     return call
+
+
+async def _result_of(function: Callable[..., Any], *arguments: Any) -> Any:
+    """Call a handler of any kind, and return its result or a list of what it yields."""
+    result = function(*arguments)
+    if type(result) is CoroutineType or isinstance(result, Awaitable):
+        result = await result
+    if not isinstance(result, (AsyncGenerator, Generator)):
+        return result
+    with collecting_yields(arguments[0]) as results:
+        if isinstance(result, Generator):
+            for output in result:
+                results.append(output)
+        else:
+            async for output in result:
+                results.append(output)
+    return results
+
+
+class LoopProcessWorker(ProcessWorker):
+    """A worker that stays in the event loop for the records of a poll, except where it would block."""
+
+    awaited = (CoroutineType,)
+    _handover: Handover
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        handler: Callable[[Record], Any],
+        run: ProcessRun,
+        consumer: Consumer,
+        producer: Producer,
+    ) -> None:
+        super().__init__(run, consumer, producer)
+        self._loop = loop
+        self._handler = handler
+        self._attempt = self._checked_outputs
+
+    async def _handle_each(self, records: list[Record], times_ns: list[int]) -> None:
+        self._handover = Handover(self._loop)
+        try:
+            self._handover.run(self._handle_and_return(records, times_ns))
+        finally:
+            if self._handover.is_in_loop:  # invariant 4
+                self.take_outputs()
+                del times_ns[1:]
+
+    async def _handle_and_return(self, records: list[Record], times_ns: list[int]) -> None:
+        await super()._handle_each(records, times_ns)
+        await self._handover.to_thread()
+
+    async def outputs_of(self, record: Record) -> Outputs:
+        """Call the handler, and return its outputs."""
+        result = await self._handover.call(partial(_result_of, self._handler, record))
+        return await self._anywhere(self._run.serialized, self.buffer_of, record, result)
+
+    async def outputs_from_thread(self, record: Record) -> Outputs:
+        """Do the same, but run only the handler itself in the loop."""
+        await self._handover.to_thread()
+        return self._run.outputs_of(self.buffer_of, record)
+
+    async def _checked_outputs(self, record: Record) -> Outputs:
+        outputs = await self.outputs_of(record)
+        if self._run.to is None or self.row_changes.tables:
+            try:
+                await self._anywhere(self.check_outputs, record, outputs)
+            except Exception as error:
+                await self._handover.to_thread()
+                raise RunFailed(error) from None
+        return outputs
+
+    async def _anywhere(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Call a function in the loop if it does not block there, and otherwise in the thread."""
+        if self._handover.is_in_loop:
+            try:
+                return attempt(function, *arguments)
+            except (NeedsThread, UnknownTopicOrPartitionError, InvalidTimestampError):
+                pass  # these errors may be due to a topic that has changed during the poll
+            await self._handover.to_thread()
+        return function(*arguments)
+
+    def _accept(self, record: Record, result: Outputs) -> None:
+        self.add_outputs(result)
+
+    async def _takes_copy(self, copy: Record, records: list[Record]) -> bool:
+        await self._handover.to_thread()
+        return await super()._takes_copy(copy, records)
+
+    async def _after_error(self, record: Record, error: Exception, attempts: int) -> NextAttempt | None:
+        await self._handover.to_thread()
+        return await super()._after_error(record, error, attempts)
+
+    async def _retry(self, record: Record, retry: NextAttempt | None) -> Any:
+        await self._handover.to_thread()
+        return await super()._retry(record, retry)

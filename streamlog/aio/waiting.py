@@ -43,6 +43,9 @@ That includes flushes and beginning or ending transactions. On an Apache Kafka c
 wait for a broker, the main pool has this size too.
 """
 
+QUICK_CALLS_MAX: Final = 16
+"""The number of lookups after which a task yields. Doing so at each would double their cost."""
+
 
 class WouldBlock(BaseException):
     """Signal that the caller should wait for a notification, or at most `timeout_ms`. Not an error."""
@@ -132,6 +135,7 @@ class Workers:
         self._pool = thread_pool("streamlog-aio", WAITING_THREADS_MAX if is_remote else THREADS_MAX)
         self._waiting_pool = thread_pool("streamlog-aio-waiting", WAITING_THREADS_MAX)
         self._closed = False
+        self._quick_calls = 0
 
     @property
     def is_foreign(self) -> bool:
@@ -156,6 +160,23 @@ class Workers:
         thread = listener_thread()
         if thread is not None:
             return thread.submit(work)
+        self.check_open()
+        return self.loop.run_in_executor(self._waiting_pool if waits else self._pool, work)
+
+    def start(self, work: Callable[[], None]) -> None:
+        """Start work that may wait, and that reports its own outcome. Any thread may call this.
+
+        Raises RuntimeError once the cluster is closed or the interpreter is exiting.
+        """
+        self._waiting_pool.submit(work)
+
+    def must_yield(self) -> bool:
+        """Count a call that may not suspend its task. Return True if it is time to let other tasks run."""
+        self._quick_calls += 1
+        return self._quick_calls % QUICK_CALLS_MAX == 0
+
+    def check_open(self) -> None:
+        """Raise an error if the cluster or its loop is closed."""
         if self._closed:
             raise ClosedError("the cluster is closed; open it again with streamlog.aio.open(...)")
         if self.loop.is_closed():
@@ -163,7 +184,6 @@ class Workers:
                 "this cluster was opened in an event loop that is now closed; each asyncio.run() creates a "
                 "new loop, so open the cluster inside it"
             )
-        return self.loop.run_in_executor(self._waiting_pool if waits else self._pool, work)
 
     async def call(self, function: Callable[..., ResultT], *arguments: Any, **options: Any) -> ResultT:
         """Run a function in a thread and wait for it. It keeps running if the caller is cancelled."""

@@ -14,6 +14,7 @@ from opentelemetry.trace import Span
 
 from streamlog.aio import time_limit as async_time_limit
 from streamlog.aio.group import TaskRun
+from streamlog.aio.processing import LoopProcessWorker
 from streamlog.client.groups.processing import Output, ProcessRun
 from streamlog.client.groups.worker import Run
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
@@ -29,6 +30,7 @@ def wrap_handlers(tracing: Tracing) -> None:
     tracing.replace(Run, "__init__", _traced_init)
     tracing.replace(Run, "give_up", _traced_give_up)
     tracing.replace(ProcessRun, "outputs_of", _traced_outputs_of)
+    tracing.replace(LoopProcessWorker, "outputs_of", _traced_loop_outputs_of)
     for module in (time_limit, async_time_limit):
         tracing.replace(module, "report_timeout", _traced_report_timeout)
 
@@ -106,14 +108,22 @@ def _traced_give_up(tracing: Tracing, give_up: Method) -> Method:
 
 
 def _traced_outputs_of(tracing: Tracing, outputs_of: Method) -> Method:
-    def traced(run: ProcessRun, producer: Any, record: Record) -> Any:
+    def traced(run: ProcessRun, buffer_of: Any, record: Record) -> Any:
         if not tracing.is_on:
-            return outputs_of(run, producer, record)
+            return outputs_of(run, buffer_of, record)
         with tracing.processing(record, run.group_id):
             return [
                 (topic, output if topic is None else _created(tracing, run, topic, output))
-                for topic, output in outputs_of(run, producer, record)
+                for topic, output in outputs_of(run, buffer_of, record)
             ]
+
+    return traced
+
+
+def _traced_loop_outputs_of(tracing: Tracing, outputs_of: Method) -> Method:
+    async def traced(worker: LoopProcessWorker, record: Record) -> Any:
+        """Stay in the worker's thread, because ending a span may wait for an exporter."""
+        return await worker.outputs_from_thread(record)
 
     return traced
 
