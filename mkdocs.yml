@@ -57,6 +57,7 @@ nav:
       - Comparison: comparison.md
   - Core:
       - topics.md
+      - tables.md
       - reading.md
       - Producing and consuming: guide.md
       - compaction.md
@@ -66,6 +67,7 @@ nav:
       - asyncio: asyncio.md
       - Testing, Testcontainers and fault injection: testing.md
       - How-to guides:
+          - how-to/change-a-class.md
           - Add a worker: how-to/add-a-worker.md
           - Retry and handle dead letters: how-to/retry-and-dead-letters.md
           - Keep a read model: how-to/keep-a-read-model.md
@@ -106,6 +108,7 @@ nav:
   - Operations:
       - deployment.md
       - Operating streams applications: streams-operations.md
+      - streams-changes.md
       - Web console: console.md
       - Metrics, Prometheus and OpenTelemetry: metrics.md
       - Performance: performance.md
@@ -147,6 +150,7 @@ nav:
       - Security: repository/SECURITY.md
   - Internals:
       - internals/architecture.md
+      - internals/code-map.md
       - internals/turns.md
       - internals/storage-format.md
       - internals/journal.md

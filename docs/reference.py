@@ -861,16 +861,19 @@ def aio_table() -> Iterator[str]:
 
 
 def clients_table() -> Iterator[str]:
-    """Tabulate features by client. Each cell represents a test, or gives the reason why there is none."""
+    """List the clients and their tested features, with the reason for each pair that has no test."""
     matrix = runpy.run_path(str(DOCS.parent / "tests" / "integration" / "clients" / "matrix.py"))
     clients, features, unsupported = matrix["CLIENTS"], matrix["FEATURES"], matrix["CANNOT"]
-    yield f"| Feature | {' | '.join(client.title for client in clients.values())} |"
-    yield f"|---|{'---|' * len(clients)}"
+    yield f"The clients are {', '.join(client.title for client in clients.values())}."
+    yield ""
     for name, feature in features.items():
-        cells = [
-            f"no: {reason}" if (reason := unsupported.get((client, name))) else "✓" for client in clients
+        exceptions = [
+            f" (not {client.title}: {unsupported[key, name]})"
+            for key, client in clients.items()
+            if (key, name) in unsupported
         ]
-        yield f"| {feature.title} | {' | '.join(cells)} |"
+        yield f"* {feature.title}{''.join(exceptions)}"
+    yield ""
 
 
 # -- updating the pages ------------------------------------------------------------------------------------

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.docs.anchors import DOCS, anchors, released_anchors, without_code
+
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [
     *(ROOT / name for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md")),
@@ -24,18 +26,6 @@ def file_names() -> set[str]:
         path.name
         for path in [*ROOT.glob("*.py"), *(one for name in folders for one in (ROOT / name).rglob("*.py"))]
     }
-
-
-def without_code(text: str) -> str:
-    return re.sub(r"^```.*?^```$", "", text, flags=re.MULTILINE | re.DOTALL)
-
-
-def anchors(page: Path) -> set[str]:
-    """Return the page's anchors: GitHub's slugs for its headings, and explicit IDs."""
-    text = page.read_text()
-    headings = re.findall(r"^#+ (.*)$", without_code(text), re.MULTILINE)
-    slugs = {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
-    return slugs | set(re.findall(r'<a id="([^"]+)">', text))
 
 
 def broken_links(page: Path) -> list[str]:
@@ -119,6 +109,22 @@ def test_pages_named_in_the_code_exist() -> None:
     }
     assert len(named) > 3
     assert [(page, str(source)) for page, source in named.items() if not (ROOT / page).is_file()] == []
+
+
+def test_sections_named_in_the_package_exist() -> None:
+    code = "".join(path.read_text(encoding="utf-8") for path in (ROOT / "streamlog").rglob("*.py"))
+    named = re.findall(r"\bdocs/([\w/-]+\.md)#([\w-]+)", code)
+    for heading, name in re.findall(r'"([\w ]+)" in docs/([\w/-]+\.md)', code):
+        named.append((name, heading.lower().replace(" ", "-")))
+    assert named
+    assert [(name, slug) for name, slug in named if slug not in anchors(DOCS / name)] == []
+
+
+def test_links_to_the_manual_of_a_release_keep_working() -> None:
+    released = released_anchors()
+    assert "tables" in released["topics.md"]
+    lost = [f"{name}#{slug}" for name, slugs in released.items() for slug in slugs - anchors(DOCS / name)]
+    assert lost == []
 
 
 def test_broken_link_is_detected(tmp_path: Path) -> None:

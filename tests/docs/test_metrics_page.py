@@ -31,7 +31,8 @@ OPEN_TAGS = {
     "user",
     "thread-id",
 }  # tags whose values vary at run time
-ROW = re.compile(r"^\| `([^`]+)` \| ([^|]+) \| ([^|]+) \|$", re.MULTILINE)
+ROW = re.compile(r"^\| (`[^|]+`) \| ([^|]+) \| [^|]+ \|$", re.MULTILINE)
+NAME = re.compile(r"`([^`\[]+)(?:\[([^`]+)\])?`")
 
 
 def shape(name: str) -> str:
@@ -46,13 +47,12 @@ def shape(name: str) -> str:
 
 def on_page() -> dict[str, set[str]]:
     found: dict[str, set[str]] = {}
-    for name, kind, meaning in ROW.findall(PAGE.read_text(encoding="utf-8")):
+    for names, kind in ROW.findall(PAGE.read_text(encoding="utf-8")):
         attributes = KINDS[kind] if kind in KINDS else set(re.findall(r"`([^`]+)`", kind))
-        assert attributes, f"{name}: unknown metric type {kind}"
-        tags = re.findall(r"also with `([a-z]+)=\{", meaning)
-        names = [name, *(f"{name},{tag}=x" for tag in tags)]
-        for each in names:
-            found.setdefault(shape(each), set()).update(attributes)
+        assert attributes, f"{names}: unknown metric type {kind}"
+        for name, optional_tag in NAME.findall(names):
+            for variant in (name, name + optional_tag):
+                found.setdefault(shape(variant), set()).update(attributes)
     return found
 
 
