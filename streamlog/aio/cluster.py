@@ -936,6 +936,7 @@ class Topic(TopicInfo[K, V]):
         start: int | datetime | None = None,
         end: int | datetime | None = None,
         latest: bool = False,
+        skip_resent: bool = False,
     ) -> Any:
         """Read the topic's committed records into an Arrow table, in a worker thread.
 
@@ -949,6 +950,7 @@ class Topic(TopicInfo[K, V]):
             end: The offset or time to stop before. Defaults to the current end.
             latest: Whether to keep only the latest record of each key, omitting deleted keys and records
                 without a key.
+            skip_resent: Omit the resent dead letters that repeat a record of the topic, as SQL does.
 
         Returns:
             The Arrow table.
@@ -958,7 +960,9 @@ class Topic(TopicInfo[K, V]):
         """
 
         def make() -> Any:
-            return self._blocking.to_arrow(value, key=key, start=start, end=end, latest=latest)
+            return self._blocking.to_arrow(
+                value, key=key, start=start, end=end, latest=latest, skip_resent=skip_resent
+            )
 
         return await asyncio.shield(self._workers.submit(make, waits=True))
 

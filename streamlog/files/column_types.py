@@ -20,6 +20,17 @@ gives the type and spelling of each column that is not a string:
 Apply the header to each record separately. Files in one topic can differ, and so can rows of one file: an
 `integer` column becomes `double` at its first fraction, and a cell that does not fit its column is a string.
 
+An entry such as `"?price":"undecided"` marks how a column relates to the topic's other files; see `column_states`.
+Earlier releases ignore it, as they do any unknown type.
+
+| Mark | Meaning |
+|---|---|
+| `undecided:KIND:WORD` | No file has decided the column yet. Its later type applies to this record too |
+| `decides` | The record is from the batch that gave a type to earlier cells |
+| `inherited` | The type comes from other files. By itself, this file would have text |
+| `misfit:KIND` | The cell is a string, but does not make the column text |
+| `text` | The column is text. A type in the same header is only for readers that need one |
+
 A source that has types of its own writes native JSON values: numbers, booleans, nulls, ISO 8601 times and base64.
 Its header has another name and no spellings. It adds the type `binary`, and a decimal's precision and scale:
 
@@ -57,6 +68,12 @@ HEADER: Final = "streamlog.column-types"
 """The name of the record header for cells of text."""
 NATIVE_HEADER: Final = "streamlog.field-types"
 """The name of the record header for native JSON values."""
+UNDECIDED: Final = "undecided"
+DECIDES: Final = "decides"
+INHERITED: Final = "inherited"
+MISFIT: Final = "misfit"
+TEXT: Final = "text"
+_MARKS: Final = (UNDECIDED, DECIDES, INHERITED, MISFIT, TEXT)
 NUMBERS: Final = ("integer", "decimal", "double")
 DATES: Final = ("date", "timestamp", "timestamptz")
 TYPES: Final = ("string", "boolean", *NUMBERS, *DATES, "time")
@@ -96,13 +113,19 @@ class ColumnTypes:
             unchanged.
         is_native: Whether the values are native JSON, as opposed to cells of text. Only null is then missing.
         digits: The precision and scale of each decimal column that declares them.
+        marks: The mark of each column that has one.
+        undecided: The columns that are marked as undecided.
     """
 
-    def __init__(self, specs: Mapping[str, str], is_native: bool = False) -> None:
+    def __init__(
+        self, specs: Mapping[str, str], is_native: bool = False, marks: Mapping[str, str] | None = None
+    ) -> None:
         """Create the types from a `TYPE` or `TYPE:SPELLING` per column. Unknown ones are read as strings."""
         is_known, create = (_is_native_spec, _native_converter) if is_native else (is_spec, converter)
         known = {name: spec for name, spec in specs.items() if is_known(spec) and spec != "string"}
         self.is_native = is_native
+        self.marks = marks or {}
+        self.undecided = [name for name, mark in self.marks.items() if mark.startswith(UNDECIDED)]
         self.specs: dict[str, str] = known
         self.types: dict[str, str] = {name: spec.partition(":")[0] for name, spec in known.items()}
         self.converters: dict[str, Converter] = {name: create(spec) for name, spec in known.items()}
@@ -111,6 +134,10 @@ class ColumnTypes:
             for name, spec in known.items()
             if (sized := _SIZED_DECIMAL.fullmatch(spec))
         }
+
+    def is_text(self, name: str) -> bool:
+        """Return whether other files have made a column text, whatever its type in this record."""
+        return self.marks.get(name) == TEXT
 
     def convert(self, row: dict[str, Any]) -> dict[str, Any]:
         """Replace the cells of a decoded record value with Python values, in place, and return `row`."""
@@ -124,9 +151,24 @@ class ColumnTypes:
 def column_types(header: bytes, is_native: bool = False) -> ColumnTypes:
     """Parse the value of the header. A malformed one describes no columns, so all cells remain strings."""
     try:
-        return ColumnTypes(msgspec.json.decode(header, type=dict[str, str]), is_native)
+        entries = msgspec.json.decode(header, type=dict[str, str])
     except (msgspec.DecodeError, UnicodeDecodeError):
         return ColumnTypes({})
+    marks = {name[1:]: mark for name, mark in entries.items() if name[:1] == "?" and mark.startswith(_MARKS)}
+    return ColumnTypes(entries, is_native, None if is_native else marks)
+
+
+def encoded_header(specs: Mapping[str, str], marks: Mapping[str, str]) -> bytes | None:
+    """Return the value of the header for cells of text, or None if a record needs none."""
+    entries = dict(specs)
+    for name, mark in marks.items():
+        entries.setdefault(f"?{name}", mark)
+    return msgspec.json.encode(entries) if entries else None
+
+
+def is_missing(cell: str) -> bool:
+    """Return whether a cell is blank or a null marker."""
+    return cell.strip().lower() in MISSING
 
 
 def types_of(headers: Iterable[tuple[str, bytes | None]]) -> ColumnTypes | None:

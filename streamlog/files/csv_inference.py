@@ -21,18 +21,17 @@ from itertools import filterfalse, islice
 from shlex import quote
 from typing import Final, NamedTuple
 
-import msgspec
-
 from streamlog.files.cell_masks import masks_of
 from streamlog.files.column_types import (
     BOOLEANS,
     DATE_ORDERS,
     DATES,
     DECIMAL_MARKS,
-    MISSING,
     NUMBERS,
     TEXT_KINDS,
     converter,
+    encoded_header,
+    is_missing,
 )
 from streamlog.files.csv_cells import escaped_cell
 from streamlog.files.csv_options import ALL_COLUMNS, CsvOptions
@@ -55,7 +54,7 @@ _DOTTED: Final = re.compile(r"\s*\d\d?\.")
 _FULL_YEAR: Final = re.compile(r"[0-9]{4}")
 _BIRTH_NAME: Final = re.compile(r"birth|geburt|(?<![a-z])(?:born|dob)(?![a-z])", re.IGNORECASE)
 _DECADE_MS: Final = 3_653 * 86_400_000
-_FAMILIES: Final = {**dict.fromkeys(NUMBERS, "number"), **dict.fromkeys(DATES, "date")}
+FAMILIES: Final = {**dict.fromkeys(NUMBERS, "number"), **dict.fromkeys(DATES, "date")}
 
 
 class Column(NamedTuple):
@@ -64,6 +63,11 @@ class Column(NamedTuple):
     kind: str = ""
     spelling: str = ""
     unit: str = ""
+
+    @property
+    def is_typed(self) -> bool:
+        """Whether the column has a type other than string."""
+        return self.kind not in ("", "string")
 
     @property
     def spec(self) -> str:
@@ -115,6 +119,12 @@ class Inference:
         self.columns = columns
         self._delimiter, self._options, self._warn = delimiter, options, warn
         self._kind_of = options.declared_kind or (lambda name: "any")
+        self._inherited: dict[str, str] = {}
+        """The kind that other files have given each column which has none in this file yet."""
+        self._text_columns: set[str] = set()
+        """The columns that other files have made text, so that no warning about their cells applies."""
+        self._ambiguous: dict[str, str] = {}
+        """For each column that is a string only for lack of a spelling, "number" or its kind of date."""
         given = {name.casefold(): Column.parse(spec) for name, spec in (options.types or {}).items()}
         self._declared = {
             name: column for name in columns if (column := given.get(name.casefold(), given.get(ALL_COLUMNS)))
@@ -157,9 +167,9 @@ class Inference:
         specs = {
             name: column.spec
             for name, column in self.columns.items()
-            if column.kind not in ("", "string") and name not in strings
+            if column.is_typed and name not in strings
         }
-        return msgspec.json.encode(specs) if specs else None
+        return encoded_header(specs, {})
 
     def _update(self, batch: Mapping[str, Sequence[str]]) -> dict[str, set[str]]:
         """Infer or widen the types from the cells of each column, and return the cells that do not fit."""
@@ -169,15 +179,17 @@ class Inference:
         missing: dict[str, str] = {}
         for name, cells in batch.items():
             column = self._declared.get(name, self.columns[name])
-            family = _FAMILIES.get(column.kind, column.kind) or self._family(name, cells)
+            family = FAMILIES.get(column.kind, column.kind) or self._family(name, cells)
+            if family and name in self._inherited:
+                family = FAMILIES.get(self._inherited[name], self._inherited[name])
             if family in ("", "string"):
-                self.columns[name] = Column(family)
+                self.columns[name] = column._replace(kind=family)
                 continue
             masks[name] = cells if name in self._declared else masks_of(cells, family)
             examples = dict(zip(masks[name], cells, strict=True)).values()
-            families[name], values[name] = family, list(filterfalse(_is_missing, examples))
-            missing[name] = next(filter(str.strip, filter(_is_missing, examples)), "")
-            if not column.kind and _are_codes(family, values[name]):
+            families[name], values[name] = family, list(filterfalse(is_missing, examples))
+            missing[name] = next(filter(str.strip, filter(is_missing, examples)), "")
+            if not column.kind and name not in self._inherited and _are_codes(family, values[name]):
                 self.columns[name] = _STRING
                 del families[name]
         spellings = {
@@ -193,20 +205,44 @@ class Inference:
                 pairs = list(zip(masks[name], batch[name], strict=True))
                 unfit_masks = {mask for mask, cell in pairs if cell in unfit}
                 misfits[name] = {cell for mask, cell in pairs if mask in unfit_masks}
-            if self.columns[name].kind in DATES and name not in self._declared:
+            if self.columns[name].kind in DATES and name not in (*self._declared, *self._text_columns):
                 self._check_centuries(name, values[name])
         for name, cell in missing.items():
-            if cell and self.columns[name] != _STRING:
+            if cell and self.columns[name] != _STRING and name not in self._text_columns:
                 self._warn(f"missing {cell}", f"has {cell!r} in column {name!r}, which is read as null")
+        self._check_decimal_marks(values, misfits)
         return misfits
+
+    def _check_decimal_marks(self, values: Mapping[str, list[str]], misfits: Mapping[str, set[str]]) -> None:
+        """Warn if one column has a decimal comma and another a decimal point. "3,10" may then be a list."""
+        examples: dict[str, list[tuple[str, str]]] = {mark: [] for mark in DECIMAL_MARKS}
+        for name, cells in values.items():
+            column, declared = self.columns[name], self._declared.get(name)
+            mark = "," if column.spelling == "," else "."
+            has_given_type = declared is not None or self._kind_of(name) != "any"
+            is_confirmed = (
+                self._options.decimal or (declared and declared.spelling) or (has_given_type and mark == ",")
+            )
+            if column.kind in NUMBERS and not is_confirmed and name not in self._text_columns:
+                fractions = (cell for cell in cells if mark in cell and cell not in misfits.get(name, ()))
+                examples[mark] += [(name, cell) for cell in islice(fractions, 1)]
+        for name, cell in examples[","] if examples["."] else ():
+            other_name, other_cell = examples["."][0]
+            self._warn(
+                f"marks {name}",
+                f"has {cell!r:.40} in column {name!r}, which is read with a decimal comma, but {other_cell!r:.40} in "
+                f"column {other_name!r}, which is read with a decimal point; import it into a new topic with "
+                f"--types {quote(f'{name}=string')} to keep the text, or use "
+                f"--types {quote(f'{name}=double')} to confirm",
+            )
 
     def _family(self, name: str, cells: Sequence[str]) -> str:
         """Return the family of at least half of a sample of the cells, or "" if there are no values."""
         if self._kind_of(name) in TEXT_KINDS:
             return "string"
-        sample = list(filterfalse(_is_missing, _spread(cells)))
+        sample = list(filterfalse(is_missing, _spread(cells)))
         if len(sample) * 2 < _SAMPLE_CELLS:
-            sample = list(_spread(list(filterfalse(_is_missing, cells))))
+            sample = list(_spread(list(filterfalse(is_missing, cells))))
         if not sample:
             return ""
         if all(map(_IP_ADDRESS.fullmatch, sample)):
@@ -327,8 +363,13 @@ class Inference:
             spelling = "." if family == "number" and spelling == "" and _has_units(cells) else spelling
             self.columns[name] = column = Column(declared.kind, spelling or "")
             misfits = _unconvertible(column, cells, is_ambiguous=spelling is None)
+        elif name in self._inherited:
+            column, misfits = self._fit_inherited(name, family, spelling, cells)
         elif spelling is None and not before.kind:
             self.columns[name] = _STRING
+            column, misfits = _read(family, before, "dmy" if family == "date" else ".", cells)
+            if not misfits:
+                self._ambiguous[name] = column.kind if family == "date" else family
             return []
         else:
             column, misfits = _read(family, before, spelling, cells)
@@ -346,9 +387,9 @@ class Inference:
                 )
                 return []
             self.columns[name] = column
-            if column.unit == "%" != before.unit:
-                self._warn_of(name, "with percentages, which are read as fractions: 5% is 0.05")
-        if misfits and spelling is not None and not has_class:
+        if column.unit == "%" != before.unit:
+            self._warn_of(name, "with percentages, which are read as fractions: 5% is 0.05")
+        if misfits and spelling is not None and not has_class and name not in self._text_columns:
             self._warn(
                 f"misfit {name}",
                 f"has {misfits[0]!r:.40} in the {column.kind} column {name!r}; cells that do not fit remain "
@@ -357,12 +398,24 @@ class Inference:
         # A declared type also applies to the cells that do not fit it, which converters return unchanged.
         return [] if declared is not None and spelling is not None else misfits
 
+    def _fit_inherited(
+        self, name: str, family: str, spelling: str | None, cells: list[str]
+    ) -> tuple[Column, list[str]]:
+        """Read a file's first values of a column in the family that other files have given it."""
+        start = Column()
+        if family == "number":
+            if _VERSION_NAME.search(name) or all(map(_IP_ADDRESS.fullmatch, cells)):
+                spelling = None  # only plain integers are numbers
+            if 2 * sum("%" in cell for cell in cells) <= len(set(cells) - {"0"}):
+                start = Column("integer")  # so a stray percentage is the cell that does not fit
+        column, misfits = _read(family, start, spelling, cells)
+        if len(misfits) < len(cells):
+            self.columns[name] = column
+        return column._replace(kind=self._inherited[name]), misfits
+
     def _warn_of(self, name: str, problem: str) -> None:
-        self._warn(f"column {name}", f"has a column {name!r} {problem}")
-
-
-def _is_missing(cell: str) -> bool:
-    return cell.strip().lower() in MISSING
+        if name not in self._text_columns:
+            self._warn(f"column {name}", f"has a column {name!r} {problem}")
 
 
 def _spread(cells: Sequence[str]) -> Sequence[str]:

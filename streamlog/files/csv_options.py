@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from streamlog.errors import ConfigError
+from streamlog.files.column_states import ColumnStates
 from streamlog.files.column_types import DATE_ORDERS, DECIMAL_MARKS, TYPES, is_spec
 
 DELIMITERS: Final = "\t;|,"
@@ -41,6 +42,8 @@ class CsvOptions(NamedTuple):
     """Returns the kind of a column's field in the topic's class, or `"any"`. This is not a user's option."""
     earlier_order: Callable[[str], str | None] | None = None
     """Returns the date order that a column had in earlier files, if it is known. Nor is this a user's option."""
+    states: ColumnStates | None = None
+    """The types that the topic's columns have so far, or None if the file is read by itself."""
 
 
 def csv_options(format: str | None, **given: Any) -> CsvOptions:

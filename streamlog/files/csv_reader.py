@@ -20,7 +20,8 @@ import msgspec
 
 from streamlog.errors import UnsupportedOperationError
 from streamlog.files.binary_files import reject_other_than_csv
-from streamlog.files.csv_inference import Column, Inference
+from streamlog.files.continued_inference import inference_for
+from streamlog.files.csv_inference import Column
 from streamlog.files.csv_layout import HEAD_ROWS, Layout, detect_layout, totals_row
 from streamlog.files.csv_options import DELIMITERS, CsvOptions
 from streamlog.files.csv_rows import ROW_BYTES_MAX, split_cells, split_rows
@@ -78,7 +79,8 @@ class CsvReader:
         self._exclusion = exclusion
         self._state, self._options, self._warn = state, options, warn
         self._warned: set[str] = set()
-        given = options._replace(encoding=None, declared_kind=None, earlier_order=None)._asdict()
+        self._read_bytes = 0
+        given = options._replace(encoding=None, declared_kind=None, earlier_order=None, states=None)._asdict()
         self._stored_options = {name: value for name, value in given.items() if value is not None}
         if "layout" in state and self._stored_options != state.get("options", {}):
             warn(
@@ -134,6 +136,7 @@ class CsvReader:
             table = [["" if cell in nulls else cell for cell in cells] for cells in table]
         columns = list(zip(*table, strict=False))[: len(layout.columns)]
         values, types = _values(table, columns, layout.columns), self._types(columns, layout) if table else []
+        self._read_bytes += size
         return CsvBatch(values, types, lines, size, rows[-1] if rows else b"")
 
     def _detect(self, content: bytes, takes_line: bool, takes_record: bool) -> int | None:
@@ -231,7 +234,8 @@ class CsvReader:
         # A file that an earlier version began to copy remains untyped, so that its rows agree.
         stored = self._state.get("types") or ["string"] * len(layout.columns)
         columns = dict(zip(layout.columns, map(Column.parse, stored), strict=True))
-        inference = Inference(columns, layout.delimiter, self._options, self._warn_once)
+        is_past_sample = self._read_bytes > BATCH_BYTES // 2
+        inference = inference_for(columns, layout.delimiter, self._options, self._warn_once, is_past_sample)
         inference.check_escapes(cells)
         types = inference.row_types(cells)
         self._state["types"] = [column.stored for column in columns.values()]

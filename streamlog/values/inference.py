@@ -55,6 +55,12 @@ def common_kind(kinds: Set[str], *, is_exact: bool = True) -> str:
     return "decimal" if is_exact and kinds & {LONG, "decimal"} else "double"
 
 
+def column_kind(kinds: Set[str], *, is_exact: bool = True) -> str:
+    """Return the kind of a column that must hold all these kinds: their common kind, or else `string`."""
+    kind = common_kind(kinds, is_exact=is_exact)
+    return "string" if kind == MIXED else kind
+
+
 def promoted(value: Any, kind: str) -> Any:
     """Convert a value to a common kind of its own and others. Nulls stay as they are."""
     if kind == "decimal" and type(value) in (int, float):

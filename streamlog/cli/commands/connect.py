@@ -21,6 +21,7 @@ from streamlog.cli.commands.connect_tables import (
     with_table_topics,
     with_tables,
 )
+from streamlog.cli.expiry import note_expiry
 from streamlog.cli.failures import LOCKED, CommandError, Terminated, UsageError
 from streamlog.cli.following import FollowedTopics
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
@@ -252,6 +253,7 @@ def _copy(
             ]
         if not arguments.follow and not is_url(arguments.dir):
             _reject_running(cluster, steps)
+        existing = set(cluster.topics)
         retry_options = {} if arguments.follow else {"errors_retry_timeout": RETRY_TIMEOUT_MS}
         with _without_secrets():
             ends = [
@@ -262,6 +264,9 @@ def _copy(
             terminal.note("streamlog: waiting for new data; press Ctrl-C to stop")
         else:
             worker.end()
+        written = {topic for status in worker.status() if status.kind == "source" for topic in status.topics}
+        for topic in sorted(written.intersection(cluster.topics) - existing):
+            note_expiry(cluster.topic(topic), arguments, terminal)
         try:
             _wait(cluster, worker, interrupts, terminal)
             if interrupts.requested is not None:

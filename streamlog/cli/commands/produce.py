@@ -23,6 +23,7 @@ from streamlog.cli.arguments import (
     whole,
 )
 from streamlog.cli.commands.produce_run import Production
+from streamlog.cli.expiry import note_expiry
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.opening import config_of, reject_internal, topic_to_write, writing
@@ -158,18 +159,10 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         production = Production(cluster, topic, arguments, maker, options, interrupts, terminal)
         with terminal.progress("producing", total, "bytes") as progress:
             production.run(sources, progress.advance)
-        production.report(_expiry(topic, arguments) if is_new else "")
+        production.report()
+        if is_new:
+            note_expiry(topic, arguments, terminal)
     return interrupts.exit_code
-
-
-def _expiry(topic: Topic, arguments: argparse.Namespace) -> str:
-    """Return the end of the summary for a new topic whose records expire, unless the user has chosen that."""
-    config = config_of(topic)
-    days = int(config["retention.ms"]) / 86_400_000
-    if days < 0 or "delete" not in config["cleanup.policy"] or "retention.ms" in dict(arguments.config):
-        return ""
-    command = f"streamlog topics alter {topic.name} --config retention.ms=-1 --dir {arguments.dir}"
-    return f"; records expire after {days:g} day{'s' * (days != 1)} unless you run `{command}`"
 
 
 class _Report:

@@ -155,11 +155,24 @@ class Production:
         if self._arguments.format == "parquet":
             runs = parquet_entries(source, chunks, self._interrupts)
         else:
-            runs = csv_entries(source, chunks, self._csv_options, self._interrupts, self._terminal.warn)
+            runs = csv_entries(
+                source, chunks, self._continued_options(), self._interrupts, self._terminal.warn
+            )
         for entries, headers in runs:
             self._maker.row_headers = headers
             self.bytes += sum(map(len, entries.contents))
             yield entries
+
+    def _continued_options(self) -> CsvOptions:
+        """Return the options with which the next CSV file starts from the types that the topic has now."""
+        from streamlog.client.declarations.cell_types import takes_cell_types
+        from streamlog.client.reading.topic_types import TopicTypes
+        from streamlog.files.column_states import ColumnStates
+
+        if self._arguments.schema is not None or not takes_cell_types(self._cluster, self._topic):
+            return self._csv_options
+        types = TopicTypes.of(self._cluster, self._topic)
+        return self._csv_options._replace(states=ColumnStates(types.state), earlier_order=types.date_order)
 
     def _lines(self, source: LineSource, chunks: Iterator[bytes]) -> Iterator[Entries]:
         documents = Documents(self._arguments.items) if self._maker.is_json else None
@@ -325,8 +338,8 @@ class Production:
             f"max.message.bytes={allowed_bytes}; use {remedy} to raise the limit"
         )
 
-    def report(self, ending: str) -> None:
-        """Print the summary, with `ending` appended to its line."""
+    def report(self) -> None:
+        """Print the summary."""
         elapsed_ms = max(1, self._clock.monotonic_ms() - self._started_ms)
         terminal, keyless = self._terminal, self._maker.keyless
         if terminal.json:
@@ -343,7 +356,7 @@ class Production:
             rate = self.records * 1000 / elapsed_ms
             terminal.line(
                 f"{plural(self.records, 'record')} ({size(self.bytes)}) written to {self._topic} in "
-                f"{duration(elapsed_ms)}, {rate:,.0f}/s{ending}"
+                f"{duration(elapsed_ms)}, {rate:,.0f}/s"
             )
         if keyless:
             terminal.warn(

@@ -7,8 +7,10 @@ any is converted. A column whose records do not agree on a type keeps its origin
 from __future__ import annotations
 
 import warnings
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
+from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.files.arrow_columns import typed_array
 from streamlog.files.arrow_types import (
     ARROW_TYPES,
@@ -19,7 +21,7 @@ from streamlog.files.arrow_types import (
 )
 from streamlog.files.column_types import ColumnTypes
 from streamlog.files.typed_columns import BatchTypes, typed_column
-from streamlog.values.inference import MIXED, common_kind, promoted
+from streamlog.values.inference import column_kind, promoted
 from streamlog.values.numbers import digits_of, is_altered
 
 _INTEGER_DIGITS: Final = 19
@@ -28,7 +30,8 @@ _INTEGER_DIGITS: Final = 19
 class CsvColumns:
     """The types of the CSV columns in one export."""
 
-    def __init__(self, arrow: Any) -> None:
+    def __init__(self, arrow: Any, topic_types: TopicTypes) -> None:
+        self._topic_types = topic_types
         self._arrow = arrow
         self._kinds: dict[str, str] = {}
         self._typed: set[str] = set()
@@ -40,16 +43,21 @@ class CsvColumns:
         """Merge in the types of a block, given its column of parsed JSON values."""
         if not self._arrow.types.is_struct(values.type):
             return
-        for header, rows in types.rows.items():
+        for header, rows in self._decided(types):
             selected = values if len(rows) == len(values) else values.take(rows)
             for field, cells in zip(values.type, selected.flatten(), strict=True):
                 if field.type == self._arrow.string() and cells.null_count < len(cells):
                     kind = self._kind_of(field.name, cells, header)
-                    kind = common_kind({self._kinds.get(field.name, kind), kind}, is_exact=False)
-                    self._kinds[field.name] = "string" if kind == MIXED else kind
+                    self._kinds[field.name] = column_kind(
+                        {self._kinds.get(field.name, kind), kind}, is_exact=False
+                    )
+
+    def _decided(self, types: BatchTypes) -> Iterator[tuple[ColumnTypes | None, Sequence[int]]]:
+        for header, rows in types.rows.items():
+            yield header and self._topic_types.decided(header), rows
 
     def _kind_of(self, name: str, cells: Any, types: ColumnTypes | None) -> str:
-        if types is None or name not in types.types:
+        if types is None or name not in types.types or types.is_text(name):
             return "string"
         self._typed.add(name)
         if typed_array(self._arrow, name, types, cells) is not None:
@@ -79,7 +87,7 @@ class CsvColumns:
         arrow, target = self._arrow, self._target(name)
         chunks = []
         order: list[int] = []
-        for header, rows in types.rows.items():
+        for header, rows in self._decided(types):
             is_whole = len(rows) == len(cells)
             selected = (cells if is_whole else cells.take(rows)).combine_chunks()
             chunks.append(self._converted(name, selected, header, target))

@@ -41,9 +41,11 @@ from streamlog.client.declarations.descriptions import description_of, descripti
 from streamlog.client.declared_formats import encoding_of
 from streamlog.client.handles import Formats, UnlessDeclared
 from streamlog.client.reading.committed_records import decided_spans
+from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import LatestRecords, at_offsets
 from streamlog.client.reading.log_follower import LogFollower, Span
 from streamlog.client.reading.retention_limits import RetentionLimits
+from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.client.serde import Serde, TypedSerde
 from streamlog.client.services.internals import is_remote
 from streamlog.client.services.schema_presence import may_have_schemas
@@ -94,6 +96,7 @@ class TopicView:
         start: int | datetime | None,
         end: int | datetime | None,
         latest: bool,
+        skip_resent: bool = False,
         *,
         cluster: Cluster | None = None,
         formats: Formats | None = None,
@@ -120,7 +123,10 @@ class TopicView:
         self._make_consumer = make_consumer
         self._cluster, self._topic_ids = cluster, topic_ids(cluster, [name]) if cluster is not None else {}
         self._latest, self._partitions = latest, count
-        self._csv, self._has_rounded = CsvColumns(self._arrow), False
+        self._skips_resent = skip_resent
+        self._topic_types = TopicTypes(make_consumer, name, count)
+        self._csv = CsvColumns(self._arrow, self._topic_types)
+        self._has_rounded = False
         self._has_times = False
         self._repeated: tuple[Headers, Any] | None = None
         self._mixed: set[Path] = set()
@@ -239,6 +245,10 @@ class TopicView:
             return
         with self._make_consumer() as consumer:
             for part in self._read(consumer):
+                if self._skips_resent:
+                    part = without_duplicates(part, self._make_consumer)
+                if not part:
+                    continue
                 if self._imported is not None:
                     part = with_converted_imports(part, self._imported)
                 if self._text_keys is not None:
@@ -277,7 +287,7 @@ class TopicView:
         except DeserializationError:
             if self._mixed or self._value != "json" or not (mixed := _mixed_paths(parts())):
                 raise
-            self._mixed, self._schema, self._csv = mixed, empty, CsvColumns(self._arrow)
+            self._mixed, self._schema, self._csv = mixed, empty, CsvColumns(self._arrow, self._topic_types)
             return self._observed(parts, kept_max)
         for name in sorted(".".join(filter(None, path)) or "value" for path in self._mixed):
             message = f"field {name!r} has become text, because no Arrow type holds all its values"

@@ -671,6 +671,7 @@ class Topic(TopicInfo[K, V]):
         start: int | datetime | None = None,
         end: int | datetime | None = None,
         latest: bool = False,
+        skip_resent: bool = False,
     ) -> Any:
         """Read the topic's committed records into an Arrow table, for use with DuckDB, Polars or pandas.
 
@@ -689,6 +690,7 @@ class Topic(TopicInfo[K, V]):
             start: The offset (in every partition) or time to start at. Defaults to the beginning.
             end: The offset or time to stop at, exclusive. Defaults to the current end.
             latest: Keep only the latest record of each key, omitting deleted keys and records without a key.
+            skip_resent: Omit the resent dead letters that repeat a record of the topic, as SQL does.
 
         Returns:
             A `pyarrow.Table`.
@@ -698,7 +700,7 @@ class Topic(TopicInfo[K, V]):
             UnsupportedOperationError: The `arrow` extra is not installed.
             ConfigError: An argument is invalid.
         """
-        return self._view(value, key, start, end, latest).table()
+        return self._view(value, key, start, end, latest, skip_resent).table()
 
     def arrow_batches(
         self,
@@ -708,6 +710,7 @@ class Topic(TopicInfo[K, V]):
         start: int | datetime | None = None,
         end: int | datetime | None = None,
         latest: bool = False,
+        skip_resent: bool = False,
     ) -> Any:
         """Stream the topic as Arrow record batches, for topics too large to load with `to_arrow`.
 
@@ -717,6 +720,7 @@ class Topic(TopicInfo[K, V]):
             start: The offset (in every partition) or time to start at. Defaults to the beginning.
             end: The offset or time to stop at, exclusive. Defaults to the current end.
             latest: Keep only the latest record of each key, omitting deleted keys and records without a key.
+            skip_resent: Omit the resent dead letters that repeat a record of the topic, as SQL does.
 
         Returns:
             A `pyarrow.RecordBatchReader`.
@@ -726,7 +730,7 @@ class Topic(TopicInfo[K, V]):
             UnsupportedOperationError: The `arrow` extra is not installed.
             ConfigError: An argument is invalid.
         """
-        return self._view(value, key, start, end, latest).batches()
+        return self._view(value, key, start, end, latest, skip_resent).batches()
 
     def _view(self, *arguments: Any) -> TopicView:
         from streamlog.client.arrow.export import TopicView

@@ -9,7 +9,7 @@ from typing import Any, Final
 from streamlog.connectors.databases.entries import RowEntry
 from streamlog.connectors.running.schema_headers import value_schema
 from streamlog.files.column_types import SCHEMA_TYPES, ColumnTypes, types_of
-from streamlog.values.inference import LONG, MIXED, common_kind, kind_of, kinds_of
+from streamlog.values.inference import LONG, column_kind, kind_of, kinds_of
 from streamlog.values.numbers import NON_FINITE, is_exact
 
 UNTYPED: Final = "untyped"
@@ -47,7 +47,9 @@ def inferred_kinds(
         declared = types_of(entry.record.headers)
         for name, value in (entry.fields or {}).items():
             seen = kinds.setdefault(name, set())
-            if declared and name in declared.types and (kind := _declared_kind(declared, name, value)):
+            if declared and declared.is_text(name) and isinstance((entry.cells or {}).get(name), str):
+                seen.add("string")
+            elif declared and name in declared.types and (kind := _declared_kind(declared, name, value)):
                 seen.add(kind)
                 if declared.is_native and kind == "boolean" and type(value) is int:
                     numeric_flags.add(name)
@@ -59,7 +61,7 @@ def inferred_kinds(
         if name in numeric_flags and "integer" in seen:  # a BOOLEAN of MySQL or SQLite may hold any integer
             seen = seen - {"boolean"}
         columns.setdefault(spelling(name), (name, set()))[1].update(seen)
-    return {name: _column_kind(seen, holds_nan) for name, seen in columns.values()}
+    return {name: _database_kind(seen, holds_nan) for name, seen in columns.values()}
 
 
 def _declared_kind(declared: ColumnTypes, name: str, value: Any) -> str | None:
@@ -75,7 +77,7 @@ def _declared_kind(declared: ColumnTypes, name: str, value: Any) -> str | None:
     return None
 
 
-def _column_kind(kinds: set[str], holds_nan: bool) -> str:
+def _database_kind(kinds: set[str], holds_nan: bool) -> str:
     if not kinds:
         return UNTYPED
     if declared := {kind for kind in kinds if kind.startswith("decimal:")}:
@@ -86,10 +88,10 @@ def _column_kind(kinds: set[str], holds_nan: bool) -> str:
         kinds = kinds - {_NON_FINITE} | {"double"}
     if kinds <= {"array", "object"}:
         return "json"
-    kind = common_kind(kinds)
+    kind = column_kind(kinds)
     if kind == "decimal" and "decimal" not in kinds:
         return "numeric"  # each value is a 64-bit integer or a double
-    return "text" if kind in ("string", "bytes", _NON_FINITE, MIXED) else kind
+    return "text" if kind in ("string", "bytes", _NON_FINITE) else kind
 
 
 def _kind_of(value: Any) -> str:

@@ -24,7 +24,7 @@ Source: Kafka Connect's JDBC sink (upsert, delete on null, auto.evolve).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import chain, islice
@@ -60,9 +60,9 @@ from streamlog.connectors.databases.table_columns import table_columns
 from streamlog.connectors.databases.table_definitions import TableDefinitions
 from streamlog.connectors.databases.table_names import NameSource, TableName, resolve, split
 from streamlog.connectors.databases.tables import ColumnTypeError, Target, has_marker
-from streamlog.connectors.databases.text_columns import check_text_columns
+from streamlog.connectors.databases.text_columns import check_text_columns, may_become_text
 from streamlog.connectors.running.refusals import Refusal, Refused
-from streamlog.connectors.running.sink import Batches, Sink
+from streamlog.connectors.running.sink import Batches, Sink, Written
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.errors.wording import invalid_argument
@@ -126,7 +126,7 @@ class SqlSink(Sink):
         self._moved_keys = MovedKeys()
         self._has_checked_keys = False
         self._erased_columns = ErasedColumns(database)
-        self._written: Callable[[], Batches] = lambda: iter(())
+        self._written: Written = lambda positions=None: iter(())
         self._own_tables: set[TableName] = set()
         self._destinations: set[tuple[str, str]] = set()
         """The places of the current batch, each with the names of its records' tables."""
@@ -166,7 +166,7 @@ class SqlSink(Sink):
             self._positions = dict(map(tuple, connection.execute(sa.select(self._offsets))))
         return self._positions
 
-    def prepare(self, connector: str, written: Callable[[], Batches]) -> None:
+    def prepare(self, connector: str, written: Written) -> None:
         """Rewind the partitions whose records were in a table that has been dropped."""
         self._written = written
         recorded = refills.written_tables(self.positions())
@@ -446,7 +446,9 @@ class SqlSink(Sink):
         self._targets[name] = target = self._definitions.typed(target, entries)
         identified = self._identified(target, entries)
         if any(isinstance(error, ColumnTypeError) for _, error in identified.refused):
-            self._targets[name] = target = self._definitions.widened(target, entries)
+            widens_json = may_become_text((entry.record for entry in entries), self.stops_at_misfits)
+            written = partial(self._written_entries, name)
+            self._targets[name] = target = self._definitions.widened(target, entries, written, widens_json)
             identified = self._identified(target, entries)
         by_record = {id(entry.record): entry for entry in entries}
         for index, (record, error) in enumerate(identified.refused):
@@ -454,6 +456,10 @@ class SqlSink(Sink):
                 advice = self._definitions.advice(target, by_record[id(record)])
                 identified.refused[index] = (record, ValueError(f"{error}{advice}"))
         return identified
+
+    def _written_entries(self, name: str) -> Iterator[RowEntry]:
+        for records in self._written(positions=self._positions):
+            yield from self._by_table(records or []).get(name, ())
 
     def _identified(self, target: Target, entries: list[RowEntry]) -> Identified:
         marker, offsets = _marker(target), self._offsets

@@ -39,7 +39,9 @@ def without_domains(kind: Any) -> Any:
 class AnyValue:
     """The type of a SQLite column that holds strings as well as numbers: a widened one, or one such as `UUID`."""
 
-    def __init__(self, is_real: bool = False) -> None:
+    def __init__(self, is_real: bool = False, widened: Any = None) -> None:
+        self.widened = widened
+        """The column's declared type, if the sink has widened it."""
         self.is_real = is_real
         """Whether the column converts integers to floats."""
 

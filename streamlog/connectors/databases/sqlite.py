@@ -130,6 +130,8 @@ class Sqlite(Database):
         return Constraints(triggers, allows_copy=True)
 
     def converter(self, kind: Any) -> Converter:
+        if isinstance(kind, AnyValue) and isinstance(kind.widened, (sa.Date, sa.DateTime, sa.Time)):
+            return partial(_temporal_or_other, self.converter(kind.widened))
         if isinstance(kind, AnyValue):
             return partial(_any_value, partial(column_values.to_double, False) if kind.is_real else _number)
         if isinstance(kind, sa.JSON):
@@ -180,7 +182,8 @@ class Sqlite(Database):
         definition, count = re.subn(pattern, rf"\g<1>{kind}", definition)
         if count != 1:
             raise ConnectorError(f"cannot find the type of column {name} in the definition of table {table}")
-        connection.connection.driver_connection.create_function("streamlog_text", 1, _exact_text)
+        convert = _with_midnight if kind == "DATETIME" else _exact_text
+        connection.connection.driver_connection.create_function("streamlog_text", 1, convert)
         names = list(map(self.quoted, declared))
         values = [f"streamlog_text({name})" if other == name else other for other in names]
         for statement in (
@@ -217,10 +220,10 @@ class Sqlite(Database):
 
     def wider_types(self, column: Any, kind: Any, values: list[Any], may_be_text: bool) -> Iterator[Any]:
         is_float = isinstance(kind, sa.Float)
-        if not is_float and not (may_be_text and isinstance(kind, sa.Date)):
+        if not is_float:
             yield from super().wider_types(column, kind, values, may_be_text=False)
         if may_be_text and not isinstance(kind, sa.String):
-            yield AnyValue(is_float)
+            yield AnyValue(is_float, kind)
             yield sa.Text()  # any other column would store `01067` as a number
 
 
@@ -229,6 +232,16 @@ class Sqlite(Database):
 
 def _exact_text(value: Any) -> Any:
     return repr(value) if type(value) is float else value  # SQLite would round it to 15 digits
+
+
+def _with_midnight(value: Any) -> Any:
+    is_date = isinstance(value, str) and re.fullmatch(r"\d{4}-\d\d-\d\d", value)
+    return f"{value} 00:00:00.000000" if is_date else value
+
+
+def _temporal_or_other(convert: Converter, value: Any) -> Any:
+    """Convert a value for a widened column, whose dates and times keep the form that they had before."""
+    return _temporal_text(convert, value) if isinstance(value, (date, time)) else _any_value(_number, value)
 
 
 def _untyped(value: Any) -> Any:

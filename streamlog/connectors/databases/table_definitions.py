@@ -3,7 +3,7 @@
 A column is widened only if `auto_evolve` is set, with two exceptions for tables that the sink created, whose
 types are a guess from the first batch: a float column becomes an exact one rather than lose digits, and the
 columns whose types came from a header follow later rows. A column that has only been null takes the type of its
-first values.
+first values. A column that becomes text gets its earlier cells back; see `written_cells.py`.
 """
 
 from __future__ import annotations
@@ -19,11 +19,16 @@ from streamlog.connectors.databases.databases import Database, execute_raw
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, RowEntry, hides_key
 from streamlog.connectors.databases.inference import UNTYPED, inferred_kinds
 from streamlog.connectors.databases.row_identity import key_fields
-from streamlog.connectors.databases.sql_types import sa
+from streamlog.connectors.databases.sql_types import AnyValue, sa
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.connectors.databases.tables import INFERRED, Target, read_target, split_key
+from streamlog.connectors.databases.text_columns import warn_of_lost_cells
+from streamlog.connectors.databases.written_cells import WrittenCells
+from streamlog.connectors.running.row_descriptions import file_of
 from streamlog.connectors.running.schema_headers import WINDOW, key_schema, value_schema
 from streamlog.errors import ConnectorError
+from streamlog.files.column_types import TEXT, is_missing, types_of
+from streamlog.files.csv_inference import family_of
 
 
 class TableDefinitions:
@@ -105,9 +110,14 @@ class TableDefinitions:
             if target is not None and name in target.types:
                 continue
             if not self._database.is_identifier(name):
+                remedy = "rename it with transform="
+                if entry.cells or file_of(entry.record):
+                    remedy = (
+                        "import the file into a new topic with other names (--columns, for CSV) or without it "
+                        f"(--exclude), or in Python {remedy}"
+                    )
                 return ValueError(
-                    f"field {name!r:.100} is empty, invalid or too long for a column name; "
-                    "rename it with transform="
+                    f"field {name!r:.100} is empty, invalid or too long for a column name; {remedy}"
                 )
         return None
 
@@ -116,7 +126,7 @@ class TableDefinitions:
         filled = {
             name
             for entry in (entries if target.untyped else ())
-            for name, value in target.by_column(entry.fields or {}).items()
+            for name, value in target.by_column(entry.cells or entry.fields or {}).items()
             if value is not None and name in target.untyped
         }
         types, has_changed = target.by_column(self._inferred_types(entries if filled else [])), False
@@ -134,22 +144,59 @@ class TableDefinitions:
                     pitfalls.warn("column-became-text", subject, message, count=0, remedy=remedy)
         return self._reread(target, {}) if has_changed else target
 
-    def widened(self, target: Target, entries: list[RowEntry]) -> Target:
-        """Widen columns, where that is allowed and possible, so that they hold the values of `entries`."""
+    def widened(
+        self,
+        target: Target,
+        entries: list[RowEntry],
+        written: Callable[[], Iterable[RowEntry]],
+        widens_json: bool,
+    ) -> Target:
+        """Widen columns, where that is allowed and possible, so that they hold the values of `entries`.
+
+        Args:
+            target: The table.
+            entries: The batch.
+            written: Returns the entries that the table has received, as far as the topic still has them.
+            widens_json: Whether plain JSON may turn a column of an evolving table into text.
+        """
         types, self._failures = {}, {}
         typed = {name for entry in entries for name in target.by_column(entry.typed_fields)}
+        all_follow = widens_json and self._may_evolve(target)
         for name, values in self._misfits(target, entries).items():
-            follows = target.is_inferred and name in typed and target.converters[name] is not to_bytes
+            follows = (
+                target.is_inferred
+                and (all_follow or name in typed)
+                and target.converters[name] is not to_bytes
+            )
             is_float = target.is_inferred and isinstance(target.types[name], sa.Float)
             allowed = self._may_evolve(target) or follows or is_float
             for kind in self._best_types(target, name, values, follows) if allowed else ():
-                needs_change = self._database.alters_types or isinstance(kind, sa.String)
-                if not needs_change or self._retype(target, name, kind):
+                if isinstance(kind, AnyValue) and any(_is_unparsed(target, entry, name) for entry in entries):
+                    continue
+                if follows and isinstance(kind, sa.String):
+                    is_done = self._retype_as_text(target, name, kind, written())
+                else:
+                    changes_form = isinstance(kind, sa.String) or (follows and isinstance(kind, sa.DateTime))
+                    is_done = not (self._database.alters_types or changes_form) or self._retype(
+                        target, name, kind
+                    )
+                if is_done:
                     types[name] = kind
-                    if follows and isinstance(kind, sa.String):
-                        warn_of_text(name, target.table.fullname)
                     break
         return self._reread(target, {} if self._database.alters_types else types) if types else target
+
+    def _retype_as_text(self, target: Target, name: str, kind: Any, written: Iterable[RowEntry]) -> bool:
+        """Change a column to text with the cells of its records, and return whether the database allowed it."""
+        cells = WrittenCells(target, name)
+        if name in target.parsed:
+            with self._database.transaction() as connection:
+                cells.find(connection, written)
+        if not self._retype(target, name, kind, cells):
+            return False
+        warn_of_text(name, target.table.fullname)
+        if cells.missing:
+            warn_of_lost_cells(name, target.table.fullname)
+        return True
 
     def _reread(self, target: Target, overrides: dict[str, Any]) -> Target:
         with self._database.transaction() as connection:
@@ -280,12 +327,14 @@ class TableDefinitions:
             counted.append((sum(_fits(convert, value) for value in values), kind))
         return [kind for count, kind in sorted(counted, key=lambda pair: -pair[0]) if count]
 
-    def _retype(self, target: Target, name: str, kind: Any) -> bool:
+    def _retype(self, target: Target, name: str, kind: Any, cells: WrittenCells | None = None) -> bool:
         """Change a column's type, and return whether the database allowed it. A foreign key or view may not."""
         statement = partial(self._database.retype, target.table.columns[name], self._compiled(kind))
         try:
             with self._database.transaction() as connection:
                 self._define(connection, statement)
+                if cells is not None:
+                    self._define(connection, cells.restore)
         except ConnectorError as error:
             self._failures[name] = str(error)
             return False
@@ -332,6 +381,18 @@ def _fill_defaults(connection: Any, target: Target, added: Iterable[str], entrie
                 connection.execute(update)
             elif tag is not None:
                 connection.execute(update.where(tag == target.converters[tag.name](member)))
+
+
+def _is_unparsed(target: Target, entry: RowEntry, name: str) -> bool:
+    """Return whether a CSV row has a column as text, in which a cell such as YES may equal one that is stored as 1."""
+    types = types_of(entry.record.headers)
+    if types is not None and types.is_native:
+        return False
+    if types is not None and (mark := target.by_column(types.marks).get(name)):
+        return bool(mark == TEXT)
+    cell = target.by_column(entry.fields or {}).get(name)
+    is_cell = entry.cells is not None or file_of(entry.record) is not None
+    return is_cell and isinstance(cell, str) and (is_missing(cell) or family_of(cell) is not None)
 
 
 def _fits(convert: Any, value: Any) -> bool:

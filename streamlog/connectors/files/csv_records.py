@@ -8,6 +8,7 @@ again in full with a warning, and from then on the rows of that file wait for th
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import deepcopy
 from functools import lru_cache
 from typing import Any, Final
 
@@ -44,6 +45,7 @@ class CsvRecords:
             exclusion: The columns whose cells must not be stored, not even in `open_row`.
         """
         self._log, self._warn, self._is_finished = log, warn, is_finished
+        self._options = options
         self._reader = CsvReader(log, options, warn, exclusion)
         self._open_row_bytes_max = OPEN_ROW_BYTES_MAX if exclusion is None else 0
 
@@ -76,6 +78,13 @@ class CsvRecords:
             for value, types in zip(batch.values, batch.types, strict=True)
         ]
         return records, batch.size - len(start)
+
+    def would_take(self, remainder: bytes) -> bool:
+        """Return whether the unread end of the file will give a row once the file is finished. Change nothing."""
+        options = self._options._replace(states=None, earlier_order=None)
+        trial = CsvRecords(deepcopy(self._log), options, lambda message: None, is_finished=True)
+        records, _ = trial(remainder, (), takes_line=False, takes_record=True)
+        return bool(records)
 
     def look(self, head: bytes) -> None:
         """Detect the header and types of a file that was previously read as plain lines."""

@@ -23,7 +23,9 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from streamlog import pitfalls
+from streamlog.client.declarations.cell_types import takes_cell_types
 from streamlog.client.declarations.descriptions import declarations_of, descriptions_of
+from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.connectors.files.csv_records import FINISHED_MS, CsvRecords
 from streamlog.connectors.files.earlier_reads import EarlierReads
 from streamlog.connectors.files.excluded_fields import ExcludedFields
@@ -49,6 +51,7 @@ from streamlog.connectors.files.file_reports import (
     warn_of_content,
     warn_of_new_export,
 )
+from streamlog.connectors.files.last_rows import LastRows
 from streamlog.connectors.files.parquet_reader import RowSegment, parquet_segments
 from streamlog.connectors.files.pattern_records import PatternRecords
 from streamlog.connectors.files.repeated_keys import RepeatedKeys
@@ -62,6 +65,7 @@ from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConnectorError, StreamlogError
 from streamlog.files import line_ending_warning
 from streamlog.files.binary_files import NUL_WARNING
+from streamlog.files.column_states import ColumnStates
 from streamlog.files.column_types import DATE_ORDERS, types_of
 from streamlog.files.csv_inference import Column
 from streamlog.files.csv_layout import Layout
@@ -133,7 +137,9 @@ class FileSource(Source):
         self._options = options._replace(csv=csv)
         self._seen_types: set[tuple[str, str]] = set()
         """The name and type of each column that this source has read."""
+        self._topic_types: TopicTypes | None = None
         self._clock = SystemClock()
+        self._last_rows = LastRows(self._clock)
         self._reports = Reports()
         self._excluded = ExcludedFields(
             options.excluded, self._reports, are_optional=options.format == "json"
@@ -176,6 +182,13 @@ class FileSource(Source):
         destination.describe(topic, described if has_rows else None)
         if has_rows and not destination.is_transformed:
             self._check_declared_key(destination, "its rows have no keys")
+        if self.has_cells and takes_cell_types(cluster, topic):
+            self._topic_types = TopicTypes.of(cluster, topic)
+            self._start_from(ColumnStates(self._topic_types.state, key))
+
+    def _start_from(self, states: ColumnStates | None) -> None:
+        """Set the column types from which the next files start."""
+        self._options = self._options._replace(csv=self._options.csv._replace(states=states))
 
     def _check_declared_key(self, destination: Destination, effect: str) -> None:
         """Warn if the topic is declared as a table with typed keys, and the source has no key column."""
@@ -183,6 +196,9 @@ class FileSource(Source):
         if any(one.kind == TABLE and one.key and one.key.format != "bytes" for one in declarations):
             message = f"it is declared as a table, but the import names no key column, so {effect}"
             pitfalls.warn("import-lacks-key", f"topic {destination.topic!r}", message, count=0)
+
+    def expects_more(self) -> bool:
+        return self._last_rows.should_wait()
 
     def report_unread(self) -> None:
         for path in sorted(self.unfinished):
@@ -222,6 +238,7 @@ class FileSource(Source):
                 position or {}, listing, self._options.parsing, self.has_generated_name
             )
         self._logs = Logs(position or {})
+        self._last_rows = LastRows(self._clock)
         self._excluded.has_found = any(log.last_mark.position for log in self._logs.by_number.values())
         self._done, self._copies, self._segments, self._missing = {}, {}, [], set()
         try:
@@ -238,6 +255,7 @@ class FileSource(Source):
             self._reports.flush()
 
     def _scan(self) -> Listing:
+        self._last_rows.start_scan()
         listing = Listing(self._paths, self._hidden)
         rotated = self._rotated_files.scan(listing, self._logs, self._done, self._clock.wall_ms())
         self._files = {file.path: file for file in sorted([*listing.files, *rotated], key=reading_order)}
@@ -441,7 +459,7 @@ class FileSource(Source):
         has_moved = log.name != path
         # A writer may complete its line just after the rename, which sets only the status change time.
         is_closed = has_moved and is_finished and self._age_ms(os.stat(path).st_ctime_ns) >= FINISHED_MS
-        split = self._splitter(file, log, is_finished)
+        split = splitter = self._splitter(file, log, is_finished)
         if options.key or options.excluded:
             split = refined(split, refine, log)
         bytes_max = DOCUMENT_BYTES_MAX if options.format == "json" else LINE_BYTES_MAX
@@ -470,6 +488,8 @@ class FileSource(Source):
             self._logs.edit(number).is_unfinished = not log.is_unfinished
         if reader.remainder:
             self.unfinished.add(path)
+            if isinstance(splitter, CsvRecords) and not is_finished and splitter.would_take(reader.remainder):
+                self._last_rows.add(path, FINISHED_MS - self._age_ms(file.modified_ns))
             if is_first and options.format is None:
                 self._check_first_line(path, reader.remainder, False)
             if has_moved and not is_closed:
@@ -516,6 +536,9 @@ class FileSource(Source):
         if any(name.casefold() in map(str.casefold, self._options.key) for name, _ in dates):
             return None
         orders = {order for name, order in dates if name == column}
+        if not orders and self._topic_types and self.destination and self.destination.is_only_source():
+            is_key = column.casefold() in map(str.casefold, self._options.key)
+            return None if is_key else self._topic_types.date_order(column)
         return orders.pop() if len(orders) == 1 else None
 
     def _splitter(self, file: ListedFile, log: Log, is_finished: bool) -> Split:

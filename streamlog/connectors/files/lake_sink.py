@@ -23,7 +23,8 @@ between reading the position and writing may duplicate its successor's output.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from functools import partial
 from hashlib import blake2b
 from itertools import groupby
 from operator import attrgetter
@@ -34,7 +35,7 @@ import msgspec
 from streamlog import pitfalls
 from streamlog.connectors.files.stores import Store
 from streamlog.connectors.running.refusals import Refusal, Refused
-from streamlog.connectors.running.sink import BatchLimits, Sink
+from streamlog.connectors.running.sink import BatchLimits, Sink, Written
 from streamlog.files.change_headers import warn_of_exported_history
 from streamlog.record import Record
 
@@ -75,17 +76,24 @@ class TypedFormat(Protocol):
     """A file format whose column types can be widened."""
 
     def encode(
-        self, records: list[Record], columns: Mapping[str, str], fixed: Collection[str] = ()
+        self,
+        records: list[Record],
+        columns: Mapping[str, str],
+        fixed: Collection[str] = (),
+        stops_at_misfits: bool = False,
     ) -> Encoded:
-        """Like `Format.encode`, but do not widen the `fixed` columns."""
+        """Like `Format.encode`, but do not widen the `fixed` columns. See `Sink.stops_at_misfits`."""
 
     def wider(self, first: str, second: str) -> str:
         """Return the wider of two column types."""
 
-    def widening(self, columns: Mapping[str, str], records: list[Record]) -> Callable[[bytes], bytes | None]:
+    def widening(
+        self, columns: Mapping[str, str], records: list[Record], written: Callable[[], Iterable[Record]]
+    ) -> Callable[[bytes], bytes | None]:
         """Return a function that converts a file to the columns that a topic's new `records` need.
 
         The function returns `None` if the file has them, and raises `WideningError` if a value would change.
+        `written` returns the records of the files, as far as the topic still has them.
         """
 
 
@@ -115,6 +123,14 @@ class LakeSink(Sink):
         """The column types of each topic's files, merged across its partitions."""
         self._fixed: dict[str, set[str]] = {}
         """The columns of each topic that could not be widened."""
+        self._written: Written = lambda positions=None: iter(())
+
+    def prepare(self, connector: str, written: Written) -> None:
+        self._written = written
+
+    def _written_records(self, topic: str, stored: list[LakePosition]) -> Iterator[Record]:
+        for records in self._written(positions={progress.place: progress.offset for progress in stored}):
+            yield from (record for record in records or () if record.topic == topic)
 
     def _use(self, format: Format) -> None:
         self.reads = getattr(format, "reads", None)
@@ -172,7 +188,9 @@ class LakeSink(Sink):
         if not records:
             return {}, columns
         if self._typed:
-            return self._typed.encode(records, columns, self._fixed.get(_topic(place), ()))
+            return self._typed.encode(
+                records, columns, self._fixed.get(_topic(place), ()), self.stops_at_misfits
+            )
         return self._format.encode(records, columns)
 
     def _widen_all(self, columns: dict[str, Columns], places: list[str], records: list[Record]) -> bool:
@@ -212,7 +230,8 @@ class LakeSink(Sink):
         names = [
             name for name in self._store.walk() if (match := pattern.fullmatch(name)) and match[1] in marks
         ]
-        widened = self._typed.widening(columns, [record for record in records if record.topic == topic])
+        new_records = [record for record in records if record.topic == topic]
+        widened = self._typed.widening(columns, new_records, partial(self._written_records, topic, stored))
         may_fail = any(
             columns.get(name, kind) != kind for one in stored for name, kind in one.columns.items()
         )

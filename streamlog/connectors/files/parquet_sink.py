@@ -3,9 +3,9 @@
     {"city": "Ulm", "amount": 7}    ->    key | city | amount | _partition | _offset | _timestamp
 
 The fields of a JSON object become columns, and any other value goes into the column `value`. A column keeps
-the type of its first values, but may be widened (see `parquet_columns.py`). Other values that do not fit are
-rejected. A new field adds a column to all files. Lists and objects are stored as JSON strings. Once a
-value has its own, different field named `key`, record keys go into the column `_key`.
+the type of its first values, but may be widened (see `parquet_columns.py`). Other values make it text, or
+are rejected (see `may_become_text`). A new field adds a column to all files. Lists and objects are stored as
+JSON strings. Once a value has its own, different field named `key`, record keys go into the column `_key`.
 
 Sources: Apache Parquet and pyarrow; Hive's `field=value` directories and its name for missing values.
 """
@@ -29,10 +29,11 @@ from streamlog import pitfalls
 from streamlog.config.durations import Duration, in_unit_of
 from streamlog.connectors.databases.column_values import json_text, warn_of_text
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, fields_of, hides_key
-from streamlog.connectors.databases.text_columns import check_text_columns
+from streamlog.connectors.databases.text_columns import check_text_columns, may_become_text
 from streamlog.connectors.files import parquet_columns
 from streamlog.connectors.files.file_names import CSV_NAME
 from streamlog.connectors.files.lake_sink import FILES, Encoded, LakeSink, WideningError
+from streamlog.connectors.files.parquet_cells import ParquetCells
 from streamlog.connectors.files.parquet_columns import (
     BOOLEAN,
     DECIMAL,
@@ -149,7 +150,11 @@ class ParquetFormat:
         self._by_day = by_day
 
     def encode(
-        self, records: list[Record], columns: Mapping[str, str], fixed: Collection[str] = ()
+        self,
+        records: list[Record],
+        columns: Mapping[str, str],
+        fixed: Collection[str] = (),
+        stops_at_misfits: bool = False,
     ) -> Encoded:
         """Return the file content for each directory, and the updated column types.
 
@@ -157,6 +162,7 @@ class ParquetFormat:
             records: The records of one partition.
             columns: The column types of the existing files.
             fixed: The columns that must not be widened.
+            stops_at_misfits: Whether a rejected record would stop the connector.
 
         Raises:
             Refused: Some records do not fit the columns or cannot be partitioned.
@@ -173,13 +179,16 @@ class ParquetFormat:
             by_name.pop(name, None)
             omitted.pop(name, None)
         arrays, is_table = {}, all(map(_is_table_row, examples(records)))
+        widens_json = may_become_text(examples(records), stops_at_misfits)
         for name in dict.fromkeys(chain(columns, [_key_column(kinds)], by_name, omitted)):
             if name in ORIGIN:
                 refused.update(dict.fromkeys(fields.rows_with(name), _reserved(name)))
                 continue
             cells = by_name.get(name) or [None] * len(records)
             known = None if kinds.get(name) == UNTYPED else kinds.get(name)
-            column = self._column(name, cells, types, schemas, known, name in fixed, is_table, refused)
+            column = self._column(
+                name, cells, types, schemas, known, name in fixed, is_table, widens_json, refused
+            )
             if column is not None:
                 kinds[name], arrays[name] = column
             elif name in kinds or _is_field(name, records, fields):
@@ -231,13 +240,19 @@ class ParquetFormat:
         values = typed_array(self._arrow, name, header, cells)
         return None if values is None else (kind, values)
 
-    def widening(self, columns: Mapping[str, str], records: list[Record]) -> Callable[[bytes], bytes | None]:
+    def widening(
+        self, columns: Mapping[str, str], records: list[Record], written: Callable[[], Iterable[Record]]
+    ) -> Callable[[bytes], bytes | None]:
         """Return the conversion of earlier files. New columns get the defaults that the class of `records` has."""
         defaults = {name: schema for schema in _schemas(records) for name in schema.defaults}
-        return partial(self._widened, columns, defaults)
+        return partial(self._widened, columns, defaults, ParquetCells(written))
 
     def _widened(
-        self, columns: Mapping[str, str], defaults: Mapping[str, ValueSchema], content: bytes
+        self,
+        columns: Mapping[str, str],
+        defaults: Mapping[str, ValueSchema],
+        cells: ParquetCells,
+        content: bytes,
     ) -> bytes | None:
         arrow = self._arrow
         try:
@@ -258,7 +273,12 @@ class ParquetFormat:
             if columns[name] == INT64 and types.get(name) == arrow.bool_():
                 arrays[name] = table[name].cast(arrow.int64())
                 continue
-            values = table[name].to_pylist() if name in types else _defaults(table, name, defaults.get(name))
+            if name not in types:
+                values = _defaults(table, name, defaults.get(name))
+            elif columns[name] == STRING and types.keys() >= set(ORIGIN):
+                values = cells.restored(table, name)
+            else:
+                values = table[name].to_pylist()
             try:
                 arrays[name] = array_of(arrow, values, columns[name])
             except ValueError:
@@ -315,12 +335,15 @@ class ParquetFormat:
         known: str | None,
         is_fixed: bool,
         is_table: bool,
+        widens_json: bool,
         refused: dict[int, ValueError],
     ) -> tuple[str, Any] | None:
         """Return a column's type and array, or `None` if it has only ever been null.
 
         A column whose records have types in a header becomes a string column if its cells have no common type.
         """
+        if known is None and any(header.is_text(name) for header in types) and _has_strings(cells):
+            known = STRING
         if not isinstance(cells, list):
             if regular := self._regular_column(name, cells, types, known):
                 return regular
@@ -343,6 +366,8 @@ class ParquetFormat:
         declared = declared_type(shapes) if shapes else None
         if kind is None or (known is None and declared and declared.startswith(DECIMAL)):
             kind = declared
+        if kind is None and any(cells):  # they are all null markers
+            kind = next(header_type(header, name) for header in applied if name in header.types)
         if kind is None:
             return None
         if is_typed and kind != STRING:
@@ -356,6 +381,11 @@ class ParquetFormat:
         with suppress(ValueError):
             return kind, array_of(self._arrow, cells, kind)
         kind = exact_type(kind, cells, is_fixed)
+        if widens_json:
+            with suppress(ValueError):
+                return kind, array_of(self._arrow, cells, kind)
+            warn_of_text(name, "the Parquet files")
+            kind = STRING
         return kind, self._array(name, cells, kind, refused)
 
     def _array(self, name: str, values: list[Any], kind: str, refused: dict[int, ValueError]) -> Any:
@@ -398,6 +428,11 @@ def _warn_of_similar_names(kinds: Mapping[str, str], topic: str) -> None:
         if kind != UNTYPED and (first := first_names.setdefault(name.lower(), name)) != name:
             message = f"the files also have the column {first!r}"
             pitfalls.warn("parquet-names-differ", f"column {name!r} of topic {topic!r}", message, count=0)
+
+
+def _has_strings(cells: Any) -> bool:
+    """Return whether a list or an Arrow array of CSV cells has a string. A transform may have converted them."""
+    return str in map(type, cells) if isinstance(cells, list) else bool(cells.null_count < len(cells))
 
 
 def _is_table_row(record: Record) -> bool:

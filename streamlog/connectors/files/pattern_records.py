@@ -19,7 +19,8 @@ import msgspec
 from streamlog.connectors.files.file_records import Split
 from streamlog.errors import ConfigError
 from streamlog.files.column_types import HEADER
-from streamlog.files.csv_inference import Column, Inference
+from streamlog.files.continued_inference import inference_for
+from streamlog.files.csv_inference import Column
 from streamlog.files.csv_options import CsvOptions
 from streamlog.files.log_times import needs_order, parse_timestamp
 from streamlog.record import Headers, Record
@@ -116,7 +117,7 @@ class PatternRecords:
         stored = {"message": "string", **self._log.get("group_types", {})}
         columns = {name: Column.parse(stored.get(name, "")) for name in self._pattern.groupindex}
         cells = [[row[name] or "" for row in rows] for name in columns]
-        types = Inference(columns, ",", self._options, self._warn_once).row_types(cells)
+        types = inference_for(columns, ",", self._options, self._warn_once).row_types(cells)
         self._log["group_types"] = {name: column.stored for name, column in columns.items()}
         return types
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 from collections import deque
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from hashlib import blake2b
 from itertools import count
 from tempfile import TemporaryFile
@@ -20,9 +21,11 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog import pitfalls
+from streamlog.client.declarations.cell_types import takes_cell_types
 from streamlog.client.declarations.descriptions import declarations_of, description_of
 from streamlog.client.services.internals import runtime_of
 from streamlog.connectors.files.failed_exports import check_first_rows, check_header, check_items, columns_of
+from streamlog.connectors.files.file_content import open_listed
 from streamlog.connectors.files.file_identity import Logs
 from streamlog.connectors.files.file_listing import ListedFile, Listing
 from streamlog.connectors.files.file_reader import Segment
@@ -33,8 +36,10 @@ from streamlog.connectors.running.refusals import Refusal
 from streamlog.connectors.running.row_descriptions import described_files, file_of
 from streamlog.connectors.running.source import Batch
 from streamlog.errors import ConfigError, ConnectorError, SerializationError, StreamlogError
-from streamlog.files.column_types import HEADER, NATIVE_HEADER
+from streamlog.files.column_states import ColumnStates
+from streamlog.files.column_types import HEADER, NATIVE_HEADER, column_types
 from streamlog.files.csv_layout import Layout
+from streamlog.files.csv_reader import BATCH_BYTES, CsvReader
 from streamlog.files.documents import is_json
 from streamlog.record import Record
 from streamlog.values.described_values import readable
@@ -92,6 +97,7 @@ class TableFiles(FileSource):
         (earlier, columns), numbers, skipped = self._topic_rows(destination), count(1), self.skipped
         self._excluded.has_found = bool(earlier)
         destination.refresh_declarations()
+        self._start_from(self._shared_states(destination, listing))
         misfits: list[Refusal] = []
         keys: set[bytes] = set()
         with TemporaryFile() as spool:
@@ -129,6 +135,23 @@ class TableFiles(FileSource):
             spool.seek(0)
             for size in sizes:
                 yield msgspec.msgpack.decode(spool.read(size), type=list[Record[bytes | None, bytes | None]])
+
+    def _shared_states(self, destination: Destination, listing: Listing) -> ColumnStates | None:
+        """Return the types of a table that consists of several CSV files. The rows that it replaces do not count."""
+        has_parts = self._options.format == "csv" and len(listing.files) > 1
+        if not has_parts or not takes_cell_types(destination.cluster, destination.topic):
+            return None
+        states = ColumnStates(key_columns=self._options.key, marks_all=False)
+        options = self._options.csv._replace(states=states)
+        for file in sorted(listing.files, key=lambda file: file.path):
+            # Problems are reported when the file is read in full.
+            with suppress(OSError, StreamlogError, ValueError), open_listed(file) as content:
+                head = content.read(BATCH_BYTES)
+                is_whole = len(head) < BATCH_BYTES
+                batch = CsvReader({}, options, lambda message: None).read(head, is_whole, is_whole)
+                for header in filter(None, set(batch.types)):
+                    self._seen_types.update(column_types(header).specs.items())
+        return states
 
     def _converted(
         self, destination: Destination, rows: list[Record], misfits: list[Refusal]

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from streamlog.errors import ConnectorError
 from streamlog.errors.wording import invalid_argument
-from streamlog.files.column_types import HEADER, NATIVE_HEADER
+from streamlog.files.column_types import HEADER, NATIVE_HEADER, column_types, encoded_header
 from streamlog.files.json_paths import fields_of
 from streamlog.record import Headers, Record
 
@@ -69,9 +69,18 @@ class ExcludedColumns:
 
     def _without_types(self, headers: Headers, table: str) -> Headers:
         return tuple(
-            (name, self._without_fields(value, table) if value and name in (HEADER, NATIVE_HEADER) else value)
+            (
+                name,
+                self._without_entries(value, table) if value and name in (HEADER, NATIVE_HEADER) else value,
+            )
             for name, value in headers
         )
+
+    def _without_entries(self, header: bytes, table: str) -> bytes:
+        types = column_types(header)
+        if not types.marks:
+            return self._without_fields(header, table)
+        return encoded_header(self.without(types.specs, table), self.without(types.marks, table)) or b"{}"
 
     def _without_fields(self, document: bytes, table: str) -> bytes:
         return msgspec.json.encode(self.without(fields_of(document), table))

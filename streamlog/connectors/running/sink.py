@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
@@ -11,6 +11,13 @@ from streamlog.client.groups.worker import check_finished
 from streamlog.record import Record
 
 Batches = Iterator[list[Record] | None]
+
+
+class Written(Protocol):
+    """Rereads the records that a sink has written."""
+
+    def __call__(self, *, positions: Mapping[str, int] | None = None) -> Batches:
+        """Yield the records before the sink's present `positions`, or by default before those at its start."""
 
 
 class BatchLimits(msgspec.Struct, frozen=True):
@@ -46,6 +53,8 @@ class Sink:
     """Whether the user has asked such a sink for keys, or None if there was no choice."""
     has_named_format = False
     """Whether the user has given the format of such a sink, which otherwise follows the name of its target."""
+    stops_at_misfits = False
+    """Whether a rejected record would stop the connector. The connector sets this."""
     records_max = 2_000
     """The maximum number of records per poll."""
     first_records_max: int | None = None
@@ -65,7 +74,7 @@ class Sink:
     count_other_rows: Callable[[Batches], Mapping[str, int]]
     """Return, by table, the number of rows that none of these records identifies, unless it is 0."""
 
-    def prepare(self, connector: str, written: Callable[[], Batches]) -> None:
+    def prepare(self, connector: str, written: Written) -> None:
         """Correct the stored positions before they are read. `written` rereads the records before them."""
 
     def expect_untyped_decimals(self, fields: set[str]) -> None:

@@ -14,6 +14,7 @@ import msgspec
 
 from streamlog.client.record_serdes import bound_deserializer, declared_deserializers, record_deserializer
 from streamlog.client.services.schema_presence import may_have_schemas
+from streamlog.connectors.running.decided_records import with_decided_types
 from streamlog.connectors.running.described_records import DescribedRecords
 from streamlog.connectors.running.key_layouts import KeyLayouts
 from streamlog.connectors.running.sink import CustomSink, Sink
@@ -52,6 +53,7 @@ class SinkConversion:
         readings: SinkReadings,
     ) -> None:
         self._cluster, self._sink, self._refusals, self._readings = cluster, sink, refusals, readings
+        sink.stops_at_misfits = refusals.policy.stops(ValueError("a value does not fit its column"))
         self._key_layouts = KeyLayouts(cluster)
         self._described: dict[str, DescribedRecords] = {}
         takes_objects = isinstance(sink, CustomSink) and sink.reads is None
@@ -108,6 +110,8 @@ class SinkConversion:
             from streamlog.connectors.running.registered_records import decoded_records
 
             decoded, originals = decoded_records(self._cluster, records, reads, refused, self._key_scales)
+        if reads == "columns":
+            decoded = with_decided_types(self._cluster, decoded)
         if reads == "columns" and sql is not None:
             decoded = sql.with_types(decoded)
         if self._sink.stores_keys_as_text:

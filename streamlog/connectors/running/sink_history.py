@@ -10,6 +10,7 @@ from streamlog import pitfalls
 from streamlog.client.reading.expired_tombstones import may_have_missed_tombstones
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.connectors.running.sink import Sink
+from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import IllegalStateError
 from streamlog.errors.wording import plural
 
@@ -34,11 +35,17 @@ class SinkHistory:
         self._connector, self._cluster = connector, connector.cluster
         self._stored_offset, self._prepare = stored_offset, prepare
 
-    def batches(self, only_written: bool = True) -> Iterator[list[Record] | None]:
+    def batches(
+        self, only_written: bool = True, *, positions: Mapping[str, int] | None = None
+    ) -> Iterator[list[Record] | None]:
         """Yield the records before the stored positions, or else all of them. `None` represents deleted ones."""
+        # The sink's own positions include what it has written since they were loaded.
+        present = current_positions(positions or {}).values()
         with self._consumer() as consumer:
             for tp, last in consumer.end_offsets(self._partitions(*self._connector.topics)).items():
-                end = min(last, self._stored_offset(tp)) if only_written else last
+                prefix = f"{self._connector.name} {tp.topic}-{tp.partition} "
+                offsets = [position.offset for position in present if position.place.startswith(prefix)]
+                end = min(last, max(offsets, default=self._stored_offset(tp))) if only_written else last
                 consumer.assign([tp])
                 if end and consumer.beginning_offsets([tp])[tp]:
                     yield None

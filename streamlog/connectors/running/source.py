@@ -56,6 +56,10 @@ class Source:
         """Prepare to write to a connector's topics. This precedes each call."""
         self.destination = destination
 
+    def expects_more(self) -> bool:
+        """Return whether a run that stops at the end should poll again, although the last batch was empty."""
+        return False
+
     def report_unread(self) -> None:
         """Warn about input that is left for a later run. This is called when the connector finishes."""
 
@@ -64,7 +68,14 @@ class CustomSource(Source):
     """A user's function or object. Any members of `Source` that it has replace the defaults."""
 
     needs_conversion = False
-    _MEMBERS = ("topic_config", "names_topics", "has_own_schedule", "closes_when_paused", "report_unread")
+    _MEMBERS = (
+        "topic_config",
+        "names_topics",
+        "has_own_schedule",
+        "closes_when_paused",
+        "expects_more",
+        "report_unread",
+    )
 
     def __init__(self, source: Any) -> None:
         self._function = source

@@ -79,6 +79,7 @@ class SourceConnector(Connector):
 
     def _copy(self, parts: list[SourcePart]) -> None:
         clock, source = self._runtime.clock, as_source(self.subject)
+        is_waiting = False
         while parts and self.should_continue():
             is_last_poll = self.is_ending  # read before polling, or newly arrived data could be missed
             began_ms = clock.monotonic_ms()
@@ -93,8 +94,14 @@ class SourceConnector(Connector):
                         self.succeed(0)
                     has_records = has_records or count > 0
             if parts and not has_records:
-                if is_last_poll:
+                is_waiting = is_last_poll and source.expects_more()
+                if is_last_poll and not is_waiting:
                     source.report_unread()
                     return
                 poll_ms = 0 if source.has_own_schedule else clock.monotonic_ms() - began_ms
-                self._sleep(max(POLL_MS, 9 * poll_ms))
+                if is_waiting:  # files age in real time, whatever the cluster's clock
+                    self._waiter.wait(POLL_MS)
+                else:
+                    self._sleep(max(POLL_MS, 9 * poll_ms))
+        if is_waiting:
+            source.report_unread()

@@ -25,6 +25,7 @@ from streamlog.columns import Columns
 from streamlog.errors import SqlError
 from streamlog.record import TopicPartition
 from streamlog.sql import syntax
+from streamlog.sql.columns.file_types import with_file_types
 from streamlog.sql.columns.ranges import EVERYTHING, Ranges, union
 from streamlog.sql.columns.scan import read_ranges
 from streamlog.sql.columns.sort import representatives
@@ -55,7 +56,7 @@ def with_rare_fields(
     """Call `plan`, and repeat that for as long as more records of the query's topics could resolve its error."""
     while True:
         try:
-            return plan()
+            return with_file_types(query, lambda: topics, plan)
         except SqlError as error:
             name = _name_at(text, query, error)
             if name is not None and not any(_has_column(topic, name) for topic in topics):

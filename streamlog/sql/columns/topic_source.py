@@ -31,6 +31,7 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.client.reading.committed_records import with_later_records
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
+from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.client.services.schema_presence import may_have_schemas
 from streamlog.client.services.staleness import AddedPartitions
 from streamlog.client.topics.table_replica import replica_of
@@ -178,7 +179,8 @@ class TopicSource:
         """The key and headers of the first sampled row of a database table."""
         self._text_columns: dict[str, str] = {}
         """The field of each hidden column that holds unparsed CSV cells."""
-        self._inference = Inference(remembered, semantics, reading is not None)
+        self._topic_types = TopicTypes(make_consumer, topic, partitions)
+        self._inference = Inference(self._topic_types, remembered, semantics, reading is not None)
         self._is_stored = semantics is not None
         self._warnings = SampleWarnings()
         self.registered: SchemaSample | None = None
@@ -204,6 +206,7 @@ class TopicSource:
         self._spellings: dict[str, list[str]] = {}
         """The columns of CSV files, by their names in lower case."""
         if isinstance(layout.values, JsonValues) and layout.values.has_cell_types:
+            layout.values.topic_types = self._topic_types
             for name in self._in_values:
                 self._spellings.setdefault(name.lower(), []).append(name)
         regular = {**self._in_keys, **{name: type for name, (_, type) in layout.headers.items()}}
@@ -423,6 +426,7 @@ class TopicSource:
             seen += len(part)
             self.is_sample = seen >= SAMPLE_RECORDS
             if self.is_sample:
+                self._inference.add_later_files()
                 break
         self._use_inferred()
 
@@ -440,6 +444,16 @@ class TopicSource:
         else:
             decoder = self.reading.values(decoder) if values is None else decoder
             self._use(TopicLayout(decoder, is_table=self.reading.is_table, name=self.name))
+
+    @property
+    def disputed_fields(self) -> list[str]:
+        """The inferred CSV columns that `use_file_types` can change."""
+        return self._inference.disputed
+
+    def use_file_types(self, fields: Sequence[str]) -> None:
+        """Read these fields, and no others, as if each file had been typed by itself."""
+        self._inference.file_typed = fields
+        self._use_inferred()
 
     def widen(self, parts: Iterable[Columns]) -> bool:
         """Infer the schema from more records, and return whether the columns changed.

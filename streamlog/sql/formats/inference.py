@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection
+from functools import cache
 from types import NoneType
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.files import log_lines
-from streamlog.files.column_types import ColumnTypes, types_of
+from streamlog.files.column_types import DECIDES, INHERITED, MISFIT, TEXT, ColumnTypes, types_of
 from streamlog.files.log_lines import line_of
 from streamlog.files.number_cells import parse_number
 from streamlog.sql.formats.column_decoders import json_values
@@ -46,15 +49,27 @@ class Inference:
     """The schema of the records that have been added so far."""
 
     def __init__(
-        self, remembered: Found | None, semantics: Semantics | None, is_described: bool = False
+        self,
+        topic_types: TopicTypes,
+        remembered: Found | None,
+        semantics: Semantics | None,
+        is_described: bool = False,
     ) -> None:
         """Start with no records.
 
         Args:
+            topic_types: The types that CSV columns have over all files.
             remembered: The schema that was inferred when a stored query was created.
             semantics: The rules of that query, or None if the query is not stored.
             is_described: Whether the topic has a description. Its booleans may then be stored as 0 and 1.
         """
+        self._topic_types = topic_types
+        self._headers: set[ColumnTypes] = set()
+        """The distinct headers of the CSV records."""
+        self._with_other_types: set[str] = set()
+        """The fields with misfits that have a type of their own, such as dates among numbers."""
+        self.file_typed: Collection[str] = ()
+        """The disputed fields that get their other type; see `columns.file_types`."""
         self._is_described = is_described
         self._integer_booleans: set[str] = set()
         self._remembered, self._semantics = remembered, semantics
@@ -78,16 +93,17 @@ class Inference:
         rows = json_values(part.values or [])
         applies_types = self._semantics is None or self._semantics.applies_csv_types
         if applies_types and part.headers and any(part.headers):
+            decided = cache(self._topic_types.decided)
             for row, headers in zip(rows, part.headers, strict=False):
                 if isinstance(row, dict) and (types := types_of(headers)):
-                    self._convert(row, types)
+                    self._convert(row, decided(types) if types.undecided else types)
         objects = [row for row in rows if isinstance(row, dict)]
         examples = {(name, type(value)): value for row in objects for name, value in row.items()}
         for (name, python_type), value in examples.items():
             self._fields.setdefault(name, set()).update(
                 () if value is None else [KINDS.get(python_type, MIXED)]
             )
-            if python_type is str and (value.isdigit() or any(parse_number(value, mark) for mark in ".,")):
+            if python_type is str and _is_numeric(value):
                 self._numeric_strings.add(name)
         if self._has_cell_types:
             self._counts.update((name, type(value)) for row in objects for name, value in row.items())
@@ -96,6 +112,11 @@ class Inference:
         self._lines += present[: SAMPLE_RECORDS - len(self._lines)]
 
     def _convert(self, row: dict[str, object], types: ColumnTypes) -> None:
+        if not types.is_native:
+            self._headers.add(types)
+        for name, mark in types.marks.items():
+            if mark.startswith(MISFIT) and isinstance(cell := row.get(name), str):
+                self._note_misfit(name, cell, kind=mark.partition(":")[2])
         for name, kind in types.types.items():
             if types.is_native:
                 self._declared[name] = NATIVE_KINDS.get(kind, kind)
@@ -107,6 +128,35 @@ class Inference:
                 row[name] = types.converters[name](row[name])
             self._has_cell_types = True
             self._from_text.add(name)
+
+    def _note_misfit(self, name: str, cell: str, kind: str) -> None:
+        from streamlog.files.csv_inference import FAMILIES, family_of  # most topics never need it
+
+        if _is_numeric(cell):
+            self._numeric_strings.add(name)
+        if kind and family_of(cell) not in (None, FAMILIES.get(kind, kind)):
+            self._with_other_types.add(name)
+
+    def add_later_files(self) -> None:
+        """Widen the CSV columns of a sample as the files after it have done."""
+        for name, kinds in self._fields.items():
+            sampled = {types.types[name] for types in self._headers if name in types.types}
+            if sampled in ({"integer"}, {"date"}) and sampled <= kinds:
+                later = self._topic_types.state(name).kind
+                if common_kind({*sampled, later}) != MIXED:
+                    kinds.add(later)
+
+    @property
+    def disputed(self) -> list[str]:
+        """The fields that may have another type if each file is typed by itself."""
+        return [
+            name
+            for name in self._fields
+            if not self._marks(name).isdisjoint((TEXT, INHERITED, DECIDES, MISFIT))
+        ]
+
+    def _marks(self, name: str) -> set[str]:
+        return {types.marks[name].partition(":")[0] for types in self._headers if name in types.marks}
 
     def values(self) -> ValueDecoder:
         """Return the decoder for the schema."""
@@ -142,6 +192,15 @@ class Inference:
         return not (would_hide and name.lower() in OVERRIDABLE)
 
     def _type(self, name: str) -> SqlType:
+        marks = self._marks(name)
+        # A later import may have given a text column a type with an option.
+        is_text = TEXT in marks and not self._topic_types.state(name).is_typed
+        if marks and name in self.file_typed:
+            if name in self._with_other_types:
+                return UNKNOWN
+            is_text = not is_text
+        if is_text:
+            return STRING
         inferred = _common_type(self._fields[name] or {self._declared.get(name, MIXED)})
         if inferred == UNKNOWN and name in self._from_text and self._counts[name, str]:
             inferred = self._mixed_type(name)
@@ -159,6 +218,10 @@ class Inference:
         inferred = _common_type(self._fields[name] - {"string"})
         has_few = typed > self._counts[name, str] and name not in self._numeric_strings
         return inferred if has_few and (inferred.is_number or inferred.name in TEMPORAL) else STRING
+
+
+def _is_numeric(cell: str) -> bool:
+    return cell.isdigit() or any(parse_number(cell, mark) for mark in ".,")
 
 
 def _common_type(kinds: set[str]) -> SqlType:

@@ -36,6 +36,7 @@ from streamlog.sql.functions.zone_marks import without_zone
 from streamlog.sql.typedefs import Column
 
 if TYPE_CHECKING:
+    from streamlog.client.reading.topic_types import TopicTypes
     from streamlog.columns import Columns
 
 _AMBIGUOUS_DATE: Final = (
@@ -124,6 +125,9 @@ def _lines(values: list[bytes | None]) -> Sequence[str | None]:
 class JsonValues(ValueDecoder):
     """A decoder for JSON objects. It decodes only the requested fields."""
 
+    topic_types: TopicTypes | None = None
+    """The source of the types for CSV cells that were undecided when they were imported."""
+
     def __init__(
         self, columns: dict[str, SqlType], is_declared: bool = False, has_cell_types: bool = False
     ) -> None:
@@ -178,23 +182,26 @@ class JsonValues(ValueDecoder):
 
     def _typed_cells(self, name: str, cells: Column, types: BatchTypes) -> Column:
         """Convert the cells of a column according to each record's header."""
-        column = types.converted(list(cells), partial(_typed_column, name, self._is_declared))
+        column = types.converted(list(cells), partial(self._typed_column, name))
         if self.columns[name].name == "TIMESTAMP":  # Files in one topic can differ.
             return [to_timestamp(value) if type(value) is date else value for value in column]
         if self.columns[name].name == "DOUBLE" and Decimal in set(map(type, column)):
             return [float(value) if type(value) is Decimal else value for value in column]
         return column
 
+    def _typed_column(self, name: str, types: ColumnTypes, cells: list[Any]) -> list[Any]:
+        """Convert the cells of a column that have one header. Timestamps lose their zone, as everywhere in SQL."""
+        if types.undecided and self.topic_types is not None:
+            types = self.topic_types.decided(types)
+        if types.is_text(name) and self.columns[name] == UNKNOWN and not self._is_declared:
+            return cells
+        if self._is_declared and name not in types.types:
+            name = item({field: field for field in types.types}, name) or name
+        values = typed_column(name, types, cells)
+        return list(map(without_zone, values)) if types.types.get(name) == "timestamptz" else values
+
     def entire(self, values: list[bytes | None], report: Report) -> Column:
         return _valid(values, json_values(values), report)
-
-
-def _typed_column(name: str, ignores_case: bool, types: ColumnTypes, cells: list[Any]) -> list[Any]:
-    """Convert the cells of a column that have one header. Timestamps lose their zone, as everywhere in SQL."""
-    if ignores_case and name not in types.types:
-        name = item({field: field for field in types.types}, name) or name
-    values = typed_column(name, types, cells)
-    return list(map(without_zone, values)) if types.types.get(name) == "timestamptz" else values
 
 
 def _valid(values: Sequence[bytes | None], decoded: list[Any], report: Report) -> list[Any]:

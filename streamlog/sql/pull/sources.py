@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
+from streamlog.sql.columns.file_types import with_file_types
 from streamlog.sql.columns.in_values import InValues
 from streamlog.sql.columns.membership import InSet, Lookup
 from streamlog.sql.columns.plan import ExpressionEvaluator, QueryInput
@@ -151,12 +152,18 @@ class Statement:
     def validated(self) -> PullQuery:
         """Plan the statement, inferring columns from more records if that can make it valid."""
         while True:
-            self._new_fields, self._shared = [], {}
             try:
-                return self._planned_statement()
+                return with_file_types(self._query, self._topics, self._new_plan)
             except SqlError:
                 if not self._samples or not self._infer_more():
                     raise
+
+    def _new_plan(self) -> PullQuery:
+        self._new_fields, self._shared = [], {}
+        return self._planned_statement()
+
+    def _topics(self) -> list[TopicSource]:
+        return [source for source, _ in self._sources.values() if isinstance(source, TopicSource)]
 
     def add_new_fields(self) -> bool:
         """Add what the last execution found beyond the samples, and return whether any columns changed."""
@@ -167,11 +174,7 @@ class Statement:
     @property
     def _samples(self) -> list[TopicSource]:
         """The topics whose columns were inferred from only some of their records."""
-        return [
-            source
-            for source, _ in self._sources.values()
-            if isinstance(source, TopicSource) and source.is_sample
-        ]
+        return [topic for topic in self._topics() if topic.is_sample]
 
     def _infer_more(self) -> bool:
         """Read the records that could make the statement valid, and return whether to plan again."""

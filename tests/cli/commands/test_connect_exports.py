@@ -152,7 +152,7 @@ def test_formulas_can_be_exported_unchanged(load):
 
 
 def test_quiet_shows_named_warnings(load):
-    done = load("a.csv", "id,n\n1,5\n2,6", "--quiet")
+    done = load("a.csv", "id,n\n1,5\n2", "--quiet")
     assert not done.text and done.err.strip().endswith("[file-not-read]")
 
 
@@ -182,6 +182,6 @@ def test_polars_reads_the_directory_by_a_pattern(load):
 
 def test_produce_states_the_expiry_of_a_new_topic(cli):
     Path("a.log").write_text("start\n")
-    assert "expire after 7 days" in cli("produce", "t", "a.log", "--create").text
+    assert "expire after 7 days" in cli("produce", "t", "a.log", "--create", with_expiry=True).err
     assert "expire" not in cli("produce", "t", "a.log", "--create").text
     assert "expire" not in cli("produce", "brief", "a.log", "--create", "--config", "retention.ms=60000").text

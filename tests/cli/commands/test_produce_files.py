@@ -20,7 +20,7 @@ def records(cli: Any, topic: str) -> list[tuple[str, str | None]]:
 @pytest.mark.parametrize(
     ("flags", "types"),
     [
-        ((), '{"id":"integer","price":"double:,"}'),
+        ((), '{"id":"integer","price":"double:,","?day":"undecided:date"}'),
         (
             ("--date-order", "dmy", "--types", "price=decimal:,,id=string"),
             '{"price":"decimal:,","day":"date:dmy"}',

@@ -114,13 +114,17 @@ def test_values_that_are_not_objects(export) -> None:
 
 
 def test_new_and_changed_columns(export, cluster, lake: Path) -> None:
-    """New fields add columns and integers widen to floats. Other changes reject only their record."""
+    """New fields add columns and integers widen to floats. Other changes become dead letters, or else text."""
     export({"n": 1})
     [path] = export({"n": 1.5, "more": "x"})
     assert rows(path) == [{"n": 1.5, "more": "x"}]
-    with pytest.raises(ConnectorError, match=r"column 'n' is double here, and does not hold 'x'"):
-        export({"n": 2}, {"n": "x"}, {"n": 3})
-    [path] = export({"n": 10**40}, connector={"errors_deadletterqueue_topic_name": "letters"})
+    [path] = export(
+        {"n": 2},
+        {"n": "x"},
+        {"n": 3},
+        {"n": 10**40},
+        connector={"errors_deadletterqueue_topic_name": "letters"},
+    )
     assert rows(path) == [{"n": 2.0, "more": None}, {"n": 3.0, "more": None}]
     assert [letter.value for letter in cluster.topic("letters")[0].read()] == [
         b'{"n": "x"}',
@@ -129,6 +133,14 @@ def test_new_and_changed_columns(export, cluster, lake: Path) -> None:
     duckdb = pytest.importorskip("duckdb")
     found = duckdb.sql(f"SELECT n, more FROM read_parquet('{lake}/*.parquet', union_by_name=true) ORDER BY n")
     assert found.fetchall() == [(1.0, None), (1.5, "x"), (2.0, None), (3.0, None)]
+    export({"n": "y"})
+    assert [row["n"] for path in sorted(lake.glob("*.parquet")) for row in rows(path)] == [
+        "1",
+        "1.5",
+        "2",
+        "3",
+        "y",
+    ]
 
 
 def test_folders_by_day_and_field(export, lake: Path) -> None:

@@ -1,0 +1,17 @@
+"""Decide whether a topic's declaration replaces the types that an import infers."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streamlog.client.declarations.descriptions import declaration_of
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+
+def takes_cell_types(cluster: Cluster, topic: str) -> bool:
+    """Return whether the types of a topic's columns come from its files, rather than from a class or schema."""
+    declared = declaration_of(cluster, topic)
+    value = None if declared is None else declared.value
+    return value is None or not (value.shape.fields or value.format in ("msgpack", "schema"))

@@ -1,0 +1,81 @@
+"""A run that stops at the end waits for the last rows of new CSV files."""
+
+import os
+
+import pytest
+
+from streamlog import connectors
+from streamlog.connectors.files import file_source
+from streamlog.runtime.clock import ManualClock
+from tests.connectors.conftest import values
+from tests.connectors.importing import copy
+from tests.support import waiting
+
+NOTICE = "--complete (complete=True) avoids the wait"
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    clock = ManualClock()
+    monkeypatch.setattr(file_source, "SystemClock", lambda: clock)
+    return clock
+
+
+def write(path, text, time_ms):
+    with path.open("a") as file:
+        file.write(text)
+    os.utime(path, ns=(time_ms * 1_000_000,) * 2)
+
+
+@pytest.fixture
+def worker(cluster, tmp_path, clock, caplog):
+    """Yield a worker that has begun to wait for two files."""
+    write(tmp_path / "a.csv", "id,n\n1,4\n2,7", clock.wall_ms() - 4_000)
+    write(tmp_path / "b.csv", "id,n\n3,1", clock.wall_ms() - 3_000)
+    with connectors.Worker(cluster) as worker:
+        worker.source("in", connectors.files(tmp_path, format="csv"), to="t")
+        worker.end()
+        waiting.until(lambda: NOTICE in caplog.text)
+        yield worker
+
+
+def test_run_waits_once_for_all_files(cluster, worker, clock, caplog):
+    [notice] = caplog.get_records("setup")
+    assert "waiting 7 s" in notice.getMessage()
+    clock.advance(7_000)
+    worker.run()
+    assert len(values(cluster, "t")) == 3
+    assert not caplog.records
+
+
+def test_growing_file_does_not_prolong_the_wait(cluster, worker, clock, tmp_path, caplog):
+    write(tmp_path / "a.csv", "0", clock.wall_ms())
+    clock.advance(8_000)
+    worker.run()
+    assert len(values(cluster, "t")) == 2
+    assert "a.csv was left for the next run" in caplog.text
+
+
+def test_stop_ends_the_wait(cluster, worker, caplog):
+    worker.stop("in")
+    assert worker.wait(0)
+    assert len(values(cluster, "t")) == 1
+    assert "left for the next run" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("text", "options", "ahead_ms", "count"),
+    [
+        ("id,n\n1,4\n2,7", {"format": "csv", "complete": True}, 0, 2),
+        ("id,n\n1,4\n2", {"format": "csv"}, 0, 1),
+        ('id,n\n1,4\n2,"7', {"format": "csv"}, 0, 1),
+        ("id,n\n1,4\n2,7", {"format": "csv"}, 3_600_000, 1),
+        ("started\nstopp", {}, 0, 1),
+    ],
+    ids=["complete", "missing cell", "open quote", "future", "log"],
+)
+def test_run_does_not_wait_in_vain(cluster, tmp_path, clock, caplog, text, options, ahead_ms, count):
+    write(tmp_path / "a", text, clock.wall_ms() + ahead_ms)
+    copy(cluster, connectors.files(tmp_path, **options))
+    assert len(values(cluster, "t")) == count
+    assert NOTICE not in caplog.text
