@@ -107,19 +107,30 @@ def without_effect(role: str) -> set[str]:
     return unused
 
 
+TOPIC_DEFAULT = r"Default for the topic option (`[\w.]+`)(; -1 means no limit)?\."
+"""The description of a cluster option whose row would repeat that of a topic option."""
+
+
 def options_table(role: str) -> Iterator[str]:
     unused = without_effect(role)
     yield "| Option | Kafka name | Default | Valid values | Description |"
     yield "|---|---|---|---|---|"
+    topic_defaults = []
     for option in config.describe(role):
         marks = ("°" if option.name in STREAMLOG_ONLY[role] else "") + ("†" if option.name in unused else "")
         marks += "‡" if role == "cluster" and option.name in DYNAMIC_OPTIONS else ""
+        if topic_option := re.fullmatch(TOPIC_DEFAULT, option.doc):
+            topic_defaults.append(f"| `{option.name}`{marks} | `{option.dotted}` | {topic_option[1]} |")
+            continue
         default = f"`{format_default(option.default)}`"
         if option.name in KAFKA_DEFAULTS or option.dotted == "share.heartbeat.interval.ms":
             default = f"**{default}**"
         dotted = "" if option.name in STREAMLOG_ONLY[role] else f"`{option.dotted}`"
         allowed = option.allowed.replace('"none", ', "") if role == "share group" else option.allowed
         yield f"| `{option.name}`{marks} | {dotted} | {default} | {cell(brief(allowed))} | {cell(option.doc)} |"
+    if topic_defaults:
+        yield from ("", "These set the default of a [topic option](#topic), and take the same values:", "")
+        yield from ("| Option | Kafka name | Topic option |", "|---|---|---|", *topic_defaults)
 
 
 ABBREVIATIONS = {
@@ -701,11 +712,11 @@ def all_commands() -> dict[str, argparse.ArgumentParser]:
 
 @cache
 def shared_options() -> dict[str, list[str]]:
-    """Map the table row of each shared option to the names of the commands that have it."""
+    """Map the row of each shared option to the names of the commands that have it."""
     found: dict[str, list[str]] = {}
     for name, parser in all_commands().items():
         for action in parser._actions:
-            if action.option_strings and action.dest not in SHARED_BY_ALL:
+            if action.help and action.dest not in SHARED_BY_ALL:
                 found.setdefault(row(action), []).append(name)
     return {option: names for option, names in found.items() if len(names) >= SHARED_COMMANDS_MIN}
 
@@ -713,11 +724,13 @@ def shared_options() -> dict[str, list[str]]:
 def commands() -> Iterator[str]:
     yield "### Shared options"
     yield ""
-    yield "| Option | Description | Commands |"
-    yield "|---|---|---|"
+    by_commands: dict[str, list[str]] = {}
     for option, names in shared_options().items():
-        yield f"{option} {', '.join(f'`{name}`' for name in with_families(names))} |"
-    yield ""
+        listed = ", ".join(f"`{name}`" for name in with_families(names))
+        label = "all commands" if len(names) == len(all_commands()) else listed
+        by_commands.setdefault(label, []).append(option)
+    for label, options in by_commands.items():
+        yield from (f"For {label}:", "", *options, "")
     earlier: dict[str, list[str]] = {}
     for name, parser in all_commands().items():
         yield from command(name, parser, earlier)
@@ -739,7 +752,7 @@ def subparsers(parser: argparse.ArgumentParser) -> Iterator[tuple[str, argparse.
 
 
 def command(name: str, parser: argparse.ArgumentParser, earlier: dict[str, list[str]]) -> Iterator[str]:
-    """Describe a command, and add its table rows to `earlier`, so that later commands can refer to them."""
+    """Describe a command, and add its rows to `earlier`, so that later commands can refer to them."""
     own = [
         action
         for action in parser._actions
@@ -765,18 +778,16 @@ def command(name: str, parser: argparse.ArgumentParser, earlier: dict[str, list[
         if len(same) >= REPEATED_OPTIONS_MIN:
             flags = ", ".join(f"`{one.option_strings[0]}`" for one in same)
             options = [one for one in options if one not in map(row, same)]
-            options.append(f"| {flags} | as in [{other}](#{other.replace(' ', '-')}) |")
+            options.append(f"* {flags}: as in [{other}](#{other.replace(' ', '-')})")
     earlier[name] = options
     if options:
         yield ""
-        yield "| Option | Description |"
-        yield "|---|---|"
         yield from options
     yield ""
 
 
 def row(action: argparse.Action) -> str:
-    return f"| {option_syntax(action)} | {cell((action.help or '').strip())} |"
+    return f"* {option_syntax(action)}: {(action.help or '').strip()}"
 
 
 def option_syntax(action: argparse.Action) -> str:

@@ -47,10 +47,15 @@ def rows(name: str) -> Iterator[list[str]]:
 def test_every_option_has_its_row(role: str) -> None:
     text = (DOCS / "options.md").read_text()
     part = text[text.index(f"<!-- generated: {role} -->") : text.index(f"<!-- end: {role} -->")]
+    topic_options = {f"`{option.dotted}`": option for option in config.describe("topic")}
     for option in config.describe(role):
-        assert re.search(
-            rf"^\| `{option.name}`[°†‡]* \|.*{re.escape(option.doc[:20])}", part, re.MULTILINE
-        ), option.name
+        description = option.doc[:20]
+        if match := re.fullmatch(reference.TOPIC_DEFAULT, option.doc):
+            description = match[1]
+            same = topic_options[description]
+            assert (option.default, option.allowed) == (same.default, same.allowed), option.name
+        row = rf"^\| `{option.name}`[°†‡]* \|.*{re.escape(description)}"
+        assert re.search(row, part, re.MULTILINE), option.name
 
 
 def test_asyncio_table_lists_the_awaited_members() -> None:
