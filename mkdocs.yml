@@ -60,7 +60,6 @@ nav:
       - tables.md
       - reading.md
       - Producing and consuming: guide.md
-      - compaction.md
       - Job queues: queues.md
       - Transactions and exactly-once: transactions.md
       - Multiple processes: processes.md
