@@ -76,6 +76,11 @@ class WriteCheck:
         codec, general, compare = self.codec, self._serialize, self._compare
         if codec is serde.STR:
             return lambda value: value.encode() if type(value) is str and value.isascii() else general(value)
+        if isinstance(codec, serde.TypedSerde) and codec.of_type is int:
+            encode_int = self._encode  # every format keeps an integer of this size
+            return lambda value: (
+                encode_int(value) if type(value) is int and abs(value) < 2**63 else general(value)
+            )
         if not isinstance(codec, serde.TypedSerde) or codec.direct is None or self._keeps_classes:
             return general
         cls, encode, decode = codec.of_type, self._encoder_of(codec.direct), codec.direct.deserialize

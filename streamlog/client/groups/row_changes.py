@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 ROWS_MAX: Final = 10_000
 """The number of rows that are remembered. Beyond it, the check starts over."""
+BRACE: Final = ord("{")
+"""A value without this byte has no fields. Searching bytes for an integer is faster than for bytes."""
 Row = tuple[str, bytes]
 """A table's name and a canonical key."""
 Sources = dict[Row, tuple[str, int]]
@@ -64,7 +66,14 @@ class RowChanges:
     def note_read(self, table: Table, key: bytes, value: bytes | None) -> None:
         """Note the result of a lookup of a canonical key."""
         self.tables[table.topic] = table
-        self._reads.setdefault((table.topic, key), value)
+        # A group's only member can lose nothing but the fields of a JSON object.
+        if (value is not None and BRACE in value) or not self._is_alone():
+            self._reads.setdefault((table.topic, key), value)
+
+    def _is_alone(self) -> bool:
+        membership = engine_of(self._consumer).membership
+        is_current = membership is not None and membership.generation == self._generation
+        return is_current and self._has_other_members is False
 
     def note_write(self, record: Record) -> None:
         """Note that the handler has written a row itself, instead of returning it."""
@@ -73,6 +82,8 @@ class RowChanges:
 
     def check(self, record: Record, outputs: _Outputs, stored: Callable[[Record], Record]) -> None:
         """Examine the handler's outputs for an input record. `stored` returns that record with its key as bytes."""
+        if not (self._reads or self._direct_writes or self._has_other_members):
+            return
         for topic, output in self._direct_writes + outputs:
             table = self.tables.get(topic)
             if table is None:

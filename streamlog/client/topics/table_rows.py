@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.client.groups.processing import ProcessWorker
+from streamlog.client.groups.row_changes import BRACE
 from streamlog.client.groups.worker import current_worker
 from streamlog.client.reading.latest import LatestRecords
 from streamlog.client.reading.log_follower import ALL_FIELDS
@@ -33,7 +34,6 @@ if TYPE_CHECKING:
     from streamlog.core.replica.replica import ReplicaState
 
 _REMEDY: Final = "write a new value for its key, {key!r:.80}, or None to delete the row"
-_BRACE: Final = ord("{")
 READ_ROWS_MAX: Final = 1_000
 READ_BYTES_MAX: Final = 1 << 22
 """The limits of the results of `get` that are remembered, to compare them with a later `write`."""
@@ -69,7 +69,7 @@ class TableRows:
         canonical, record = self._look_up(key)
         if record is None:
             return default
-        if _BRACE in record.value:  # only a JSON object has fields that a write could drop
+        if BRACE in record.value:  # only a JSON object has fields that a write could drop
             self._remember(canonical, record)
         elif self._read_values:
             self._read_values.pop(canonical, None)

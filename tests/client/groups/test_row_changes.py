@@ -32,3 +32,34 @@ def test_members_with_one_partition_each(cluster, is_shared):
                 group.stop()
         for run in runs:
             run.result()
+
+
+def test_check_resumes_when_a_second_member_joins(cluster):
+    def sell(partition):
+        total = totals.get("all", 0)
+        sales.write(1, key=partition, partition=partition)
+        until(lambda: totals.get("all") == total + 1)
+
+    def start(group):
+        return pool.submit(cluster.process, group, lambda sale: ("all", totals.get("all", 0) + 1), to=totals)
+
+    sales = cluster.declare_topic("sales", key=int, value=int, partitions=2)
+    totals = cluster.declare_topic("totals", key=str, value=int, table=True, partitions=2)
+    group = cluster.consumer_group("count", [sales], heartbeat_interval_ms=100)
+    with ThreadPoolExecutor() as pool:
+        try:
+            start(group)
+            with warnings_as_errors():
+                for partition in (0, 1, 0):
+                    sell(partition)
+            [first] = group.members()
+            start(group)
+            until(lambda: [len(member.assignment) for member in group.members()] == [1, 1])
+            [[kept]] = [
+                member.assignment for member in group.members() if member.member_id == first.member_id
+            ]
+            with warnings_as_errors("lost-update"):  # only the first member sees its row changed
+                for partition in (kept.partition, 1 - kept.partition, kept.partition):
+                    sell(partition)
+        finally:
+            group.stop()

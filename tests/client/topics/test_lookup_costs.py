@@ -1,11 +1,13 @@
-"""The shortcuts of lookups."""
+"""The shortcuts of lookups and counters."""
 
 from unittest import mock
 
 import pytest
 
+from streamlog import serde
 from streamlog.client.topics import table_replica
 from streamlog.client.topics.topic import records_of
+from streamlog.client.write_check import WriteCheck
 from tests.aio.clusters import outcome_of
 
 
@@ -17,6 +19,15 @@ def test_plain_keys_have_the_canonical_form_of_the_general_rule(cluster, cls):
     quick = [outcome_of(decoder.canonical_key, key) for key in keys]
     decoder._plain_class = None
     assert quick == [outcome_of(decoder.canonical_key, key) for key in keys]
+
+
+@pytest.mark.parametrize("declared", [int, serde.json(int), serde.msgpack(int)])
+@pytest.mark.parametrize("side", ["key", "value"])
+def test_integers_are_written_as_by_the_general_check(cluster, declared, side):
+    formats = cluster.declare_topic("t", partitions=2, **{side: declared})._formats
+    check = WriteCheck(getattr(formats, side), "t", side)
+    for value in (0, -7, 2**63 - 1, 1 - 2**63, 2**63, -(2**80), True, 3.0, "7", None):
+        assert outcome_of(check.serialize, value) == outcome_of(check._serialize, value)
 
 
 def test_first_lookups_share_the_search_for_deleted_tables(cluster, monkeypatch):
