@@ -1,4 +1,4 @@
-"""What compaction must keep in a table. `core.table_holds` has the rules.
+"""The records that compaction must keep in a table. `core.table_holds` has the rules.
 
 survey      the tables of a directory and their readers, for its owner and for other processes
 moved_keys  the tombstones that hide a row in another partition
