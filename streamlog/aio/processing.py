@@ -118,6 +118,7 @@ class LoopProcessWorker(ProcessWorker):
     """A worker that stays in the event loop for the records of a poll, except where it would block."""
 
     awaited = (CoroutineType,)
+    checks_early = True  # `_accept` cannot move to the thread
     _handover: Handover
 
     def __init__(
@@ -175,9 +176,6 @@ class LoopProcessWorker(ProcessWorker):
                 pass  # these errors may be due to a topic that has changed during the poll
             await self._handover.to_thread()
         return function(*arguments)
-
-    def _accept(self, record: Record, result: Outputs) -> None:
-        self.add_outputs(result)
 
     async def _takes_copy(self, copy: Record, records: list[Record]) -> bool:
         await self._handover.to_thread()

@@ -261,6 +261,8 @@ class ProcessWorker(GroupWorker):
     """A worker that commits the outputs of each poll together with its offsets."""
 
     _run: ProcessRun
+    checks_early = False
+    """Whether each attempt calls `check_outputs` itself."""
 
     def __init__(self, run: ProcessRun, consumer: Consumer, producer: Producer) -> None:
         super().__init__(run)
@@ -299,8 +301,12 @@ class ProcessWorker(GroupWorker):
         return self._buffers[topic]
 
     def _accept(self, record: Record, result: Outputs) -> None:
-        self.check_outputs(record, result)
-        self.add_outputs(result)
+        if (self._run.to is None or self.row_changes.tables) and not self.checks_early:
+            self.check_outputs(record, result)
+        for topic, output in result:
+            self._outputs[topic or ""].append(output)
+            if topic in self._by_key:
+                self._by_key[topic][_key_of(output)].append(output)
 
     def check_outputs(self, record: Record, outputs: Outputs) -> None:
         """Raise ConfigError if an output has no topic, and warn of lost updates."""
@@ -308,13 +314,6 @@ class ProcessWorker(GroupWorker):
             raise _no_topic(record)
         if self.row_changes.tables:
             self.row_changes.check(record, outputs, self.stored)
-
-    def add_outputs(self, outputs: Outputs) -> None:
-        """Add a finished record's outputs to those of the poll."""
-        for topic, output in outputs:
-            self._outputs[topic or ""].append(output)
-            if topic in self._by_key:
-                self._by_key[topic][_key_of(output)].append(output)
 
     def take_outputs(self) -> dict[str, list[Output]]:
         """Remove the outputs of the current poll, and return them."""
