@@ -626,6 +626,9 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
             lifeline.renew()  # the caller may be a finalizer
             self._engine.lifeline = lifeline
         self._engine.close(exit_exception=exit_exception)
+        if self._engine.is_closed:
+            # Otherwise the lifeline's finalizer would keep the listeners alive for another garbage collection.
+            self._engine.lifeline = None
 
 
 def consumer_handle(
