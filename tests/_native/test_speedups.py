@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 import streamlog
 from streamlog._native import is_outdated, speedups
+from streamlog.client.producing.write_hooks import unobserved
 from streamlog.format import batch, batch_sealed, batch_v2
 from streamlog.format.batch_header import MAGIC_COLUMNAR
 from streamlog.format.compression import Codec
@@ -179,7 +180,8 @@ def test_extension_does_not_leak_memory(streamlog_cluster):
     headers = batch.seal_v2_columns([b"k"], [b"v"], headers=[(("name", b"1"), ("other", None))], timestamps=5)
 
     def calls(count):
-        with streamlog_cluster.producer() as producer:
+        # The fixture would remember the order of the sends for `drain`.
+        with unobserved(), streamlog_cluster.producer() as producer:
             for _ in range(count):
                 speedups.encode_columnar([b"k" * 40, None], [None, b"v" * 40], [5, 600])
                 speedups.encode_columnar([b"k", "text"], [b"v", b"w"], [5, 600])

@@ -194,6 +194,7 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.values.descriptions"] = ["Description", "type_name"]  # likewise
     public["streamlog.values.described_values"] = ["BINARY_FORMATS", "from_text", "readable"]  # likewise
     public["streamlog.client.declarations.descriptions"] = ["description_of"]
+    public["streamlog.client.declarations.holds"] = ["describe_holds"]  # shared with the topics command
     public["streamlog.client.services.internals"] = ["component_of", "runtime_of"]  # to cache descriptions
     public["streamlog.client.services.internals"] += ["internal_producer"]  # its sends are not traced
     public["streamlog.client.events.reading"] = ["has_key_index", "records_between"]
