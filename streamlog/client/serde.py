@@ -45,11 +45,11 @@ from streamlog import pitfalls
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.wording import closest
 from streamlog.record import Headers
+from streamlog.values.class_fields import field_names
 from streamlog.values.dataclass_unions import by_tag, tagging, tags_of
 from streamlog.values.foreign_types import (
     declared_class,
     encode_hook,
-    field_names,
     is_pydantic,
     pydantic_adapter,
     python_integer,

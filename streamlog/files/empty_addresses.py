@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from streamlog import pitfalls
 from streamlog.values.accepted_types import Types, alternatives
+from streamlog.values.class_fields import fields_of_class
 from streamlog.values.foreign_types import is_pydantic, union_members
-from streamlog.values.instances import fields_of_class
 
 _ADDRESS_TYPES: Final = ("EmailStr", "NameEmail")
 _is_address: Final = re.compile(r"[^@\s]{1,64}@[\w-]+(\.[\w-]+)+").fullmatch

@@ -28,8 +28,8 @@ import msgspec
 from streamlog.errors import ConfigError
 from streamlog.schemas.formats.avro_names import NAME, Named, branch_name, definition_of, resolved
 from streamlog.schemas.formats.avro_values import Checkers
+from streamlog.values.class_fields import NO_DEFAULT, fields_of_class, has_fields
 from streamlog.values.foreign_types import is_pydantic, pydantic_adapter, storing_defaults
-from streamlog.values.instances import NO_DEFAULT, fields_of_class, has_fields
 from streamlog.values.pydantic_models import decode_hook
 from streamlog.values.shapes import Misfit
 from streamlog.values.text_classes import text_class_name

@@ -21,8 +21,9 @@ from streamlog.schemas.arguments import Candidate, candidate_of
 from streamlog.schemas.decoding import Writer
 from streamlog.schemas.formats.parsed import Codec, Parsed
 from streamlog.schemas.formats.parsing import parse, require_format
+from streamlog.values.class_fields import fields_of_class, has_fields
 from streamlog.values.foreign_types import is_pydantic, pydantic_adapter
-from streamlog.values.instances import fields_of_class, fields_of_instance, has_fields
+from streamlog.values.instances import fields_of_instance
 from streamlog.values.integral_floats import IntegralFloats
 from streamlog.values.shapes import Convert, Misfit, unexpected
 

@@ -14,8 +14,9 @@ from streamlog.client import serde
 from streamlog.client.handles import Handle, formats_of
 from streamlog.testing.records import deserialized
 from streamlog.values.branches import without_tags
+from streamlog.values.class_fields import has_fields
 from streamlog.values.dataclass_unions import TAG, implied_tag
-from streamlog.values.instances import fields_of_instance, has_fields
+from streamlog.values.instances import fields_of_instance
 
 if TYPE_CHECKING:
     from collections.abc import Callable

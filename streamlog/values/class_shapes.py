@@ -12,7 +12,6 @@ from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
-from functools import lru_cache
 from itertools import count
 from math import inf
 from typing import Any, Final, Literal, NamedTuple, get_args, get_origin
@@ -21,12 +20,18 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.values.class_fields import (
+    DATACLASS,
+    fields_of_class,
+    has_fields,
+    is_required,
+    kind_of,
+)
 from streamlog.values.class_types import accepted_by
 from streamlog.values.dataclass_unions import TAG, tags_of
 from streamlog.values.defaults import json_form
 from streamlog.values.descriptions import Encoding, common_shape
 from streamlog.values.foreign_types import encode_hook, is_pydantic, union_members
-from streamlog.values.instances import NO_DEFAULT, ClassField, fields_of_class, has_fields
 from streamlog.values.shapes import ANY, Field, TypeShape
 from streamlog.values.text_classes import is_text_instance
 
@@ -96,7 +101,7 @@ def _encoding(format: str, annotation: Any, top: _Path) -> Encoding:
     classes = union_members(annotation)
     tag, names = _tags(classes)
     if not tag:
-        is_dataclass = isinstance(annotation, type) and hasattr(annotation, "__dataclass_fields__")
+        is_dataclass = isinstance(annotation, type) and kind_of(annotation, DATACLASS) is not None
         return Encoding(
             format, _shape(annotation, top), dataclass=annotation.__name__ if is_dataclass else ""
         )
@@ -179,7 +184,7 @@ def _record(cls: Any, outer: _Path) -> TypeShape:
             field.name,
             _shape(field.annotation, inner),
             json_form(field.default, _outline_hook),
-            is_required=_is_required(cls, field),
+            is_required=is_required(cls, field),
         )
         for field in fields_of_class(cls)
     ]
@@ -195,19 +200,3 @@ def _outline_hook(value: Any) -> Any:
     if is_text_instance(value):
         raise TypeError
     return encode_hook(value)
-
-
-def _is_required(cls: Any, field: ClassField) -> bool:
-    """Return whether a class rejects data without a field, which then has neither a default nor a factory."""
-    if field.default is not NO_DEFAULT:
-        return False
-    if is_pydantic(cls):
-        infos = cls.model_fields if hasattr(cls, "model_fields") else cls.__pydantic_fields__
-        return bool(infos[field.attribute].is_required())
-    return field.attribute in _required_attributes(cls)
-
-
-@lru_cache(1024)
-def _required_attributes(cls: Any) -> set[str]:
-    info: Any = msgspec.inspect.type_info(cls)
-    return {field.name for field in info.fields if field.required}

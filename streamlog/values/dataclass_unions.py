@@ -12,6 +12,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
+from streamlog.values.class_fields import DATACLASS, DATACLASS_WITH_PSEUDO_FIELDS, declared_fields, kind_of
 from streamlog.values.foreign_types import declared_class, is_pydantic
 
 TAG: Final = "type"
@@ -29,9 +30,7 @@ def tags_of(classes: tuple[Any, ...]) -> dict[type, str]:
     Raises:
         TypeError: The tags would not identify the classes.
     """
-    if len(classes) < 2 or any(
-        is_pydantic(cls) or not hasattr(cls, "__dataclass_fields__") for cls in classes
-    ):
+    if len(classes) < 2 or any(is_pydantic(cls) or not kind_of(cls, DATACLASS) for cls in classes):
         return {}
     tags = {cls: _tag_of(cls) for cls in classes}
     if len(set(tags.values())) < len(tags):
@@ -40,7 +39,7 @@ def tags_of(classes: tuple[Any, ...]) -> dict[type, str]:
 
 
 def _tag_of(cls: Any) -> str:
-    if TAG not in cls.__dataclass_fields__:
+    if TAG not in declared_fields(cls, DATACLASS_WITH_PSEUDO_FIELDS):
         return str(cls.__name__)
     annotation = get_type_hints(cls)[TAG]
     if get_origin(annotation) is not Literal or list(map(type, get_args(annotation))) != [str]:
@@ -61,10 +60,8 @@ def implied_tag(value: object, field: object) -> Any:
 
 def tagging(encode: Callable[[Any], bytes], tags: Mapping[type, str]) -> Callable[[Any], bytes]:
     """Wrap an encoder so that it adds the tag."""
-    from dataclasses import fields
-
     _member_tags.update(tags)
-    names = {cls: [field.name for field in fields(cls)] for cls in tags}
+    names = {cls: list(declared_fields(cls, DATACLASS)) for cls in tags}
 
     def serialize(value: Any) -> bytes:
         cls = type(value)

@@ -25,8 +25,8 @@ from uuid import UUID
 import msgspec
 
 from streamlog.values.bytecode import instructions_of
-from streamlog.values.foreign_types import encode_hook, is_pydantic
-from streamlog.values.instances import has_fields
+from streamlog.values.class_fields import ATTRS, default_factories, has_fields, kind_of
+from streamlog.values.foreign_types import encode_hook
 from streamlog.values.outside_reads import observed_call
 
 EXTERNAL: Final = object()
@@ -103,9 +103,9 @@ def _is_pure(used: Any, attributes: frozenset[str], seen: dict[object, object]) 
         return True
     elif isinstance(used, ModuleType):
         parts = [vars(used)[name] for name in attributes & vars(used).keys()]
-    elif has_fields(cls) or hasattr(cls, "__attrs_attrs__"):
+    elif has_fields(cls) or kind_of(cls, ATTRS):
         parts = [getattr_static(used, name, None) for name in attributes]
-        parts += [*_factories_of(cls), getattr(cls, "__post_init__", None)] if used is cls else []
+        parts += [*default_factories(cls), getattr(cls, "__post_init__", None)] if used is cls else []
     elif not callable(used) or (
         used is cls and cls.__init__ is object.__init__
     ):  # such as an application's settings
@@ -115,14 +115,3 @@ def _is_pure(used: Any, attributes: frozenset[str], seen: dict[object, object]) 
     else:
         return getattr(used, "__name__", "") == "copy" and isinstance(used.__self__, _COLLECTIONS)
     return all(_is_pure(part, attributes, seen) for part in parts)
-
-
-def _factories_of(cls: Any) -> list[Any]:
-    """Return the default factories of a class."""
-    info: Any = msgspec.inspect.type_info(cls)
-    fields = (
-        (getattr(cls, "model_fields", None) or cls.__pydantic_fields__).values()
-        if is_pydantic(cls)
-        else info.fields
-    )
-    return [field.default_factory for field in fields if callable(field.default_factory)]

@@ -14,12 +14,13 @@ from typing import Annotated, Any, Union, get_args, get_origin
 
 import msgspec
 
+from streamlog.values.class_fields import DATACLASS, PYDANTIC, declared_fields, field_names
 from streamlog.values.text_classes import is_text_instance
 
 
 def is_pydantic(of_type: object) -> bool:
     """Return whether a type is a pydantic 2 model or dataclass."""
-    return isinstance(of_type, type) and hasattr(of_type, "__pydantic_validator__")
+    return isinstance(of_type, type) and hasattr(of_type, PYDANTIC.mark)
 
 
 def pydantic_adapter(of_type: object) -> Any:
@@ -36,14 +37,6 @@ def union_members(of_type: Any) -> tuple[Any, ...]:
     if get_origin(of_type) in (Union, UnionType):
         return tuple(member for part in get_args(of_type) for member in union_members(part))
     return () if of_type is type(None) else (of_type,)
-
-
-def field_names(cls: type) -> Collection[str] | None:
-    """Return the fields of a dataclass, `msgspec.Struct` or pydantic model, or None for another class."""
-    for attribute in ("__dataclass_fields__", "__struct_fields__", "model_fields"):
-        if (names := getattr(cls, attribute, None)) is not None:
-            return tuple(names)
-    return None
 
 
 def is_same_class(cls: type, declared: type) -> bool:
@@ -147,7 +140,7 @@ def storing_defaults(decode: Callable[[Any], Any], of_type: Any) -> Callable[[An
             nested[cls] += [field.name for field in info.fields if has_classes(field.type)]
             defaults[cls] = {
                 name: field.default
-                for name, field in getattr(cls, "__dataclass_fields__", {}).items()
+                for name, field in declared_fields(cls, DATACLASS).items()
                 if name in (own.name for own in info.fields)
                 and field.init
                 and getattr(cls, name, None) is field.default is not None

@@ -18,6 +18,7 @@ from typing import Any, Literal, NamedTuple, get_args, get_origin
 
 import msgspec
 
+from streamlog.values.class_fields import PYDANTIC, declared_fields
 from streamlog.values.foreign_types import is_pydantic, pydantic_adapter, union_members
 from streamlog.values.numbers import DECODER, ENCODER
 from streamlog.values.pydantic_aliases import config_of, validation_paths
@@ -81,7 +82,7 @@ def is_table_model(cls: Any) -> bool:
 @lru_cache(1024)
 def _fields(cls: Any) -> list[_Field]:
     config, fields = config_of(cls), []
-    for name, info in (cls.model_fields if hasattr(cls, "model_fields") else cls.__pydantic_fields__).items():
+    for name, info in declared_fields(cls, PYDANTIC).items():
         paths = validation_paths(name, info.validation_alias or info.alias, config)
         is_json = any(type(mark).__name__ == "Json" for mark in info.metadata)
         written_name = info.serialization_alias or info.alias or name
@@ -176,13 +177,13 @@ def _with_item(container: Any, path: list[Any], value: Any) -> Any:
 
 @lru_cache(1024)
 def _column_decoder(cls: Any, name: str) -> Callable[[bytes], Any]:
-    return model_decoder(cls.model_fields[name].annotation, "json")
+    return model_decoder(declared_fields(cls, PYDANTIC)[name].annotation, "json")
 
 
 def _with_converted_columns(model: Any) -> Any:
     """Give the fields of a table model their declared types. Like the model itself, this rejects nothing."""
     cls: Any = type(model)
-    for name in cls.model_fields:
+    for name in declared_fields(cls, PYDANTIC):
         if isinstance(value := vars(model).get(name), (str, list, dict)):
             with suppress(ValueError, TypeError):
                 vars(model)[name] = _column_decoder(cls, name)(ENCODER.encode(value))

@@ -15,15 +15,14 @@ from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
 import msgspec
 
+from streamlog.values.class_fields import compared_fields, field_names
 from streamlog.values.foreign_types import (
     encode_hook,
-    field_names,
     is_pydantic,
     is_same_class,
     python_scalar,
     union_members,
 )
-from streamlog.values.instances import fields_of_class, has_fields
 
 _SCALARS: Final = (str, int, float, type(None), Decimal, date)
 _BUFFERS: Final = (bytes, bytearray, memoryview)
@@ -136,7 +135,7 @@ def changes(
     `is_input` is true within such a dict, which validators are meant to change.
     """
     cls: Any = type(read)
-    fields = _compared_fields(cls)
+    fields = compared_fields(cls)
     if fields is not None and written is not None:
         yield from _field_changes(written, read, fields, path, is_input)
     elif isinstance(read, _SEQUENCES) and isinstance(written, _ARRAYS):
@@ -216,29 +215,10 @@ def _may_hold(annotation: Any, cls: type) -> bool:
     return is_open or any(_may_hold(argument, cls) for argument in get_args(annotation))
 
 
-@lru_cache(1024)
-def _compared_fields(cls: Any) -> dict[str, Any] | None:
-    """Return the annotations of the fields that take part in comparisons, or None if a class has no fields."""
-    names = field_names(cls)
-    if hasattr(cls, "__dataclass_fields__"):
-        from dataclasses import fields
-
-        names = [field.name for field in fields(cls) if field.compare]
-    elif hasattr(cls, "__attrs_attrs__"):
-        return {field.name: field.type for field in cls.__attrs_attrs__ if field.eq}
-    if names is None:
-        return None
-    annotations = {}
-    if has_fields(cls):
-        with suppress(NameError):
-            annotations = {field.attribute: field.annotation for field in fields_of_class(cls)}
-    return {name: annotations.get(name) for name in names}
-
-
 def _entries(value: Any) -> Mapping[Any, Any] | None:
     """Return a mapping itself, the compared fields of an object, or None for any other value."""
     cls: Any = type(value)
-    fields = _compared_fields(cls)
+    fields = compared_fields(cls)
     if fields is None:
         return value if isinstance(value, Mapping) else None
     return {name: getattr(value, name) for name in fields if hasattr(value, name)}

@@ -10,6 +10,7 @@ from math import copysign
 from operator import not_
 from typing import Any, Final
 
+from streamlog.values.class_fields import DATACLASS_WITH_PSEUDO_FIELDS, declared_fields
 from streamlog.values.identity import identity
 from streamlog.values.numbers import EXACT, PRECISION_MAX, trimmed
 from streamlog.values.shapes import ANY, Convert, TypeShape, conversion
@@ -126,11 +127,9 @@ def omitted_default(key: Any, stored: Any) -> str | None:
     if not isinstance(stored, dict):
         return None
     if not isinstance(key, dict):
-        names = getattr(key, "__dataclass_fields__", ())
-        cls, key = (
-            type(key),
-            {name: item for name, item in getattr(key, "__dict__", {}).items() if name in names},
-        )
+        cls = type(key)
+        names = declared_fields(cls, DATACLASS_WITH_PSEUDO_FIELDS)
+        key = {name: item for name, item in getattr(key, "__dict__", {}).items() if name in names}
         for name in key:
             if name not in stored and getattr(cls, name, None) is not None:
                 return f"{cls.__name__}.{name}"

@@ -22,10 +22,10 @@ from streamlog.errors import ClosedError, StreamlogError, UnknownTopicOrPartitio
 from streamlog.files.column_types import HEADER
 from streamlog.files.imported_rows import ImportedRows
 from streamlog.runtime.nonblocking import check_may_block
+from streamlog.values.class_fields import fields_of_class, has_fields
 from streamlog.values.dataclass_unions import TAG
 from streamlog.values.descriptions import Description, merged
 from streamlog.values.foreign_types import union_members
-from streamlog.values.instances import fields_of_class, has_fields
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

@@ -20,8 +20,9 @@ from streamlog.schemas.formats.expansion import Expansion, Nested
 from streamlog.schemas.formats.json_evolution import Comparison
 from streamlog.schemas.formats.json_keywords import OF_NAMED_SCHEMAS, for_validation
 from streamlog.schemas.formats.parsed import Codec, Dependencies, Parsed, dumped, loaded
+from streamlog.values.class_fields import has_fields
 from streamlog.values.foreign_types import encode_hook
-from streamlog.values.instances import fields_of_instance, has_fields
+from streamlog.values.instances import fields_of_instance
 from streamlog.values.shapes import (
     Convert,
     Field,

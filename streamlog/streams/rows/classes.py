@@ -21,6 +21,15 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.streams.rows.typedefs import Value
+from streamlog.values.class_fields import (
+    ATTRS,
+    DATACLASS,
+    NAMED_TUPLE,
+    PYDANTIC,
+    STRUCT,
+    declared_fields,
+    kind_of,
+)
 from streamlog.values.foreign_types import is_pydantic
 
 _SCALARS: Final = (float, int, str)
@@ -32,7 +41,7 @@ def is_supported(cls: type) -> bool:
         return hasattr(cls, "_fields")
     if issubclass(cls, (Enum, msgspec.Struct, *_SCALARS)) or is_pydantic(cls):
         return True
-    has_fields = hasattr(cls, "__dataclass_fields__") or hasattr(cls, "__attrs_attrs__")
+    has_fields = kind_of(cls, DATACLASS, ATTRS) is not None
     return has_fields and not issubclass(cls, (list, dict, set, BaseException))
 
 
@@ -145,15 +154,7 @@ def rebuild(cls: Any, attributes: Any, *rest: Any) -> Value:
 @lru_cache(maxsize=256)
 def field_names(cls: Any) -> tuple[str, ...]:
     """Return the names of a class's declared fields. The result is empty for other types."""
-    if hasattr(cls, "__dataclass_fields__"):
-        from dataclasses import fields
-
-        return tuple(field.name for field in fields(cls))
-    if hasattr(cls, "__attrs_attrs__"):
-        return tuple(field.name for field in cls.__attrs_attrs__)
-    if is_pydantic(cls):
-        return tuple(cls.model_fields)
-    return tuple(getattr(cls, "__struct_fields__", None) or getattr(cls, "_fields", ()))
+    return tuple(declared_fields(cls, DATACLASS, ATTRS, PYDANTIC, STRUCT, NAMED_TUPLE))
 
 
 def _default(cls: Any, name: str) -> Any:

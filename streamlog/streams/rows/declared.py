@@ -12,8 +12,8 @@ from streamlog.client.declared_formats import encoding_of, key_parser
 from streamlog.client.handles import formats_of
 from streamlog.client.write_check import WriteCheck
 from streamlog.streams.rows.formats import Format
+from streamlog.values.class_fields import has_fields
 from streamlog.values.descriptions import Encoding
-from streamlog.values.instances import has_fields
 from streamlog.values.keys import value_of, written_key
 
 if TYPE_CHECKING:

@@ -44,16 +44,15 @@ from streamlog.errors.schemas import is_fault_of_record
 from streamlog.streams.rows.batch import RowBatch, has_none, types_in
 from streamlog.streams.rows.type_tags import SUPPORTED, Tagger
 from streamlog.streams.rows.typedefs import Value
+from streamlog.values.class_fields import field_names, has_fields
 from streamlog.values.dataclass_unions import TAG, tags_of
 from streamlog.values.foreign_types import (
     encode_hook,
-    field_names,
     is_pydantic,
     pydantic_adapter,
     storing_defaults,
     union_members,
 )
-from streamlog.values.instances import has_fields
 from streamlog.values.keys import KEY_ENCODER, unquoted, value_of, written_key
 
 if TYPE_CHECKING:
