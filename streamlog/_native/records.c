@@ -9,6 +9,10 @@
 enum { REUSED_BYTES_MAX = 1024 }; /* the largest key or value that is kept for reuse */
 enum { SMALL_NUMBER_MAX = 256 };  /* CPython caches the integers up to this one */
 
+/* `ob_shash` and `_Py_NewReference` are private, so a CPython after 3.15 uses public functions instead. Raise the
+   limit once the tests pass with it. */
+#define HAS_KNOWN_INTERNALS (PY_VERSION_HEX < 0x03100000)
+
 /* ---------------------------------------------------------------- overwriting objects in place */
 
 /* Access to the digits of an int. Offsets and timestamps have one or two 30-bit digits. */
@@ -44,11 +48,13 @@ static inline int put_number(PyObject **field, int64_t value) {
 #pragma GCC diagnostic push
 #pragma GCC diagnostic ignored "-Wdeprecated-declarations" /* ob_shash has no replacement */
 static inline int put_bytes(PyObject **field, const unsigned char *from, size_t size) {
+#if HAS_KNOWN_INTERNALS
     if (*field != NULL && from != NULL && (size_t)PyBytes_GET_SIZE(*field) == size) {
         memcpy(PyBytes_AS_STRING(*field), from, size);
         ((PyBytesObject *)*field)->ob_shash = -1; /* reset the cached hash */
         return 1;
     }
+#endif
     Py_CLEAR(*field);
     return (*field = bytes_or_none(from, size)) != NULL;
 }
@@ -65,7 +71,12 @@ static inline int put_object(PyObject **field, PyObject *value) {
 static inline Record *blank_record(void) {
     if (record_struct.free_count) {
         PyObject *recycled = record_struct.free_list[--record_struct.free_count];
+#if HAS_KNOWN_INTERNALS
         _Py_NewReference(recycled);
+#else
+        PyObject_Init(recycled, record_struct.type);
+        Py_DECREF(record_struct.type); /* the record kept its reference to the type while on the free list */
+#endif
         return (Record *)recycled;
     }
     Record *created = PyObject_GC_New(Record, record_struct.type);

@@ -12,13 +12,27 @@ def forget_unfinished_imports() -> None:
 
     Those threads do not exist in the child, and CPython does not release their module locks, so importing
     such a module would block forever. The library's threads import many modules on first use.
+
+    There is no public access to the locks. If a Python stores them differently, they are left alone, so that
+    the rest of the child's recovery still runs.
     """
-    bootstrap: Any = importlib._bootstrap  # there is no public access to the module locks
-    this_thread = bootstrap._thread.get_ident()
-    for name, reference in list(bootstrap._module_locks.items()):
-        lock = reference()
-        if lock is None or lock.owner == this_thread:
-            continue
-        del bootstrap._module_locks[name]
+    try:
+        bootstrap: Any = importlib._bootstrap
+        locks = bootstrap._module_locks
+        abandoned = _locked_by_others(locks, bootstrap._thread.get_ident())
+    except (AttributeError, TypeError):
+        return
+    for name in abandoned:
+        locks.pop(name, None)
         if getattr(getattr(sys.modules.get(name), "__spec__", None), "_initializing", False):
             del sys.modules[name]
+
+
+def _locked_by_others(locks: dict[str, Any], this_thread: int) -> list[str]:
+    """Return the names of the modules that have a lock which this thread does not own."""
+    names = []
+    for name, reference in list(locks.items()):
+        lock = reference()
+        if lock is not None and lock.owner != this_thread:
+            names.append(name)
+    return names

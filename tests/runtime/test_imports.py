@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import _thread
 import subprocess
 import sys
+from types import SimpleNamespace
 
+import pytest
+
+from streamlog.runtime import imports
 from tests.cli.conftest import ENVIRONMENT
 
 SLOW_MODULE = """
@@ -35,3 +40,20 @@ def test_child_imports_a_module_that_a_thread_of_its_parent_was_importing(tmp_pa
     command = [sys.executable, "-c", PROGRAM, str(tmp_path)]
     done = subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, timeout=60)
     assert done.stdout == "7\n", done.stderr
+
+
+@pytest.mark.parametrize(
+    "internals",
+    [
+        pytest.param({"_thread": _thread}, id="no locks"),
+        pytest.param({"_module_locks": {}}, id="no thread module"),
+        pytest.param({"_thread": _thread, "_module_locks": {"slow": object()}}, id="no weak reference"),
+        pytest.param({"_thread": _thread, "_module_locks": {"slow": lambda: object()}}, id="no owner"),
+    ],
+)
+def test_unknown_import_system_is_left_alone(monkeypatch, internals) -> None:
+    unfinished = SimpleNamespace(__spec__=SimpleNamespace(_initializing=True))
+    monkeypatch.setitem(sys.modules, "slow", unfinished)
+    monkeypatch.setattr(imports, "importlib", SimpleNamespace(_bootstrap=SimpleNamespace(**internals)))
+    imports.forget_unfinished_imports()
+    assert sys.modules["slow"] is unfinished
