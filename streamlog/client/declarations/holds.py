@@ -36,11 +36,17 @@ def hold_tables(
     if not assigned:
         return
     with suppress(CommitFailedError, UnknownTopicOrPartitionError):  # another assignment follows
-        new = set(assigned).difference(committed_with_metadata(group, list(assigned)))
-        tables = {topic for topic in {tp.topic for tp in new} if is_table(cluster, topic)}
-        if tables:
-            starts = {tp: consumer.position(tp) for tp in sorted(new) if tp.topic in tables}
-            consumer.commit({tp: OffsetAndMetadata(offset, START) for tp, offset in starts.items()})
+        _commit_starts(cluster, group, consumer, assigned)
+
+
+def _commit_starts(
+    cluster: Cluster, group: ConsumerGroup, consumer: Consumer, assigned: Sequence[TopicPartition]
+) -> None:
+    new = set(assigned).difference(committed_with_metadata(group, list(assigned)))
+    tables = {topic for topic in {tp.topic for tp in new} if is_table(cluster, topic)}
+    if tables:
+        starts = {tp: consumer.position(tp) for tp in sorted(new) if tp.topic in tables}
+        consumer.commit({tp: OffsetAndMetadata(offset, START) for tp, offset in starts.items()})
 
 
 def describe_holds(cluster: Cluster, topics: Iterable[str]) -> dict[str, list[dict[str, Any]]]:

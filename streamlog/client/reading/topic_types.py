@@ -121,9 +121,7 @@ class TopicTypes:
         with self._consumer() as consumer:
             firsts = consumer.beginning_offsets(self._partitions)
             ends = consumer.end_offsets(self._partitions)
-            self._note(
-                consumer, {tp: max(firsts[tp], end - count) for tp, end in ends.items() if end > firsts[tp]}
-            )
+            self._note(consumer, _tail_starts(firsts, ends, count))
         if all(end - count <= firsts[tp] for tp, end in ends.items()):
             self._searches.clear()
 
@@ -159,6 +157,13 @@ class TopicTypes:
 
     def _consumer(self) -> Consumer:
         return self._make_consumer(stop_at_end=True, isolation_level="read_committed")
+
+
+def _tail_starts(
+    firsts: dict[TopicPartition, int], ends: dict[TopicPartition, int], count: int
+) -> dict[TopicPartition, int]:
+    """Return the first of the last `count` offsets of each partition that is not empty."""
+    return {tp: max(firsts[tp], end - count) for tp, end in ends.items() if end > firsts[tp]}
 
 
 def _records(consumer: Consumer, tp: TopicPartition, start: int) -> Iterator[Record]:

@@ -55,6 +55,11 @@ class _KeyCounts:
         self._growing: dict[int, int] = {}
         """By the index of each batch that may get more records, the number that have been counted."""
 
+    def sent_after_miss(self) -> list[bytes]:
+        """Return the keys that were sent again after a lookup had missed them."""
+        current = self.current()
+        return [key for key, count in self.missed.items() if current[key] > count]
+
     def current(self) -> Counter[bytes]:
         total = len(self.batches.items)
         self._growing.update(dict.fromkeys(range(self._known_batches, total), 0))
@@ -108,8 +113,7 @@ class SentKeys:
         """Warn of the keys that were sent again after a lookup had missed them."""
         for counts in list(self._counts.values()):
             with self._lock:
-                current = counts.current()
-                keys = [key for key, count in counts.missed.items() if current[key] > count]
+                keys = counts.sent_after_miss()
             if keys:
                 pitfalls.warn(
                     "lost-update",

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from streamlog.core.cluster.cluster_image import ClusterImage, TopicImage
     from streamlog.core.share.share_events import ShareGroupView
     from streamlog.record import OffsetAndMetadata, TopicPartition
-    from streamlog.storage.env import Environment
+    from streamlog.storage.env import Environment, Snapshot
 
 STALLS_KIND: Final = (1 << 32) + 1
 """The checkpoint kind of the stalls, in log 0 of the metadata store. It follows that of the cleaner's schedule."""
@@ -82,9 +82,13 @@ def read_catalogue(cluster: BrokerCluster | ClusterReader, known: Catalogue) -> 
             return known
         fold = LogFold(partition.log_id)
         fold.offset = view.log_start_offset
-        while fold.advance(snapshot, view.log_end_offset):
-            pass
+        _fold_until(fold, snapshot, view.log_end_offset)
     return Catalogue(fold.latest, version)
+
+
+def _fold_until(fold: LogFold, snapshot: Snapshot, end_offset: int) -> None:
+    while fold.advance(snapshot, end_offset):
+        pass
 
 
 def load_stalls(metadata: Environment) -> Stalls:
