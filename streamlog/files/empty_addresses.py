@@ -28,8 +28,12 @@ def note_declaration(topic: str, types: Types, of_type: Any) -> None:
     if not models:
         return
     with suppress(NameError):
-        fields = [field for model in models for field in fields_of_class(model)]
-        _declared[topic] = types, {field.name for field in fields if _takes_only_addresses(field.annotation)}
+        _declared[topic] = types, _address_fields(models)
+
+
+def _address_fields(models: list[Any]) -> set[str]:
+    fields = [field for model in models for field in fields_of_class(model)]
+    return {field.name for field in fields if _takes_only_addresses(field.annotation)}
 
 
 def _takes_only_addresses(annotation: Any) -> bool:
