@@ -19,6 +19,7 @@ PACKAGE_RULES = {
     "tests/promises/test_interface.py",
     "tests/static/test_declarations.py",
     "tests/test_guarded_loops.py",
+    "tests/test_private_internals.py",
     "tests/test_tidy.py",
 }
 """The tests that inspect every module of the package."""
