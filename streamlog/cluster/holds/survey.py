@@ -30,7 +30,8 @@ if TYPE_CHECKING:
     from streamlog.core.cluster.cluster_image import ClusterImage, TopicImage
     from streamlog.core.share.share_events import ShareGroupView
     from streamlog.record import OffsetAndMetadata, TopicPartition
-    from streamlog.storage.env import Environment, Snapshot
+    from streamlog.storage.env import Environment
+    from streamlog.storage.env_transactions import Snapshot
 
 STALLS_KIND: Final = (1 << 32) + 1
 """The checkpoint kind of the stalls, in log 0 of the metadata store. It follows that of the cleaner's schedule."""
