@@ -21,10 +21,13 @@ HEADER = b"#Fields: date time level message, the same in every file\n"
 
 
 @pytest.fixture
-def logs(tmp_path: Path) -> Path:
+def logs(tmp_path):
     folder = tmp_path / "logs"
     folder.mkdir()
-    return folder
+    yield folder
+    # A source also searches the siblings of its directory, where a later test would find these.
+    for rotated in tmp_path.glob("app.log.*"):
+        rotated.unlink()
 
 
 @pytest.fixture
