@@ -549,7 +549,8 @@ RULES: Final[dict[int, Rule]] = {
     0: in_sequence(all_or(PRODUCE, WRITE, TRANSACTION, "transactional_id"), PRODUCE),
     1: ListRule(
         *(READ, TOPIC, "topics.topic", "responses.topic"),
-        *("partitions.partition", _BOTH, {"high_watermark": -1}),
+        # librdkafka cannot parse a response with null records, and would repeat the fetch without an error.
+        *("partitions.partition", _BOTH, {"high_watermark": -1, "records": []}),
     ),
     2: ListRule(DESCRIBE, TOPIC, "topics.name", "topics.name", _BOTH, _BOTH),
     3: metadata,

@@ -96,6 +96,14 @@ def test_application_runs_restarts_and_resets_with_the_acls_of_kafka_streams(
     assert "lacks the optional DescribeConfigs permission on 'orders', 'customers'" in caplog.text
 
 
+def test_reading_an_output_that_may_only_be_written_raises(served):
+    served.create_topic("out").write(b"row")
+    with least_privileges(served, [], ["out"]) as cluster, cluster.consumer() as consumer:
+        consumer.assign([("out", 0)])
+        with pytest.raises(TopicAuthorizationError):
+            consumer.poll(30)
+
+
 def test_missing_output_that_may_not_be_created_is_reported_at_the_start(served):
     served.create_topic("in")
     with least_privileges(served, ["in"], ["out"]) as cluster:
