@@ -37,9 +37,10 @@ GOALS: Final = {("write", 1): 0.7, ("write", 64): 2, ("get", 1): 2, ("get", 64):
 TASKS: Final = (1, 64)
 WARM_UP_CALLS: Final = 128
 START: Final = datetime(2026, 1, 1, tzinfo=timezone.utc)
-SCHEMA: Final = """
+SYNC: Final = "full"
+SCHEMA: Final = f"""
     pragma journal_mode=wal;
-    pragma synchronous=full;
+    pragma synchronous={SYNC};
     create table orders(key integer primary key, value, changed);
     -- Syncing is slower while the WAL grows.
     create table filler as select zeroblob(8000000)"""
@@ -91,7 +92,7 @@ async def repeat(folder: str, calls: int) -> list[tuple[str, int, Rates]]:
         return database.execute("replace into orders values (?, ?, ?)", row)
 
     async with (
-        streamlog.aio.open(f"{folder}/streamlog", shared=True, sync="full") as cluster,
+        streamlog.aio.open(f"{folder}/streamlog", shared=True, sync=SYNC) as cluster,
         cluster.producer(linger_ms=0) as producer,
         aiosqlite.connect(f"{folder}/sqlite.db", isolation_level=None) as database,
     ):

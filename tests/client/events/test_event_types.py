@@ -74,7 +74,7 @@ def test_union_of_untagged_structs_names_what_works():
 @pytest.mark.parametrize(
     ("of_type", "good", "bad", "reason"),
     [
-        (Amount, Amount(1), Amount(3.0), "could not be read.*Expected `int`"),
+        (Amount, Amount(1), Amount(3.5), "could not be read.*Expected `int`"),
         (Amount, Amount(1), Record(value=Withdrawal(1, "x")), "Withdrawal would be read as Amount"),
         (
             Envelope,
