@@ -48,6 +48,7 @@ from streamlog.client.handles import (
     Formats,
     Handle,
     K,
+    NoneT,
     RowT,
     T,
     TopicList,
@@ -871,30 +872,16 @@ class Topic(TopicInfo[K, V]):
     async def update(
         self: Handle[Any, RowT | None],
         key: K,
-        function: Callable[[RowT | None], Awaitable[RowT] | RowT],
+        function: Callable[[RowT | None], Awaitable[RowT | NoneT] | RowT | NoneT],
         default: None = None,
-    ) -> RowT: ...
+    ) -> RowT | NoneT: ...
     @overload
     async def update(
         self: Handle[Any, RowT | None],
         key: K,
-        function: Callable[[RowT | None], Awaitable[RowT | None] | RowT | None],
-        default: None = None,
-    ) -> RowT | None: ...
-    @overload
-    async def update(
-        self: Handle[Any, RowT | None],
-        key: K,
-        function: Callable[[RowT], Awaitable[RowT] | RowT],
+        function: Callable[[RowT], Awaitable[RowT | NoneT] | RowT | NoneT],
         default: RowT,
-    ) -> RowT: ...
-    @overload
-    async def update(
-        self: Handle[Any, RowT | None],
-        key: K,
-        function: Callable[[RowT], Awaitable[RowT | None] | RowT | None],
-        default: RowT,
-    ) -> RowT | None: ...
+    ) -> RowT | NoneT: ...
     async def update(self, key: K, function: Callable[[Any], Any], default: Any = None) -> Any:
         """Change a row of a table atomically, and return its new value. See `streamlog.Topic.update`.
 

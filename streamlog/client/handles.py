@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeAlias
 
-from typing_extensions import TypeVar
+from typing_extensions import Never, TypeVar
 
 from streamlog.record import K_co, V_co
 
@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 RowT = TypeVar("RowT")
 """The type of a table's rows. That of its records also has None, which deletes a row."""
+NoneT = TypeVar("NoneT", bound=None, default=Never)
+"""None if the function of an update can delete its row. With an overload for that, mypy infers Any for a lambda."""
 K = TypeVar("K", default=Any)
 V = TypeVar("V", default=Any)
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, cast, overload
 from streamlog import pitfalls
 from streamlog.broker.partitions.min_isr import check_min_isr
 from streamlog.broker.partitions.reading import corrupt_at, settled_view_of, view_of
-from streamlog.client.handles import DEFAULT_BYTES, DEFAULT_JSON, Formats, Handle, K, RowT, T, V
+from streamlog.client.handles import DEFAULT_BYTES, DEFAULT_JSON, Formats, Handle, K, NoneT, RowT, T, V
 from streamlog.client.retrying import FAILING_OVER, retried, through_failover
 from streamlog.client.services.topic_options import topic_overrides
 from streamlog.client.suggestions import check_topic_options
@@ -579,23 +579,15 @@ class Topic(TopicInfo[K, V]):
 
     @overload
     def update(
-        self: Handle[Any, RowT | None], key: K, function: Callable[[RowT | None], RowT], default: None = None
-    ) -> RowT: ...
-    @overload
-    def update(
         self: Handle[Any, RowT | None],
         key: K,
-        function: Callable[[RowT | None], RowT | None],
+        function: Callable[[RowT | None], RowT | NoneT],
         default: None = None,
-    ) -> RowT | None: ...
+    ) -> RowT | NoneT: ...
     @overload
     def update(
-        self: Handle[Any, RowT | None], key: K, function: Callable[[RowT], RowT], default: RowT
-    ) -> RowT: ...
-    @overload
-    def update(
-        self: Handle[Any, RowT | None], key: K, function: Callable[[RowT], RowT | None], default: RowT
-    ) -> RowT | None: ...
+        self: Handle[Any, RowT | None], key: K, function: Callable[[RowT], RowT | NoneT], default: RowT
+    ) -> RowT | NoneT: ...
     def update(self, key: K, function: Callable[[Any], Any], default: Any = None) -> Any:
         """Change a row of a table atomically, whatever other threads and processes write.
 
