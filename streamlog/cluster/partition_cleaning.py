@@ -17,7 +17,7 @@ from streamlog.broker.partitions.maintenance import (
 from streamlog.broker.partitions.partition import Partition, is_untrimmed
 from streamlog.broker.partitions.reading import aborted_of
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
-from streamlog.errors import CorruptStoreError, StreamlogError
+from streamlog.errors import ClosedError, CorruptStoreError, StreamlogError
 from streamlog.pitfalls.clock_skew import check_expiry
 from streamlog.runtime import WARNING, Logger
 
@@ -241,4 +241,6 @@ def producer_tails(partition: Partition) -> dict[int, ProducerTail]:
 
 
 def log_failure(error: StreamlogError) -> None:
+    if isinstance(error, ClosedError):
+        return  # the broker has stopped during the run, and its logs are cleaned after it has started again
     Logger("streamlog.cleaner").log(WARNING, "retention or compaction failed and will be retried: %s", error)
