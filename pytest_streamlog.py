@@ -339,7 +339,9 @@ def _share(request: Any, shared: SharedCluster | None) -> SharedCluster:
     from streamlog.testing.fixtures import seed_of
     from streamlog.testing.shared_clusters import shared_cluster
 
-    config, name, stack = request.config, request.fixturename, ExitStack()
+    config = request.config
+    name = request.fixturename
+    stack = ExitStack()
     request.addfinalizer(stack.close)
     if shared is None:
         seed = seed_of(config.option.streamlog_seed, request.node.nodeid)

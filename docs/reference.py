@@ -69,7 +69,9 @@ READ_ELSEWHERE = {"cleanup_policy"}
 @cache
 def names_in(path: Path) -> tuple[set[str], set[str]]:
     """Return a module's attribute names, and all names that it uses outside `except` clauses and `case` patterns."""
-    attributes, used, caught = set[str](), set[str](), set[ast.AST]()
+    attributes = set[str]()
+    used = set[str]()
+    caught = set[ast.AST]()
     for node in ast.walk(ast.parse(path.read_text())):  # a clause comes before its parts
         if type(node) is ast.Attribute:
             attributes.add(node.attr)
@@ -477,7 +479,8 @@ def transitions(
     key: Callable[[ClusterState], object],
 ) -> Iterator[tuple[ClusterState, str, ClusterState]]:
     """Yield every transition from every reachable state."""
-    seen, waiting = {key(first)}, [first]
+    seen = {key(first)}
+    waiting = [first]
     while waiting:
         before = waiting.pop(0)
         for event, after in decisions(before):
@@ -570,7 +573,8 @@ def partition_decisions(before: ClusterState) -> Iterator[tuple[str, ClusterStat
     from streamlog.core.cluster import broker_states as rules
     from streamlog.core.cluster import elections, isr_changes
 
-    image, partition = before.image, before.image.partition("t", 0)
+    image = before.image
+    partition = before.image.partition("t", 0)
     for broker in REPLICAS:
         if image.is_active(broker):
             role = (
@@ -623,7 +627,8 @@ def partition_events_table() -> Iterator[str]:
     """Tabulate the effects of each event across all states in which it can occur."""
     found: dict[str, dict[str, set[str]]] = {}
     for before, event, after in partition_steps():
-        old, new = before.image.partition("t", 0), after.image.partition("t", 0)
+        old = before.image.partition("t", 0)
+        new = after.image.partition("t", 0)
         effects = found.setdefault(event, {"in sync": set(), "leader": set(), "epoch": set()})
         growth = len(new.isr) - len(old.isr)
         changed = (
@@ -772,12 +777,18 @@ def command(name: str, parser: argparse.ArgumentParser, earlier: dict[str, list[
         yield ""
     yield (parser.description or "").partition("\n\n")[0]  # --help has the rest and the examples
     shared = shared_options()
-    options = [row(one) for one in own if (one.option_strings or one.help) and row(one) not in shared]
+    options = [
+        row(action) for action in own if (action.option_strings or action.help) and row(action) not in shared
+    ]
     for other, rows in earlier.items():
-        same = [one for one in own if one.option_strings and row(one) in options and row(one) in rows]
+        same = [
+            action
+            for action in own
+            if action.option_strings and row(action) in options and row(action) in rows
+        ]
         if len(same) >= REPEATED_OPTIONS_MIN:
-            flags = ", ".join(f"`{one.option_strings[0]}`" for one in same)
-            options = [one for one in options if one not in map(row, same)]
+            flags = ", ".join(f"`{action.option_strings[0]}`" for action in same)
+            options = [option for option in options if option not in map(row, same)]
             options.append(f"* {flags}: as in [{other}](#{other.replace(' ', '-')})")
     earlier[name] = options
     if options:
@@ -852,7 +863,8 @@ def aio_table() -> Iterator[str]:
     found: dict[str, list[str]] = {form: [] for form in FORMS}
     found["context manager"] = [f"`{name}(...)`" for name in functions]
     for name in classes:
-        blocking, aio_class = getattr(streamlog, name), getattr(aio, name)
+        blocking = getattr(streamlog, name)
+        aio_class = getattr(aio, name)
         found["context manager"] += [f"`{name}`"] * hasattr(aio_class, "__aenter__")
         found["iterable"] += [f"`{name}`"] * hasattr(aio_class, "__aiter__")
         forms: dict[str, list[str]] = {}
@@ -874,7 +886,9 @@ def aio_table() -> Iterator[str]:
 def clients_table() -> Iterator[str]:
     """List the clients and their tested features, with the reason for each pair that has no test."""
     matrix = runpy.run_path(str(DOCS.parent / "tests" / "integration" / "clients" / "matrix.py"))
-    clients, features, unsupported = matrix["CLIENTS"], matrix["FEATURES"], matrix["CANNOT"]
+    clients = matrix["CLIENTS"]
+    features = matrix["FEATURES"]
+    unsupported = matrix["CANNOT"]
     yield f"The clients are {', '.join(client.title for client in clients.values())}."
     yield ""
     for name, feature in features.items():
@@ -926,7 +940,8 @@ def rendered(name: str) -> str:
     """Return the text of a page with its generated parts regenerated."""
     text = (DOCS / name).read_text()
     for part, lines in PARTS[name].items():
-        begin, end = f"<!-- generated: {part} -->", f"<!-- end: {part} -->"
+        begin = f"<!-- generated: {part} -->"
+        end = f"<!-- end: {part} -->"
         pattern = re.compile(f"{re.escape(begin)}.*?{re.escape(end)}", re.DOTALL)
         body = "\n".join([begin, *lines(), end])
         text, count = pattern.subn(lambda _, body=body: body, text)  # type: ignore[misc]

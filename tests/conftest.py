@@ -171,7 +171,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if cases_max is None:
         return
     seen: Counter[str] = Counter()
-    few, others = [], []
+    few = []
+    others = []
     for item in items:
         test = item.nodeid.partition("[")[0]
         seen[test] += 1

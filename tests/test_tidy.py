@@ -166,10 +166,10 @@ def sizes(path: str, tree: ast.Module, source: str) -> Iterator[str]:
     for node in nodes_of(tree):
         if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
             lines = (node.end_lineno or node.lineno) - node.lineno + 1
-            if (
-                ast.get_docstring(node) is not None
-            ):  # A thorough docstring does not make a function harder to read.
-                lines -= node.body[0].end_lineno - node.body[0].lineno + 1
+            # Docstrings, including those of attributes, do not make a function harder to read.
+            for statement in node.body:
+                if isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Constant):
+                    lines -= statement.end_lineno - statement.lineno + 1
             if lines > FUNCTION_LINES_MAX:
                 yield f"{path}:{node.lineno}: {node.name} has {lines} lines, at most {FUNCTION_LINES_MAX}"
 

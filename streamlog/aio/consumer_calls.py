@@ -277,7 +277,8 @@ class ConsumerCalls(SerialCalls[Consumer]):
         blocking = self.blocking
         assert blocking is not None  # WouldBlock was raised inside it
         engine = engine_of(blocking)
-        membership, waiting = engine.membership, engine.backend.waiting
+        membership = engine.membership
+        waiting = engine.backend.waiting
         if membership is not None:
             membership.is_waiting = True
         waiting.append(None)

@@ -60,7 +60,9 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
     def __init__(
         self, workers: Workers, blocking: BlockingGroup, adopt: Callable[[ShareConsumer], None]
     ) -> None:
-        self._workers, self._blocking, self._adopt = workers, blocking, adopt
+        self._workers = workers
+        self._blocking = blocking
+        self._adopt = adopt
         self._is_declared = False
 
     def __repr__(self) -> str:
@@ -221,7 +223,8 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
             make, take_turns = await self._call(
                 lambda group: (prepare_run(group, run.policy, options), members_take_turns(group))
             )
-            keeper, turn = LockKeeper(self._blocking._backend.runtime), asyncio.Lock() if take_turns else None
+            keeper = LockKeeper(self._blocking._backend.runtime)
+            turn = asyncio.Lock() if take_turns else None
             members = [self._member(consumer_config_of(self._blocking), make) for _ in range(run.workers)]
             handler = run.handler if timeout_ms is None else partial(call_with_timeout, run, timeout_ms)
             try:
@@ -258,7 +261,9 @@ class _TaskQueueWorker(QueueWorker):
         assert calls.blocking is not None  # `async with` has created it
         self._engine = share_engine_of(calls.blocking)
         super().__init__(run, handler, self._engine, keeper, nullcontext())
-        self._calls, self._turn, config = calls, turn or asyncio.Lock(), calls.blocking.config
+        self._calls = calls
+        self._turn = turn or asyncio.Lock()
+        config = calls.blocking.config
         self._uses_registry = needs_record(config.key_deserializer) or needs_record(config.value_deserializer)
 
     async def work(self) -> BaseException | None:

@@ -217,7 +217,9 @@ class ConsumerThread(Workers):
     """The dedicated thread in which one consumer of an Apache Kafka cluster runs and blocks."""
 
     def __init__(self, workers: Workers) -> None:
-        self.loop, self.waker, self._process = workers.loop, workers.waker, workers._process
+        self.loop = workers.loop
+        self.waker = workers.waker
+        self._process = workers._process
         self._pool = self._waiting_pool = thread_pool("streamlog-aio-consumer", 1)
         self._closed = False
 

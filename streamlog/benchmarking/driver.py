@@ -32,7 +32,8 @@ class Load:
     """
 
     def __init__(self, topic: str, records: Sequence[Record], partitions: int) -> None:
-        self.topic, self.records = topic, records
+        self.topic = topic
+        self.records = records
         self.numbers: list[list[int]] = [[] for _ in range(partitions)]
         for number, record in enumerate(records):
             place = number if record.key is None else Crc32Partitioner.hash(record.key)
@@ -76,8 +77,11 @@ class Driver:
         self, cluster: Cluster, load: Load, numbers: range, rate: float | None, is_atomic: bool
     ) -> None:
         """With `is_atomic`, one transaction releases all records together, so that writing them is not timed."""
-        self._cluster, self._load, self._numbers = cluster, load, numbers
-        self._rate, self._is_atomic = rate, is_atomic
+        self._cluster = cluster
+        self._load = load
+        self._numbers = numbers
+        self._rate = rate
+        self._is_atomic = is_atomic
         self._waiter = runtime_of(cluster).waiter()
         self._is_stopping = False
         self.started = self.seconds = 0.0
@@ -109,7 +113,9 @@ class Driver:
         self._waiter.set()
 
     def _send_all(self, producer: Producer) -> None:
-        first, count, rate = self._numbers.start, len(self._numbers), self._rate
+        first = self._numbers.start
+        count = len(self._numbers)
+        rate = self._rate
         while (done := len(self.sent)) < count and not self._is_stopping:
             now = monotonic_seconds() - self.started
             due = min(count if rate is None else int(now * rate) + 1, count, done + CHUNK_RECORDS)

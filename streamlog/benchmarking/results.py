@@ -107,7 +107,8 @@ class BenchmarkResult(msgspec.Struct, frozen=True, kw_only=True):
                     f"cannot compare {name}={value!r} with the baseline's {name}={earlier!r}; use the same "
                     "settings, or save a new baseline"
                 )
-        old, new = samples(baseline), samples(self)
+        old = samples(baseline)
+        new = samples(self)
         if min(len(old["records/s"]), len(new["records/s"])) < 2:
             raise BenchmarkError(
                 "cannot estimate the noise from one repeat; run both with at least 2 repeats"
@@ -173,7 +174,9 @@ class Summary(NamedTuple):
 
 
 def _summary(result: BenchmarkResult) -> Summary:
-    settings, rate, rates = result.settings, result.records_per_second, samples(result)["records/s"]
+    settings = result.settings
+    rate = result.records_per_second
+    rates = samples(result)["records/s"]
     headline = f"{rate_text(rate)} records/s"
     if settings.p99_ms is not None:
         headline += f" is the highest rate with a p99 within {settings.p99_ms:g} ms"

@@ -50,8 +50,11 @@ class Trials:
         setup: Callable[[Cluster], object] | None,
         timeout: float,
     ) -> None:
-        self._pipeline, self._inputs, self._settings = pipeline, inputs, settings
-        self._setup, self._timeout = setup, timeout
+        self._pipeline = pipeline
+        self._inputs = inputs
+        self._settings = settings
+        self._setup = setup
+        self._timeout = timeout
         self.replicas = 1
         """The replication factor of the input topic."""
         self._is_command = isinstance(pipeline, Command)
@@ -92,7 +95,9 @@ class Trials:
     def _start(self, count: int, stack: ExitStack) -> None:
         from tempfile import TemporaryDirectory
 
-        pipeline, settings, records = self._pipeline, self._settings, self._inputs.take(count)
+        pipeline = self._pipeline
+        settings = self._settings
+        records = self._inputs.take(count)
         directory = Path(stack.enter_context(TemporaryDirectory(prefix=TRIAL_PREFIX)))
         self._cluster = cluster = stack.enter_context(
             open_cluster(
@@ -131,7 +136,8 @@ class Trials:
                 self._wait_until(self._unread_setup)
 
     def _create_topics(self) -> None:
-        cluster, pipeline = self._cluster, self._pipeline
+        cluster = self._cluster
+        pipeline = self._pipeline
         if self._setup is not None:
             try:
                 self._setup(cluster)
@@ -187,12 +193,14 @@ class Trials:
     def _drain(self, count: int, deadline: float) -> None:
         """Wait until the records are finished, or until the pipeline is still working after the deadline."""
         observer = self._observer
-        progress, changed = observer.progress(count), monotonic_seconds()
+        progress = observer.progress(count)
+        changed = monotonic_seconds()
         while not observer.has_finished(count) and changed < deadline:
             self._pipeline.check()
             observer.observe()
             if (current := observer.progress(count)) != progress:
-                progress, changed = current, monotonic_seconds()
+                progress = current
+                changed = monotonic_seconds()
             elif monotonic_seconds() > changed + self._timeout:
                 raise BenchmarkError(
                     f"the pipeline stalled for timeout={self._timeout:g} s: {observer.waiting(count)}"
@@ -213,7 +221,8 @@ class Trials:
             yield "records from a loop or a timer were still in the pipeline at the end, and are not included"
         if not self._is_command:
             return
-        written, deadline = self._written(), monotonic_seconds() + QUIET_SECONDS
+        written = self._written()
+        deadline = monotonic_seconds() + QUIET_SECONDS
         self._observe_until(lambda: monotonic_seconds() > deadline)
         self._observer.observe()
         if self._pipeline.output is None:

@@ -23,11 +23,13 @@ class BatchDecoder:
     """A key deserializer and a value deserializer, as they are given in a consumer's options."""
 
     def __init__(self, key: object, value: object) -> None:
-        self._key, self._value = key, value
+        self._key = key
+        self._value = value
 
     def columns(self, part: Columns) -> Columns | None:
         """Decode columns with all fields."""
-        keys, values = part.keys or [], part.values or []
+        keys = part.keys or []
+        values = part.values or []
         with suppress(Exception):
             if functions := self._functions(part.topic, values, part.headers or ()):
                 return replace(part, keys=_decoded(functions[0], keys), values=_decoded(functions[1], values))
@@ -35,7 +37,8 @@ class BatchDecoder:
 
     def records(self, records: list[Record]) -> list[Record] | None:
         """Decode records of one topic."""
-        values, headers = [record.value for record in records], [record.headers for record in records]
+        values = [record.value for record in records]
+        headers = [record.headers for record in records]
         with suppress(Exception):
             if functions := self._functions(records[0].topic, values, headers):
                 key, value = functions
@@ -54,7 +57,8 @@ class BatchDecoder:
         return None
 
     def _functions(self, topic: str, values: Column, headers: Sequence[Headers]) -> tuple[Any, Any] | None:
-        key, value = _built_in(self._key, topic), _built_in(self._value, topic)
+        key = _built_in(self._key, topic)
+        value = _built_in(self._value, topic)
         if isinstance(value, serde.DeclaredSerde):
             value = value.for_batch(values, headers)
         return None if key is None or value is None else (key.deserialize, value.deserialize)

@@ -33,7 +33,8 @@ class UnlessDeclared(str):
     """A default format. A declared topic's own format replaces it, but not the same name from the caller."""
 
 
-DEFAULT_JSON, DEFAULT_BYTES = UnlessDeclared("json"), UnlessDeclared("bytes")
+DEFAULT_JSON = UnlessDeclared("json")
+DEFAULT_BYTES = UnlessDeclared("bytes")
 
 
 class Handle(Generic[K_co, V_co]):

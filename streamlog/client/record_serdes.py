@@ -61,7 +61,9 @@ class _Confluent:
 
     def __init__(self, function: Any, topic: str, option: str) -> None:
         module = sys.modules["confluent_kafka.serialization"]
-        self._function, self._topic, self._context = function, topic, module.SerializationContext
+        self._function = function
+        self._topic = topic
+        self._context = module.SerializationContext
         self._field = module.MessageField.KEY if option.startswith("key") else module.MessageField.VALUE
 
     def prepare(self) -> None:
@@ -98,10 +100,14 @@ class _Side:
         from inspect import iscoroutinefunction
 
         of_registry = _of_registry(spec)
-        self.option, self.name = option, type(spec).__name__ if of_registry is None else of_registry.name
+        self.option = option
+        self.name = type(spec).__name__ if of_registry is None else of_registry.name
         self.adds_headers = of_registry is None or of_registry.id_in == "header"
         self.bound: dict[str, serde.BoundSerde[Any]] = {}
-        self._spec, self._of_registry, self._cluster, self._check = spec, of_registry, cluster, check
+        self._spec = spec
+        self._of_registry = of_registry
+        self._cluster = cluster
+        self._check = check
         if of_registry is None and (self.name.startswith("Async") or iscoroutinefunction(spec.__call__)):
             raise ConfigError(
                 f"invalid {option}: {self.name} must be awaited; use the class without `Async` in its name",
@@ -159,8 +165,11 @@ class RecordSerializer:
             bytes_max: Another, which also applies to the handles that are passed later.
         """
         self._bytes_max = bytes_max
-        self._given, self._cluster = (key, value), cluster
-        self._declared, self._keeps_classes, self._check_size = declared, keeps_classes, check_size
+        self._given = (key, value)
+        self._cluster = cluster
+        self._declared = declared
+        self._keeps_classes = keeps_classes
+        self._check_size = check_size
         self._sides: list[_Side] = []
         self.may_block = False
         """Whether a serializer is custom or uses the schema registry."""
@@ -206,7 +215,8 @@ class RecordSerializer:
         """Return a topic's name and its serializer. A handle's formats apply where no serializer was given."""
         if not isinstance(topic, Handle):
             return topic, self
-        name, formats = topic.name, topic._formats
+        name = topic.name
+        formats = topic._formats
         if formats is None:
             return name, self
         known = self._of_handles.get(name)
@@ -248,7 +258,8 @@ class RecordSerializer:
                 keys if self._plain_key is None else list(map(self._plain_key, keys)),
                 values if self._plain_value is None else list(map(self._plain_value, values)),
             )
-        key, value = self._key, self._value
+        key = self._key
+        value = self._value
         return [key(topic, item, None) for item in keys], [value(topic, item, None) for item in values]
 
     def check_bytes(self, topic: str | Handle, records: Outgoing) -> None:
@@ -280,12 +291,14 @@ class RecordDeserializer:
     """A consumer's key or value deserializer that needs the topic and headers."""
 
     def __init__(self, spec: object, option: str, cluster: SchemasMixin) -> None:
-        self._side, self._is_key = _Side(spec, option, cluster), option.startswith("key")
+        self._side = _Side(spec, option, cluster)
+        self._is_key = option.startswith("key")
         self._header = _SCHEMA_HEADERS[not self._is_key]
         self._seen: set[bytes | None] = set()
 
     def __call__(self, record: Record) -> Any:
-        data, side = record.key if self._is_key else record.value, self._side
+        data = record.key if self._is_key else record.value
+        side = self._side
         if data is None:
             return None
         try:
@@ -311,7 +324,8 @@ class ByTopic:
     """The deserializer option of a consumer whose topics have different formats. Other topics stay bytes."""
 
     def __init__(self, serdes: Mapping[str, object], option: str, cluster: SchemasMixin) -> None:
-        self.serdes, self._is_key = serdes, option.startswith("key")
+        self.serdes = serdes
+        self._is_key = option.startswith("key")
         self._functions = {
             topic: record_deserializer(bound_deserializer(spec, option, cluster), option)
             for topic, spec in serdes.items()
@@ -360,7 +374,8 @@ def record_deserializer(spec: object, option: str) -> Callable[[Record], Any] | 
     found = serde.deserializing_function(spec, option)
     if found is None:
         return None
-    (function, name), is_key = found, option.startswith("key")
+    (function, name) = found
+    is_key = option.startswith("key")
     declared = spec if isinstance(spec, serde.DeclaredSerde) else None
 
     def deserialize(record: Record) -> Any:

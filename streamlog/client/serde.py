@@ -410,7 +410,8 @@ def _unbound(value: object) -> NoReturn:
 def _msgspec_serde(codec: str, of_type: Any, untagged: str = "", hook: Any = encode_hook) -> Serde[Any]:
     """Build a JSON or MessagePack serde. msgspec has the same encoder and decoder interface for both."""
     name = codec if of_type is None else f"{codec}({getattr(of_type, '__name__', None) or of_type})"
-    encoder, decoder = getattr(msgspec, codec).Encoder, getattr(msgspec, codec).Decoder
+    encoder = getattr(msgspec, codec).Encoder
+    decoder = getattr(msgspec, codec).Decoder
     encode = encoder(enc_hook=hook).encode
     encode_key = encoder(enc_hook=hook, order="deterministic").encode
     if of_type is None:

@@ -59,7 +59,10 @@ class WriteCheck:
         self._bytes_max = bytes_max
         self._is_stream = is_stream
         self._check_size = check_size
-        self.codec, self._topic, self._option, self._keeps_classes = codec, topic, option, keeps_classes
+        self.codec = codec
+        self._topic = topic
+        self._option = option
+        self._keeps_classes = keeps_classes
         self._is_key = option.startswith("key")
         self._has_type = getattr(codec, "of_type", None) is not None
         self._encode = self._encoder_of(codec)
@@ -73,7 +76,9 @@ class WriteCheck:
 
         It handles strings, or instances of the declared class, with no other Python call.
         """
-        codec, general, compare = self.codec, self._serialize, self._compare
+        codec = self.codec
+        general = self._serialize
+        compare = self._compare
         if codec is serde.STR:
             return lambda value: value.encode() if type(value) is str and value.isascii() else general(value)
         if isinstance(codec, serde.TypedSerde) and codec.of_type is int:
@@ -83,7 +88,9 @@ class WriteCheck:
             )
         if not isinstance(codec, serde.TypedSerde) or codec.direct is None or self._keeps_classes:
             return general
-        cls, encode, decode = codec.of_type, self._encoder_of(codec.direct), codec.direct.deserialize
+        cls = codec.of_type
+        encode = self._encoder_of(codec.direct)
+        decode = codec.direct.deserialize
         decode_class = decode
         bytes_max = self._bytes_max
         # Comparing the fields is faster than the `==` of a dataclass or a model.

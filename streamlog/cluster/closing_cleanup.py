@@ -134,7 +134,8 @@ class ClosingCleanup:
         was_skipped, self._is_skipped = self._is_skipped, True  # so that an interrupt ends the cleaning
         if was_skipped or not self._jobs:
             return
-        config, now_ms = self._cluster.config, self._cluster.runtime.clock.wall_ms()
+        config = self._cluster.config
+        now_ms = self._cluster.runtime.clock.wall_ms()
         compaction_ms = min(config.log_cleaner_backoff_ms, config.log_retention_check_interval_ms)
         for broker in self._running_brokers():
             broker.stop_thread()  # it may not have started yet, and Python 3.12 starts no thread at exit
@@ -168,7 +169,8 @@ class ClosingCleanup:
         self.note_run("expiry")
 
     def _apply_retention(self) -> None:
-        limit, finished_ms = _TimeLimit(self._cluster.runtime), self._jobs["retention"].finished_ms
+        limit = _TimeLimit(self._cluster.runtime)
+        finished_ms = self._jobs["retention"].finished_ms
         for broker in self._running_brokers():
             broker.deletions.find_orphans()  # a short run may have ended before a deleted topic's logs were removed
         self._visit_logs("retention", limit, self._has_retention, self._retain)

@@ -133,7 +133,9 @@ class BrokerCluster:
         self.sync = sync
         self.metrics = MetricsRegistry(self.runtime.clock) if metrics is None else metrics
         self.incarnation = f"{self.runtime.random.getrandbits(64):016x}"
-        self.closed, self._released, self._thread_kind = False, False, ThreadKind()
+        self.closed = False
+        self._released = False
+        self._thread_kind = ThreadKind()
         self.environments: list[Environment] = []
         # Held to close a store, or to write to one outside a turn.
         self.stores_lock = self.runtime.turn_lock()
@@ -252,7 +254,8 @@ class BrokerCluster:
         is_metadata = path == self.directory.metadata_path
         is_journaled = not is_metadata and self.journal is not None and self.journal.has_capacity
         if is_metadata:
-            sync, share = self.sync if self.directory.in_memory else "full", METADATA_ADDRESS_SPACE_SHARE
+            sync = self.sync if self.directory.in_memory else "full"
+            share = METADATA_ADDRESS_SPACE_SHARE
         else:
             # With "normal" and no journal, each store could lose its last commit independently of the others.
             # That could undo a transaction's records, decision or marker on one broker after another has

@@ -109,7 +109,8 @@ class Housekeeping:
         The brokers must be connected first, or the partitions loaded by a run would get no role.
         """
         self._is_started = True
-        config, now_ms = self._cluster.config, self._cluster.runtime.clock.monotonic_ms()
+        config = self._cluster.config
+        now_ms = self._cluster.runtime.clock.monotonic_ms()
         self.next_run_ms = now_ms + min(config.log_retention_check_interval_ms, FIRST_RUN_AFTER_MS)
         self._next_expiry_ms = now_ms + config.offsets_retention_check_interval_ms
         self._next_release_ms = now_ms + STALE_READERS_MS
@@ -244,7 +245,8 @@ class Housekeeping:
     def serve(self, now_ms: int) -> int | None:
         if self._stopped or not self._is_started:
             return None
-        clock, config = self._cluster.runtime.clock, self._cluster.config
+        clock = self._cluster.runtime.clock
+        config = self._cluster.config
         try_to_save(self.save_folds)
         try:
             if not self.has_loaded_unfinished or self._load_again:
@@ -307,10 +309,8 @@ class Housekeeping:
         """Free the slots of killed readers, and warn about a snapshot open since the last check."""
         environment.release_stale_readers()
         reader = environment.oldest_reader()
-        location, shown = (
-            environment.location,
-            None if reader is None else (reader.pid, reader.transaction_id),
-        )
+        location = environment.location
+        shown = None if reader is None else (reader.pid, reader.transaction_id)
         before, checks = self._readers.get(location, (None, 0))
         checks = checks + 1 if shown == before else 1
         self._readers[location] = shown, checks

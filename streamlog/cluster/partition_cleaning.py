@@ -44,7 +44,8 @@ def try_to_retain(
     Return None if an unfinished deletion still counts toward the log's size. If `must_pause` returns true, only
     the batches that have been examined so far are deleted.
     """
-    view, config = partition.view, partition.config
+    view = partition.view
+    config = partition.config
     if view is None or not config.deletes or view.log_start_offset == view.log_end_offset:
         return False
     if not partition.serves:
@@ -99,7 +100,9 @@ def due_compaction(
         to_end: Include the newest batch, and those within `min.compaction.lag.ms`.
         is_short: Examine only a limited dirty range, or continue a paused pass.
     """
-    view, config, log_id = partition.view, partition.config, partition.log_id
+    view = partition.view
+    config = partition.config
+    log_id = partition.log_id
     if view is None:
         return None
     from streamlog.storage import cleaner
@@ -111,11 +114,7 @@ def due_compaction(
         first_dirty = cleaner.first_dirty_offset(checkpoint, view.log_start_offset, view.log_end_offset)
         paused = checkpoint.paused if is_short and checkpoint is not None else None
         held_end = 0
-        if (
-            paused is not None
-            and first_dirty <= paused.end_offset <= stable_offset
-            and _unheld_end(snapshot, log_id, limits, first_dirty, paused.end_offset) == paused.end_offset
-        ):
+        if paused and _can_resume(snapshot, log_id, limits, first_dirty, paused.end_offset, stable_offset):
             end_offset = paused.end_offset
         else:
             paused = None
@@ -171,6 +170,13 @@ def _checkpoint(snapshot: Reader, log_id: int) -> CleanerCheckpoint | None:
         return None  # only a cache: the pass starts at the log start and writes a new one
 
 
+def _can_resume(
+    snapshot: Reader, log_id: int, limits: Limits | None, start: int, end: int, stable_offset: int
+) -> bool:
+    """Return whether the range of a paused pass may still be compacted."""
+    return start <= end <= stable_offset and _unheld_end(snapshot, log_id, limits, start, end) == end
+
+
 def _unheld_end(
     snapshot: Reader, log_id: int, limits: Limits | None, first_dirty: int, end_offset: int
 ) -> int:
@@ -214,7 +220,8 @@ def compact_once(
     """
     from streamlog.storage.cleaner import Compaction
 
-    broker, change = partition.home, 0
+    broker = partition.home
+    change = 0
     compaction = Compaction(broker.environment, partition.log_id, work, broker.runtime.give_way)
     for plan in compaction.plans(must_pause):
         if must_stop():

@@ -62,10 +62,13 @@ def _start_offsets(cluster: BrokerCluster) -> Counter[str]:
 
 def _settle(cluster: BrokerCluster) -> None:
     """Wait until no transaction is open, the replicas are equal, and no batch awaits deletion."""
-    clock, commits, deadline_ms = cluster.runtime.clock, -1, 0
+    clock = cluster.runtime.clock
+    commits = -1
+    deadline_ms = 0
     while unfinished := _unfinished(cluster):
         if commits != (latest := sum(broker.environment.last_transaction_id() for broker in cluster.brokers)):
-            commits, deadline_ms = latest, clock.monotonic_ms() + STALLED_MS_MAX
+            commits = latest
+            deadline_ms = clock.monotonic_ms() + STALLED_MS_MAX
         if clock.monotonic_ms() > deadline_ms:
             raise StreamlogTimeoutError(f"cannot vacuum {cluster.directory.location}: {unfinished}")
         for broker in cluster.brokers:

@@ -100,7 +100,7 @@ class Control:
         if not found:
             raise _unknown(name, [connector.name for connector in known])
         lock = runner_lock(self._cluster, name) if is_shared(self._cluster) else None
-        is_running = any(one.pid and one.state not in (STOPPED, FAILED, FINISHED) for one in found)
+        is_running = any(status.pid and status.state not in (STOPPED, FAILED, FINISHED) for status in found)
         if is_running or (lock is not None and not lock.acquire()):
             raise IllegalStateError(
                 f"cannot {verb} connector {name!r} while it is running; stop it with `streamlog connect stop {name}`"
@@ -150,9 +150,11 @@ def stored_connectors(cluster: Cluster) -> dict[str, ConnectorInfo]:
     for group_id in cluster.groups:
         # A group with a tasks topic distributes the tasks of a source connector, so it is not a sink.
         if group_id.startswith(PREFIX) and f"{group_id}-tasks" not in topics:
-            name, group = group_id.removeprefix(PREFIX), cluster.consumer_group(group_id)
+            name = group_id.removeprefix(PREFIX)
+            group = cluster.consumer_group(group_id)
             with backend_of(cluster).together():
-                offsets, lags = group.offsets(), group.lag()
+                offsets = group.offsets()
+                lags = group.lag()
             found[name] = ConnectorInfo(
                 name,
                 "sink",

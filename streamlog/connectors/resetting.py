@@ -57,7 +57,7 @@ def adopted_logs(cluster: Cluster, name: str) -> dict[tuple[str, str], list[str]
         (other, topic): fields
         for (other, topic), position in positions.items()
         if other != name and (name, topic) in positions
-        if any(shares_logs(one, positions[one, topic], topic) for one in (name, other))
+        if any(shares_logs(connector, positions[connector, topic], topic) for connector in (name, other))
         if (fields := shared_logs(positions[name, topic], position))
     }
 

@@ -435,7 +435,8 @@ class Worker:
         For a request about one connector, return its resulting status, or `None` if this worker does not run
         it.
         """
-        verb, connector = request.get("verb"), self._connectors.get(request.get("name", ""))
+        verb = request.get("verb")
+        connector = self._connectors.get(request.get("name", ""))
         if verb == "status":
             return [self._report(connector) for connector in [*self._connectors.values()]]
         if verb == "resend":
@@ -448,14 +449,15 @@ class Worker:
             return connector.pause() if verb == "pause" else connector.resume()
         if verb in ("pause", "resume"):
             self._set_paused(connector, verb == "pause")
-            before, waiter = (RUNNING if verb == "pause" else PAUSED), runtime_of(self._cluster).waiter()
+            before = RUNNING if verb == "pause" else PAUSED
+            waiter = runtime_of(self._cluster).waiter()
             for _ in range(SETTLE_POLLS):
                 if connector.state != before or waiter.wait(POLL_MS):
                     break
         elif verb == "delete" and connector.has_ended:
             with self._changing:  # other threads may be iterating over the old dict
                 self._connectors = {
-                    name: one for name, one in self._connectors.items() if one is not connector
+                    name: other for name, other in self._connectors.items() if other is not connector
                 }
                 self._held.discard(connector.name)
         elif verb in ("stop", "restart"):

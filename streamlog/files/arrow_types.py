@@ -54,7 +54,9 @@ def origin_types(arrow: Any) -> tuple[Any, Any, Any]:
 def shape_type(arrow: Any, shape: TypeShape, digits_min: int = 0) -> Any:
     """Return the type for a shape, whose decimals get at least `digits_min` digits. That of `any` is a string."""
     if shape.kind == "record":
-        return arrow.struct([(one.name, shape_type(arrow, one.shape, digits_min)) for one in shape.fields])
+        return arrow.struct(
+            [(field.name, shape_type(arrow, field.shape, digits_min)) for field in shape.fields]
+        )
     if shape.element is not None:
         element = shape_type(arrow, shape.element, digits_min)
         return arrow.list_(element) if shape.kind == "array" else arrow.map_(arrow.string(), element)
@@ -63,5 +65,6 @@ def shape_type(arrow: Any, shape: TypeShape, digits_min: int = 0) -> Any:
     if not (precision := max(shape.precision or 0, digits_min)):
         return decimal_type(arrow, DECIMAL256_DIGITS, _ANY_SCALE)
     # Digits in excess of Arrow's limit come first from a scale above 38.
-    scale, excess = shape.scale or 0, max(precision - DECIMAL256_DIGITS, 0)
+    scale = shape.scale or 0
+    excess = max(precision - DECIMAL256_DIGITS, 0)
     return decimal_type(arrow, precision - excess, max(scale - excess, min(scale, _ANY_SCALE)))

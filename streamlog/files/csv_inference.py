@@ -117,7 +117,9 @@ class Inference:
     ) -> None:
         """Continue from `columns`. `warn` is called with a key that identifies the problem, and a message."""
         self.columns = columns
-        self._delimiter, self._options, self._warn = delimiter, options, warn
+        self._delimiter = delimiter
+        self._options = options
+        self._warn = warn
         self._kind_of = options.declared_kind or (lambda name: "any")
         self._inherited: dict[str, str] = {}
         """The kind that other files have given each column which has none in this file yet."""
@@ -187,7 +189,8 @@ class Inference:
                 continue
             masks[name] = cells if name in self._declared else masks_of(cells, family)
             examples = dict(zip(masks[name], cells, strict=True)).values()
-            families[name], values[name] = family, list(filterfalse(is_missing, examples))
+            families[name] = family
+            values[name] = list(filterfalse(is_missing, examples))
             missing[name] = next(filter(str.strip, filter(is_missing, examples)), "")
             if not column.kind and name not in self._inherited and _are_codes(family, values[name]):
                 self.columns[name] = _STRING
@@ -217,7 +220,8 @@ class Inference:
         """Warn if one column has a decimal comma and another a decimal point. "3,10" may then be a list."""
         examples: dict[str, list[tuple[str, str]]] = {mark: [] for mark in DECIMAL_MARKS}
         for name, cells in values.items():
-            column, declared = self.columns[name], self._declared.get(name)
+            column = self.columns[name]
+            declared = self._declared.get(name)
             mark = "," if column.spelling == "," else "."
             has_given_type = declared is not None or self._kind_of(name) != "any"
             is_confirmed = (
@@ -356,7 +360,8 @@ class Inference:
 
     def _fit(self, name: str, family: str, spelling: str | None, cells: list[str]) -> list[str]:
         """Update the type of a column, and return the cells that must be strings in their records."""
-        before, declared = self.columns[name], self._declared.get(name)
+        before = self.columns[name]
+        declared = self._declared.get(name)
         # A class converts or rejects each cell that does not fit, so the others keep their type.
         has_class = self._kind_of(name) != "any"
         if declared is not None:
@@ -375,10 +380,12 @@ class Inference:
             column, misfits = _read(family, before, spelling, cells)
             if misfits and not before.kind and not has_class:
                 self.columns[name] = _STRING
-                reason, effect = f"is not a {family} like its other values", "convert the others"
+                reason = f"is not a {family} like its other values"
+                effect = "convert the others"
                 number = parse_number(misfits[0], spelling or ".") if family == "number" else None
                 if number is not None and column.unit not in ("", number.unit):
-                    reason, effect = f"is not in {column.unit} like its other values", "mix the units"
+                    reason = f"is not in {column.unit} like its other values"
+                    effect = "mix the units"
                 self._warn_of(
                     name,
                     f"that is read as strings because {misfits[0]!r:.40} {reason}; use "
@@ -490,7 +497,9 @@ def _read(family: str, before: Column, spelling: str | None, cells: list[str]) -
 
 def _read_numbers(before: Column, mark: str | None, cells: list[str]) -> tuple[Column, list[str]]:
     kinds = {before.kind or "integer"}
-    is_plain, unit, misfits = not before.spelling, before.unit, []
+    is_plain = not before.spelling
+    unit = before.unit
+    misfits = []
     for cell in cells:
         number = (
             None

@@ -77,7 +77,9 @@ class CsvReader:
             exclusion: The columns to leave empty, if any.
         """
         self._exclusion = exclusion
-        self._state, self._options, self._warn = state, options, warn
+        self._state = state
+        self._options = options
+        self._warn = warn
         self._warned: set[str] = set()
         self._read_bytes = 0
         given = options._replace(encoding=None, declared_kind=None, earlier_order=None, states=None)._asdict()
@@ -135,7 +137,8 @@ class CsvReader:
         if nulls := self._options.null_values:
             table = [["" if cell in nulls else cell for cell in cells] for cells in table]
         columns = list(zip(*table, strict=False))[: len(layout.columns)]
-        values, types = _values(table, columns, layout.columns), self._types(columns, layout) if table else []
+        values = _values(table, columns, layout.columns)
+        types = self._types(columns, layout) if table else []
         self._read_bytes += size
         return CsvBatch(values, types, lines, size, rows[-1] if rows else b"")
 

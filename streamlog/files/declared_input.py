@@ -48,8 +48,11 @@ class DeclaredInput:
 
         `is_reader` means that the rows are already stored, so that they get no warnings.
         """
-        self._topic, self._encoding, self._is_key, self._has_cells = topic, encoding, is_key, has_cells
-        self._declarations = [one for one in declarations if one]
+        self._topic = topic
+        self._encoding = encoding
+        self._is_key = is_key
+        self._has_cells = has_cells
+        self._declarations = [declaration for declaration in declarations if declaration]
         self._fitter = RowFitter(
             topic, self._declarations, is_key=is_key, has_cells=has_cells, keeps_uuids=keeps_uuids
         )
@@ -90,7 +93,8 @@ class DeclaredInput:
                 Otherwise its name must be the field's, apart from spaces and punctuation.
         """
         try:
-            columns, newest = fields_of(data or b""), self._declarations[-1]
+            columns = fields_of(data or b"")
+            newest = self._declarations[-1]
         except (*UNDECODABLE, IndexError):
             return
         types = newest.accepted or (implied_by(newest.shape),)
@@ -101,15 +105,18 @@ class DeclaredInput:
             field.name: {name.upper() for name in (field.name, *field.aliases)} for field in record.fields
         }
         used = set(map(str.upper, (*keys, *record.computed, *_EXPORT_COLUMNS))).union(*names.values())
-        unused, present = [name for name in columns if name.upper() not in used], set(map(str.upper, columns))
+        unused = [name for name in columns if name.upper() not in used]
+        present = set(map(str.upper, columns))
         omitted = [
-            one.name for one in record.fields if not one.is_required and present.isdisjoint(names[one.name])
+            field.name
+            for field in record.fields
+            if not field.is_required and present.isdisjoint(names[field.name])
         ]
         pairs = [
             (field, column) for field in omitted for column in unused if _letters(field) == _letters(column)
         ]
         # `fit` warns of an omitted field whose default varies, and this warning would take the place of that one.
-        varies = any(one.default_varies for one in record.fields if one.name in omitted)
+        varies = any(field.default_varies for field in record.fields if field.name in omitted)
         if pairs or (is_header and omitted and unused and not varies):
             missed, ignored = zip(*pairs, strict=True) if pairs else (omitted, unused)
             message = (
@@ -165,7 +172,8 @@ class DeclaredInput:
     def _declared_kind(self, column: str) -> str:
         """Return the kind of the field that a column fills, whose name may be in another letter case."""
         similar = (kind for name, kind in self._kinds.items() if name.upper() == column.upper())
-        kind, accepted = self._kinds.get(column) or next(similar, "any"), self._fitter.kinds_at([column])
+        kind = self._kinds.get(column) or next(similar, "any")
+        accepted = self._fitter.kinds_at([column])
         return accepted.pop() if kind == "any" and len(accepted) == 1 else kind
 
 

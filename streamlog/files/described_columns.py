@@ -39,14 +39,19 @@ class DescribedColumns:
         """Choose the decoder for the named fields, or for all of them."""
         fields = encoding.shape.fields
         wanted = {field.name: field for field in fields if names is None or field.name in names}
-        variants = [one for shape in encoding.members.values() for one in shape.fields if one.name in wanted]
+        variants = [
+            field for shape in encoding.members.values() for field in shape.fields if field.name in wanted
+        ]
         self._names = list(wanted)
         self._decoder: msgspec.json.Decoder[Any] | None = None
         needs_completion = any(completion(field.shape) for field in (*wanted.values(), *variants))
         if encoding.format != "json" or not wanted or needs_completion:
             return
         # If one of these is missing, its value depends on the record's other fields.
-        required = {encoding.tag, *(one.name for one in variants if one.aliases or one.default is not None)}
+        required = {
+            encoding.tag,
+            *(field.name for field in variants if field.aliases or field.default is not None),
+        }
         specs = [_spec(field, name in required) for name, field in wanted.items()]
         # Only a valid record gets defaults, and `Raw` does not check that strings are UTF-8.
         skipped = msgspec.Raw if all(field.default is None for field in wanted.values()) else Any
@@ -58,7 +63,8 @@ class DescribedColumns:
         """Return the cells of each field, or None if a value is irregular. Those of a tombstone are None."""
         if self._decoder is None:
             return None
-        decode, row = self._decoder.decode, self._decoder.type
+        decode = self._decoder.decode
+        row = self._decoder.type
         nulls = row(**dict.fromkeys(row.__struct_fields__))
         try:
             with_tombstones = (nulls if data is None else decode(data) for data in values)

@@ -27,7 +27,10 @@ class ImportedRows:
     def __init__(
         self, topic: str, encoding: Encoding, decode: Callable[[bytes], Any], has_import: Callable[[], bool]
     ) -> None:
-        self._topic, self._encoding, self._decode, self._has_import = topic, encoding, decode, has_import
+        self._topic = topic
+        self._encoding = encoding
+        self._decode = decode
+        self._has_import = has_import
         self._kinds = {field.name: field.shape.kind for field in encoding.shape.fields}
         self._upper_names = {name.upper() for name in self._kinds}
 

@@ -67,7 +67,8 @@ _OTHER_PATTERNS: Final = tuple(
 """Patterns that are too unspecific to search for, but can be parsed once the layout of a line is known."""
 
 TIMESTAMP: Final = re.compile(
-    r"(?<![\w.])(?:" + "|".join(re.sub(r"\?P<\w+>", "?:", one.pattern) for one in _PATTERNS) + ")", re.ASCII
+    r"(?<![\w.])(?:" + "|".join(re.sub(r"\?P<\w+>", "?:", regex.pattern) for regex in _PATTERNS) + ")",
+    re.ASCII,
 )
 """Matches a date with a time of day."""
 _EPOCH: Final = re.compile(r"(1\d{9})(?:\.?(\d{1,9}))?", re.ASCII)

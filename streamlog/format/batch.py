@@ -468,7 +468,8 @@ def _body_of(
         base_timestamp = max_timestamp = timestamps[0]
         deltas = 0
     else:
-        base_timestamp, max_timestamp = timestamps[0], max(timestamps)
+        base_timestamp = timestamps[0]
+        max_timestamp = max(timestamps)
         deltas = [timestamp - base_timestamp for timestamp in timestamps]
     body: Body = (
         deltas,

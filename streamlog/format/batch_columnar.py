@@ -223,7 +223,8 @@ def _collapse_ints(column: list[int]) -> IntColumn:
 def _collapse_offsets(column: list[int]) -> IntColumn:
     if not column:
         return 0
-    first, count = column[0], len(column)
+    first = column[0]
+    count = len(column)
     # Deltas strictly increase, so the first and last show whether there is a gap.
     return first if column[-1] - first == count - 1 else column
 

@@ -62,7 +62,9 @@ PREFIX_FIELDS = 5  # not covered by the CRC
 _PREFIX = Struct(">" + _CODES[:PREFIX_FIELDS])
 _PAYLOAD_HEADER = Struct(">" + _CODES[PREFIX_FIELDS:])
 _READ_HEADER = Struct(">qi4xBIHiqq14xi")  # the fields a reader needs: skipping the others saves 60 ns
-unpack_header, pack_prefix, pack_payload_header = _HEADER.unpack_from, _PREFIX.pack, _PAYLOAD_HEADER.pack
+unpack_header = _HEADER.unpack_from
+pack_prefix = _PREFIX.pack
+pack_payload_header = _PAYLOAD_HEADER.pack
 unpack_read_header = _READ_HEADER.unpack_from
 
 HEADER_BYTES = _HEADER.size

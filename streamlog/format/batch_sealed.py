@@ -159,7 +159,8 @@ class Batch(BatchHeader, frozen=True, gc=False):
             if found is not None:
                 return found
         timestamps, keys, values, headers, offsets = self._body(fields)
-        count, base_timestamp = self.record_count, self.base_timestamp
+        count = self.record_count
+        base_timestamp = self.base_timestamp
         if self.attributes & LOG_APPEND_TIME:
             times = [self.max_timestamp] * count
         elif isinstance(timestamps, list):
@@ -180,9 +181,12 @@ class Batch(BatchHeader, frozen=True, gc=False):
         """Decode columns with the C extension, or return None to fall back to Python."""
         if decode_fields is None:
             return None
-        count, data, start = self.record_count, self.payload, BODY_START
+        count = self.record_count
+        data = self.payload
+        start = BODY_START
         if self.attributes & CODEC_MASK:
-            data, start = _plain_body(data, self.attributes), 0
+            data = _plain_body(data, self.attributes)
+            start = 0
         has_own_times = not self.attributes & LOG_APPEND_TIME
         found = decode_fields(
             data,
@@ -236,7 +240,8 @@ class Batch(BatchHeader, frozen=True, gc=False):
             return self._with_header(b"", attributes, 0, timestamp, timestamp)
         columns = self.columns()
         times = [columns.timestamps[index] for index in indexes]
-        attributes, base_timestamp = self.attributes, self.base_timestamp
+        attributes = self.attributes
+        base_timestamp = self.base_timestamp
         if delete_horizon_ms is not None:
             attributes |= DELETE_HORIZON
             base_timestamp = delete_horizon_ms
@@ -370,10 +375,8 @@ def decode_records(
     append_time = max_timestamp if attributes & LOG_APPEND_TIME else None
     if speedups is not None and magic == MAGIC_COLUMNAR and count:
         if attributes & CODEC_MASK:
-            payload, attributes = (
-                payload[:BODY_START] + _plain_body(payload, attributes),
-                attributes & ~CODEC_MASK,
-            )
+            payload = payload[:BODY_START] + _plain_body(payload, attributes)
+            attributes = attributes & ~CODEC_MASK
         records: list[Record] | None = speedups.decode_columnar(
             payload,
             BODY_START,

@@ -152,12 +152,14 @@ def _field_positions(magic: int, body: bytes) -> _FieldPositions | None:
         if magic == MAGIC_COLUMNAR:
             key, value = decode_single(body)[1:3]
             again = encode_columns((0, key, value, None, 0))
-            value_end, marks = len(body) - 2, len(encode_columns(value)) - len(value or b"")
+            value_end = len(body) - 2
+            marks = len(encode_columns(value)) - len(value or b"")
         elif magic == MAGIC_V2:
             columns = batch_v2.decode_body(body, 1, 0)
             key, value = columns[1][0], columns[2][0]  # type: ignore[index,assignment]
             again = batch_v2.encode_single(0, 0, key, value, ())
-            value_end, marks = len(body) - 1, len(batch_v2.encode_length(value))
+            value_end = len(body) - 1
+            marks = len(batch_v2.encode_length(value))
         else:
             return None
     except (*DECODE_ERRORS, InvalidRecordError):
@@ -173,7 +175,8 @@ def _field_positions(magic: int, body: bytes) -> _FieldPositions | None:
 def _are_alike(joined: bytes, size: int, position: int, positions: _FieldPositions) -> bool:
     """Return whether all batches have the same magic, length and framing, so `positions` applies to all."""
     count = len(joined) // size
-    body, end = position + HEADER_BYTES, size
+    body = position + HEADER_BYTES
+    end = size
     for start, stop in (
         (position + _LENGTH, position + _LENGTH + 4),
         (position + _MAGIC, position + _MAGIC + 1),
@@ -200,8 +203,10 @@ def _take_alike(
     length = joined[position + _LENGTH : position + _LENGTH + 4]
     if time is None or length != _pack_length(size - position - LENGTH_END):
         return None
-    key_start, key_end = positions.key_start, positions.key_end
-    value_start, value_end = positions.value_start, positions.value_end
+    key_start = positions.key_start
+    key_end = positions.key_end
+    value_start = positions.value_start
+    value_end = positions.value_end
     offsets, times, keys, contents = _columns(
         f"{position}xq{_HEAD_BYTES - 8}x{time}{_HEAD_REST_BYTES + key_start}x{key_end - key_start}s"
         f"{value_start - key_end}x{value_end - value_start}s{size - position - HEADER_BYTES - value_end}x",
@@ -228,7 +233,8 @@ def _crcs_match(joined: bytes, size: int, position: int) -> bool:
     has a fixed value if every payload matches its CRC, and a different one otherwise. Two or more corrupt
     payloads cancel out with a probability of 2**-32, the same risk as with one CRC over one large batch.
     """
-    count, crc_start = len(joined) // size, position + CRC_START
+    count = len(joined) // size
+    crc_start = position + CRC_START
     stated = position + _CRC
     work = bytearray(joined)
     # Overwrite the bytes before each payload with the previous payload's CRC (little-endian) and zeros.
@@ -262,7 +268,9 @@ def _general(
     check_crc: bool,
     position: int,
 ) -> SingleColumns | None:
-    count, crc_start, body_start = len(sizes), position + CRC_START, position + HEADER_BYTES
+    count = len(sizes)
+    crc_start = position + CRC_START
+    body_start = position + HEADER_BYTES
     copies: Sequence[bytes] = list(map(bytes, values))
     heads = b"".join([copy[position:body_start] for copy in copies])
     codec = heads[_ATTRIBUTES_LOW] & CODEC_MASK

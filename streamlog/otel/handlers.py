@@ -39,7 +39,8 @@ class TracedHandler:
     """The handler of one run, with a span for each call. All workers share it."""
 
     def __init__(self, tracing: Tracing, run: Run) -> None:
-        self._tracing, self._group_id = tracing, run.group_id
+        self._tracing = tracing
+        self._group_id = run.group_id
         self._handler: Callable[[Any], Any] = run.handler
         self._awaits = isinstance(run, TaskRun)
         self._spans: dict[int, Span] = {}

@@ -94,7 +94,8 @@ def record_with(item: Any, headers: Headers) -> Record:
     """Convert an item of `send_many` to a record with these headers."""
     if isinstance(item, tuple):
         return Record(key=item[0], value=item[1], headers=headers)
-    partition, timestamp = getattr(item, "partition", -1), getattr(item, "timestamp", NO_TIMESTAMP)
+    partition = getattr(item, "partition", -1)
+    timestamp = getattr(item, "timestamp", NO_TIMESTAMP)
     return Record("", partition, NO_OFFSET, timestamp, item.key, item.value, headers)
 
 
@@ -156,7 +157,9 @@ def _end_after_batches(span: Span, sent: SentMany) -> None:
 
     def on_delivery(future: SendFuture) -> None:
         if remaining.pop() == 0:  # atomic, because `close` may run callbacks in another thread
-            end_span(span, next((one.batch.error for one in futures if one.batch.error is not None), None))
+            end_span(
+                span, next((future.batch.error for future in futures if future.batch.error is not None), None)
+            )
 
     for future in futures:
         future.add_done_callback(on_delivery)

@@ -88,7 +88,8 @@ class _AvroTypes:
         self.alternatives: set[str] = set()
 
     def of(self, annotation: Any, metadata: tuple[Any, ...] = ()) -> Any:
-        origin, arguments = get_origin(annotation), get_args(annotation)
+        origin = get_origin(annotation)
+        arguments = get_args(annotation)
         if encoded := [name for annotation in metadata if (name := type(annotation).__name__) in _ENCODINGS]:
             raise Misfit(f"pydantic's {encoded[0]} would decode the value again when it is read")
         if origin is Annotated:
@@ -202,7 +203,8 @@ def union_members(cls: Any) -> dict[str, type]:
 def with_members(value: Any, builders: dict[str, Callable[[Any], Any]]) -> Any:
     """Replace the `(name, fields)` of each record in a union with an instance, or else with its fields."""
     if isinstance(value, tuple):
-        build, fields = builders.get(value[0].rpartition(".")[2]), with_members(value[1], builders)
+        build = builders.get(value[0].rpartition(".")[2])
+        fields = with_members(value[1], builders)
         return fields if build is None else build(fields)
     if isinstance(value, dict):
         return {name: with_members(item, builders) for name, item in value.items()}
@@ -304,7 +306,8 @@ def _mark_times(info: Any, node: Any, definitions: dict[str, Any], seen: set[tup
         ("value_type", node.get("additionalProperties")),
     ):
         pairs += [(getattr(info, name), child)] if hasattr(info, name) else []
-    properties, tag_field = node.get("properties", {}), getattr(info, "tag_field", None)
+    properties = node.get("properties", {})
+    tag_field = getattr(info, "tag_field", None)
     if tag_field is None or properties.get(tag_field) == {"enum": [info.tag]}:
         pairs += [(field.type, properties.get(field.encode_name)) for field in getattr(info, "fields", ())]
     format = {"DateTimeType": "date-time", "TimeType": "time"}.get(type(info).__name__)

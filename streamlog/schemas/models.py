@@ -116,7 +116,8 @@ class AvroClass(Model):
 
     def __init__(self, cls: Any) -> None:
         super().__init__(candidate_of(_document(classes.avro_schema_of(cls)), "AVRO", ()), _label(cls))
-        self.cls, self._build = cls, classes.builder(cls)
+        self.cls = cls
+        self._build = classes.builder(cls)
         members = classes.union_members(cls) if is_pydantic(cls) else {}
         self._members = {name: classes.builder(member) for name, member in members.items()}
         """pydantic would choose the first class of a union that has the fields, but Avro records which it was."""
@@ -124,12 +125,15 @@ class AvroClass(Model):
     def encoder(self, codec: Codec) -> Callable[[Any], bytes]:
         if not has_fields(self.cls):
             return codec.encode
-        instance, encode = _instances(self.cls, self._build), codec.encode
+        instance = _instances(self.cls, self._build)
+        encode = codec.encode
         return lambda value: encode(instance(value))
 
     def decoder(self, registry: Registry, writer: Writer) -> Decode:
         codec: Any = writer.codec
-        build, decode, members = self._build, codec.decode, self._members
+        build = self._build
+        decode = codec.decode
+        members = self._members
         if members:
             return lambda data, start: build(classes.with_members(decode(data, start, None, True), members))
         return lambda data, start: build(decode(data, start))
@@ -140,7 +144,8 @@ class JsonClass(Model):
 
     def __init__(self, cls: Any) -> None:
         super().__init__(candidate_of(classes.json_schema_of(cls), "JSON", ()), _label(cls))
-        self.cls, self._json = cls, serde.json(cls)
+        self.cls = cls
+        self._json = serde.json(cls)
 
     def writer(self, registry: Registry, subject: str, register: Register) -> Writer:
         try:
@@ -160,7 +165,8 @@ class JsonClass(Model):
     def encoder(self, codec: Codec) -> Callable[[Any], bytes]:
         from streamlog.schemas.formats.json_schema import reject_non_finite
 
-        serialize, deserialize = self._json.serialize_key or self._json.serialize, self._json.deserialize
+        serialize = self._json.serialize_key or self._json.serialize
+        deserialize = self._json.deserialize
         decoded = IntegralFloats("json", self.cls).decoded
         instance: Convert = lambda value: value  # noqa: E731
         if has_fields(self.cls):
@@ -224,8 +230,10 @@ class ProtobufClass(Model):
 
         if not (isinstance(cls, type) and issubclass(cls, Message)):
             raise classes.unsupported(cls, "protobuf", "expected a message class that protoc has generated")
-        self.cls, self._descriptor = cls, cls.DESCRIPTOR
-        self.candidate, self.label = Candidate("PROTOBUF", ""), self._descriptor.full_name
+        self.cls = cls
+        self._descriptor = cls.DESCRIPTOR
+        self.candidate = Candidate("PROTOBUF", "")
+        self.label = self._descriptor.full_name
         self.name = f"protobuf({self.label})"
 
     def writer(self, registry: Registry, subject: str, register: Register) -> Writer:

@@ -33,7 +33,8 @@ class Export:
     """The implementation of `client.cluster.sql.SqlExport`."""
 
     def __init__(self, cluster: Cluster, topics: Sequence[str]) -> None:
-        self._context, self._topics = context_of(cluster), topics
+        self._context = context_of(cluster)
+        self._topics = topics
         self._types: dict[str, SinkTypes] = {}
         self._catalogue_end = -1
 
@@ -76,7 +77,10 @@ class Export:
                 self._catalogue_end = end
         if not self._types:
             return records
-        return [self._types[one.topic].apply(one) if one.topic in self._types else one for one in records]
+        return [
+            self._types[record.topic].apply(record) if record.topic in self._types else record
+            for record in records
+        ]
 
     def _is_mirrored(self) -> bool:
         """Return whether a mirror writes to the cluster. It may copy the results, which a query would duplicate."""

@@ -229,7 +229,8 @@ def _session_of(cluster: Cluster) -> Sql:
 
 def script_results(cluster: Cluster, text: str, parameters: Parameters = ()) -> Iterator[Rows]:
     """Execute the statements of a script one at a time, and yield each result with its own warnings."""
-    session, end = _session_of(cluster), Rows([], [])
+    session = _session_of(cluster)
+    end = Rows([], [])
     results = session._scripts.results(text, _parameters(text, parameters))
     while (rows := session._execute(text, lambda: next(results, end))) is not end:
         yield rows
@@ -237,7 +238,8 @@ def script_results(cluster: Cluster, text: str, parameters: Parameters = ()) -> 
 
 def batch_results(cluster: Cluster, text: str, batch: Iterable[Parameters]) -> Iterator[Rows]:
     """Execute SQL for each set of parameters. A single INSERT ... VALUES is one write with one result."""
-    session, parts = _session_of(cluster), [] if "${" in text else parse_parts(text)
+    session = _session_of(cluster)
+    parts = [] if "${" in text else parse_parts(text)
     statement = parts[0].statement if len(parts) == 1 and not parts[0].unknown_types else None
     if isinstance(statement, syntax.InsertValues):
         check_may_change(text)

@@ -68,7 +68,8 @@ class CleanedTransactions:
         self._advance(batch.last_offset)
         if not batch.record_count:
             return True
-        producer_id, kind = batch.producer_id, batch.control_record().kind
+        producer_id = batch.producer_id
+        kind = batch.control_record().kind
         if kind is ControlType.ABORT:
             met = producer_id in self._met
             self._open.pop(producer_id, None)

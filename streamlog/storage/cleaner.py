@@ -461,7 +461,8 @@ class Compaction:
 
     def _overflows(self, offsets: Mapping[bytes | None, int]) -> bool:
         """Return whether adding these keys would overflow the offset map. Only new keys count."""
-        latest, entries_max = self._latest, max(1, self.work.map_bytes_max // MAP_ENTRY_BYTES)
+        latest = self._latest
+        entries_max = max(1, self.work.map_bytes_max // MAP_ENTRY_BYTES)
         if len(latest) + len(offsets) <= entries_max:
             return False
         return len(latest) + sum(key not in latest for key in offsets) > entries_max
@@ -547,7 +548,8 @@ class Compaction:
         if aborted or not batch.record_count:
             return [], False
         columns = batch.columns()
-        keys, base_offset = _fingerprints(columns.keys), batch.base_offset
+        keys = _fingerprints(columns.keys)
+        base_offset = batch.base_offset
         newest = map(self._latest.get, keys, repeat(base_offset))
         kept = [index for index, newest_offset in enumerate(newest) if newest_offset == base_offset]
         if not kept:

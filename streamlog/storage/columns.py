@@ -48,7 +48,8 @@ def read_columns(
 ) -> FoundColumns:
     """Read like `records.read_records`, but return columns."""
     reading = _ColumnReading(log_id, topic, partition, start_offset, end_offset, bytes_max, check_crcs)
-    reading.fields, reading.parts = fields, []
+    reading.fields = fields
+    reading.parts = []
     reading.read(snapshot, aborted)
     return FoundColumns(
         joined(reading.parts) if reading.parts else (),
@@ -76,7 +77,8 @@ class _ColumnReading(Reading):
             raise CorruptRecordError(f"the batch header has a different last offset, {batch.last_offset}")
         if batch.is_control or not batch.record_count:
             return False
-        fields, first = self.fields, batch.base_offset
+        fields = self.fields
+        first = batch.base_offset
         keys, values, headers, timestamps, deltas = batch.columns(fields)
         offsets = (
             range(first + deltas.start, first + deltas.stop)
@@ -115,7 +117,8 @@ class _ColumnReading(Reading):
         run = single_columns_of(values, sizes, self.next_offset, self.check_crcs, BATCH_START)
         if run is None:
             return False
-        fields, count = self.fields, len(values)
+        fields = self.fields
+        count = len(values)
         wants_headers = "headers" in fields or (COPY_HEADERS in fields and run.headers)
         self.parts.append(
             Columns(

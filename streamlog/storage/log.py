@@ -290,7 +290,8 @@ def offset_of_max_timestamp(
 
 def _first_reaching(reader: Reader, log_id: int, start_offset: int, end_offset: int, timestamp: int) -> int:
     """Return the offset from which to scan, skipping the batches with a running maximum < `timestamp`."""
-    low, high = start_offset, end_offset
+    low = start_offset
+    high = end_offset
     try:
         cursor = reader.cursor()
         while low < high:
@@ -395,19 +396,25 @@ def truncate_tail(
     the log's current end.
     """
     deleted_bytes = deleted_batches = 0
-    end_offset, max_timestamp, done, is_corrupt = from_offset, -1, True, False
+    end_offset = from_offset
+    max_timestamp = -1
+    done = True
+    is_corrupt = False
     try:
         cursor = transaction.cursor()
         while _to_newest(cursor, log_id):
             last_offset = unpack_key(cursor.key())[1]
             value = cursor.value()
             if is_corrupt:  # the batch just deleted was corrupt, so its base offset is unknown
-                end_offset, is_corrupt = min(end_offset, last_offset + 1), False
+                end_offset = min(end_offset, last_offset + 1)
+                is_corrupt = False
             if last_offset < from_offset:
                 max_timestamp = unpack_running_max(value)[0]
                 break
             if bytes_max is not None and deleted_batches and deleted_bytes >= bytes_max:
-                max_timestamp, end_offset, done = unpack_running_max(value)[0], last_offset + 1, False
+                max_timestamp = unpack_running_max(value)[0]
+                end_offset = last_offset + 1
+                done = False
                 break
             try:
                 header = parse_header(value, BATCH_START)

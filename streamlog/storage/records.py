@@ -195,9 +195,13 @@ class Reading:
 
         Raises CorruptRecordError if the first batch of the read is corrupt.
         """
-        log_id, end_offset, bytes_max = self.log_id, self.end_offset, self.bytes_max
-        next_offset, left = self.next_offset, self.singles_min
-        batches, size_bytes = self.batches, self.size_bytes
+        log_id = self.log_id
+        end_offset = self.end_offset
+        bytes_max = self.bytes_max
+        next_offset = self.next_offset
+        left = self.singles_min
+        batches = self.batches
+        size_bytes = self.size_bytes
         if not cursor.set_range(pack_key(log_id, next_offset)):
             return False
         is_run = False
@@ -243,7 +247,9 @@ class Reading:
             if size_bytes > bytes_left:
                 ends = list(accumulate([size - BATCH_START for size in sizes]))
                 fitting = bisect_right(ends, bytes_left)
-                values, sizes, size_bytes = values[:fitting], sizes[:fitting], ends[fitting - 1]
+                values = values[:fitting]
+                sizes = sizes[:fitting]
+                size_bytes = ends[fitting - 1]
             if len(values) < RUN_RECORDS_MIN or not self.add_run(values, sizes):
                 self.singles_min = (
                     SINGLE_BATCHES_MIN if taken >= RUN_RECORDS_WORTHWHILE else 4 * self.singles_min
@@ -267,7 +273,8 @@ class Reading:
     def _take(self, cursor: Cursor, count: int) -> list[memoryview]:
         """Return up to `count` values with consecutive keys, which most likely have one record each."""
         values: list[memoryview] = []
-        log_id, first = self.log_id, self.next_offset
+        log_id = self.log_id
+        first = self.next_offset
         if not cursor.set_key(pack_key(log_id, first)):
             return values
         coming = cursor.iternext(keys=False)

@@ -80,7 +80,10 @@ class Program:
     def __init__(self, name: str, cluster: Cluster | str | None, options: Options, hooks: Hooks) -> None:
         self._directory = cluster if isinstance(cluster, str) else None
         cluster = None if isinstance(cluster, str) else cluster
-        self.name, self._cluster, self.options, self.hooks = name, cluster, options, hooks
+        self.name = name
+        self._cluster = cluster
+        self.options = options
+        self.hooks = hooks
         self._schema_cluster: Cluster | None = None
         self.run = RunState()
         self.runtime: Runtime = ThreadedRuntime() if cluster is None else runtime_of(cluster)
@@ -228,9 +231,12 @@ class Program:
 
     def input_formats(self, topic: str | Handle, key: object, value: object) -> tuple[Format, Format]:
         """Return the formats of an input's values and keys."""
-        name, (key, value) = name_of(topic), with_declared(topic, key, value)
-        format, key_format = self.format(value, "value", name), self.format(key, "key", name)
-        key_format.key_topic, key_format.is_declared = name, formats_of(topic) is not None
+        name = name_of(topic)
+        (key, value) = with_declared(topic, key, value)
+        format = self.format(value, "value", name)
+        key_format = self.format(key, "key", name)
+        key_format.key_topic = name
+        key_format.is_declared = formats_of(topic) is not None
         return format, key_format
 
     def _cluster_of_formats(self) -> Cluster:
@@ -253,7 +259,8 @@ class Program:
                 allowed="one function or expression",
             )
         format = computed_keys(self.format(key_argument(given), "key"))
-        format.is_computed, format.is_default = True, given is None
+        format.is_computed = True
+        format.is_default = given is None
         return format
 
     # -- stores ----------------------------------------------------------------------------------------------
@@ -272,8 +279,10 @@ class Program:
         stores, so those read the copy's stores until the block ends. Likewise, formats use its schema registry.
         """
         other = copy(self)
-        other._cluster, other.runtime = cluster, runtime_of(cluster)
-        other.options, other.run = options, RunState(is_started=True)
+        other._cluster = cluster
+        other.runtime = runtime_of(cluster)
+        other.options = options
+        other.run = RunState(is_started=True)
         try:
             self._set_substitute(other)
             yield other

@@ -108,7 +108,8 @@ async def wait_until(
     __tracebackhide__ = True
     blocking = blocking_of(cluster) if isinstance(cluster, AsyncCluster) else cluster
     conditions.check_arguments(predicate, blocking)
-    loop, timeout_ms = asyncio.get_running_loop(), milliseconds("wait_until", timeout, 0)
+    loop = asyncio.get_running_loop()
+    timeout_ms = milliseconds("wait_until", timeout, 0)
     deadline = loop.time() + timeout_ms / 1000
     while True:
         result = predicate()
@@ -208,7 +209,9 @@ async def drain(
     """
     __tracebackhide__ = True
     # With one thread, closing comes after any call that a cancellation has left running.
-    thread, stack, outer = ThreadPoolExecutor(1, "streamlog-drain"), ExitStack(), current_worker.set(None)
+    thread = ThreadPoolExecutor(1, "streamlog-drain")
+    stack = ExitStack()
+    outer = current_worker.set(None)
     call: Callable[..., Awaitable[Any]] = partial(asyncio.get_running_loop().run_in_executor, thread)
     group = getattr(queue, "_blocking", queue)
     base: Any = QueueDrain if isinstance(group, BlockingQueue) else GroupDrain

@@ -75,7 +75,8 @@ def with_declared_data(cluster: Cluster, topic: str | Handle, records: list[Reco
         if stored is None or codec is serde.BYTES:
             return stored
         data = DeclaredData(stored)
-        data.value, data.codec = value, codec
+        data.value = value
+        data.codec = codec
         return data
 
     return [

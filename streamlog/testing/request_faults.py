@@ -388,12 +388,14 @@ class Faults:
     def _wrap_reads(self, backend: Any) -> None:
         if backend not in self._readers:
             self._readers.add(backend)
-            self._waiter, leader_of = backend.runtime.waiter, backend.leader_of
+            self._waiter = backend.runtime.waiter
+            leader_of = backend.leader_of
             backend.leader_of = lambda partition: FaultyLeader(leader_of(partition), self)
 
     def _wrap_brokers(self, backend: BrokerCluster) -> None:
         handlers: list[RequestHandler] = [backend.metadata, *backend.brokers]
-        wrapped, self._wrapped[backend] = self._wrapped.get(backend, []), handlers
+        wrapped = self._wrapped.get(backend, [])
+        self._wrapped[backend] = handlers
         for handler in handlers:
             if handler not in wrapped:
                 handler.put = FaultyInbox(handler, self).put  # type: ignore[method-assign]

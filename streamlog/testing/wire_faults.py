@@ -40,13 +40,15 @@ class FaultyRequests:
         self._reactor = listener.reactor
         self._caller = listener.cluster.runtime.caller
         requests = listener.requests
-        self._handle, self._run = requests.handle, requests._run
+        self._handle = requests.handle
+        self._run = requests._run
         requests.handle = self.handle  # type: ignore[method-assign]
         requests._run = self.run  # type: ignore[method-assign]
 
     def run(self, exchange: Exchange) -> None:
         """Wrap `Requests._run`, so that the rules are not applied again when a handler calls the broker."""
-        threads, thread = self._faults.judged_threads, self._caller()
+        threads = self._faults.judged_threads
+        thread = self._caller()
         threads.add(thread)
         try:
             self._run(exchange)
@@ -177,7 +179,8 @@ def split_by_topic(exchange: Exchange, topic: str | None) -> tuple[Message, Mess
     top_level = [found for found in _topics(exchange, message) if found[1] in message]
     if topic is None or exchange.api_key in ATOMIC_APIS or all(name == topic for name, _, _ in top_level):
         return message, None
-    matching, rest = dict(message), dict(message)
+    matching = dict(message)
+    rest = dict(message)
     for field in {field for _, field, _ in top_level}:
         matching[field] = [
             entry for name, entry_field, entry in top_level if entry_field == field and name == topic

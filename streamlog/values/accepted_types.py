@@ -100,8 +100,10 @@ def kinds_at(types: Types, path: Iterable[str]) -> set[str]:
     found = list(alternatives(types[0], types)) if types else []
     for name in path:
         fields = [field for record in found for field in record.fields if field.name.upper() == name.upper()]
-        found = [one for field in fields for one in alternatives(field.type.written or field.type, types)]
-    return {(one.written or one).kind for one in found} - {"null"}
+        found = [
+            option for field in fields for option in alternatives(field.type.written or field.type, types)
+        ]
+    return {(option.written or option).kind for option in found} - {"null"}
 
 
 def implied_by(shape: TypeShape) -> Accepted:

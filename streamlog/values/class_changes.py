@@ -41,7 +41,8 @@ class Change(NamedTuple):
 
 def harmful_changes(earlier: Encoding, later: Encoding) -> list[Change]:
     """Compare two declarations of keys or values. A part with a validator is assumed to read the old data."""
-    old, new = _types(earlier, later), _types(later, earlier)
+    old = _types(earlier, later)
+    new = _types(later, earlier)
     changes = _Comparison(old, new).of(old[0], new[0])
     is_recorded = earlier.accepted and later.accepted
     return [change for change in changes if is_recorded or change.kind != NARROWED]
@@ -67,22 +68,28 @@ class _Comparison:
     """The comparison of two lists of types, which visits each pair of classes once."""
 
     def __init__(self, old_types: Types, new_types: Types) -> None:
-        self._old_types, self._new_types = old_types, new_types
+        self._old_types = old_types
+        self._new_types = new_types
         self._results: dict[tuple[int, int], list[Change]] = {}
 
     def of(self, old: Accepted, new: Accepted) -> list[Change]:
         """Compare each alternative of an old type with the alternative of the new one that reads it best."""
-        writers, readers = list(alternatives(old, self._old_types)), list(alternatives(new, self._new_types))
+        writers = list(alternatives(old, self._old_types))
+        readers = list(alternatives(new, self._new_types))
         if any(reader.kind == "any" or reader.has_validator for reader in readers):
             return []
         changes = []
         for writer in writers:
             if writer.kind == "enum":
-                lost = [value for value in writer.values if not any(_reads(one, value) for one in readers)]
+                lost = [
+                    value for value in writer.values if not any(_reads(reader, value) for reader in readers)
+                ]
                 changes += [Change(NARROWED, (), repr(value)) for value in lost]
             elif writer.kind != "any":
                 changes += self._best(writer, readers)
-        if sum(one.kind == "record" for one in writers) > sum(one.kind == "record" for one in readers):
+        if sum(option.kind == "record" for option in writers) > sum(
+            option.kind == "record" for option in readers
+        ):
             # The fields are not new, but belong to another class of the old union.
             return [
                 change._replace(kind=NARROWED) if change.kind == MISSING else change for change in changes
@@ -90,13 +97,17 @@ class _Comparison:
         return changes
 
     def _best(self, writer: Accepted, readers: list[Accepted]) -> list[Change]:
-        readers = [one for one in readers if one.kind == writer.kind or (writer.kind, one.kind) in _WIDENINGS]
+        readers = [
+            reader
+            for reader in readers
+            if reader.kind == writer.kind or (writer.kind, reader.kind) in _WIDENINGS
+        ]
         if not readers:
             lost = "None" if writer.kind == "null" else f"every {type_name(TypeShape(writer.kind))}"
             return [Change(NARROWED, (), lost)]
         conflicts = [other_tags(writer, reader) for reader in readers]
         results = [
-            self._parts(writer, one) for one, other in zip(readers, conflicts, strict=True) if not other
+            self._parts(writer, reader) for reader, other in zip(readers, conflicts, strict=True) if not other
         ]
         return min(results or conflicts, key=len)
 
@@ -182,17 +193,17 @@ def varying_fields(
     """Yield the fields that decoded JSON lacks, and whose defaults may vary."""
     if not isinstance(value, (dict, list)):
         return
-    for one in alternatives(accepted, types):
-        if one.kind in ("array", "map"):
+    for option in alternatives(accepted, types):
+        if option.kind in ("array", "map"):
             for item in value.values() if isinstance(value, dict) else value:
-                yield from varying_fields(item, one.parts[-1], types, path)
-        elif one.kind == "record" and isinstance(value, dict) and not one.has_validator:
+                yield from varying_fields(item, option.parts[-1], types, path)
+        elif option.kind == "record" and isinstance(value, dict) and not option.has_validator:
             row = {
                 name.upper(): item for name, item in value.items()
             }  # an import may have another letter case
             pairs = [
                 (field, [row[name] for name in map(str.upper, (field.name, *field.aliases)) if name in row])
-                for field in one.fields
+                for field in option.fields
             ]
             if not any(_excludes(field, items) for field, items in pairs):
                 for field, items in pairs:

@@ -149,7 +149,8 @@ def _shape(annotation: Any, outer: _Path) -> TypeShape:
     if len(members) != 1:
         return _union([_shape(member, outer) for member in members])
     (annotation,) = members
-    origin, arguments = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
     if hasattr(annotation, "__supertype__"):  # a NewType
         return _shape(annotation.__supertype__, outer)
     if origin is Literal:

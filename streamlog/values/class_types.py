@@ -35,7 +35,8 @@ _TEMPORAL_OPTIONS: Final = {"ser_json_temporal", "ser_json_timedelta"}
 
 def accepted_by(annotation: Any) -> tuple[Accepted, ...]:
     """Return the type that a serde of an annotation reads, followed by its classes."""
-    classes, found = union_members(annotation), _Classes()
+    classes = union_members(annotation)
+    found = _Classes()
     if tags := tags_of(classes):
         root = Accepted("union", tuple(_tagged(cls, tag, found) for cls, tag in tags.items()), tag=TAG)
     elif all(map(is_pydantic, classes)):
@@ -162,7 +163,8 @@ class _Pydantic:
     def type_of(self, schema: Schema, config: Schema) -> Accepted:
         """Return the type of a part of the schema, within a model that has this configuration."""
         config = schema.get("config", config)
-        accepted, serializer = self._read(schema, config), schema.get("serialization", {})
+        accepted = self._read(schema, config)
+        serializer = schema.get("serialization", {})
         is_custom = "function" in serializer and not _is_built_in(serializer["function"])
         if not is_custom and not (schema["type"] in _TEMPORAL and config.keys() & _TEMPORAL_OPTIONS):
             return accepted
@@ -171,7 +173,8 @@ class _Pydantic:
         return replace(accepted, written=written_type(kind, schema, config, annotated))
 
     def _read(self, schema: Schema, config: Schema) -> Accepted:
-        name, limits = schema["type"], _limits(schema.get)
+        name = schema["type"]
+        limits = _limits(schema.get)
 
         def each(*parts: Schema | None) -> tuple[Accepted, ...]:
             return tuple(self.type_of(part, config) if part else ANYTHING for part in parts)
@@ -190,7 +193,8 @@ class _Pydantic:
             return Accepted("union", (*each(schema["schema"]), NULL))
         if name == "union":  # a choice may have a label
             return Accepted(
-                "union", each(*(one[0] if type(one) is tuple else one for one in schema["choices"]))
+                "union",
+                each(*(choice[0] if type(choice) is tuple else choice for choice in schema["choices"])),
             )
         if name == "tagged-union":
             tag = schema["discriminator"]
@@ -225,7 +229,8 @@ class _Pydantic:
         )
 
     def _field(self, attribute: str, field: Schema, config: Schema) -> AcceptedField:
-        inner, name = field["schema"], field.get("serialization_alias") or attribute
+        inner = field["schema"]
+        name = field.get("serialization_alias") or attribute
         paths = validation_paths(attribute, field.get("validation_alias"), config)
         # A field that can come from within another one need not be present itself.
         is_required = field.get("required", inner["type"] != "default") and max(map(len, paths)) == 1
@@ -243,7 +248,8 @@ class _Pydantic:
 
 
 def _scalar(schema: Schema, config: Schema) -> Accepted:
-    kind, limits = _KINDS[schema["type"]], _limits(schema.get)
+    kind = _KINDS[schema["type"]]
+    limits = _limits(schema.get)
     if kind == "bytes":  # pydantic writes bytes as UTF-8, not as base64
         return STRING
     if "max_digits" in limits and "decimal_places" in limits:

@@ -104,7 +104,9 @@ def _strict(accepted: Accepted, types: Types, outer: tuple[int, ...] = ()) -> An
 
 
 def _struct(record: Accepted, field_types: list[Any]) -> Any:
-    defaults = [msgspec.NODEFAULT if one.is_required or one.default_varies else None for one in record.fields]
+    defaults = [
+        msgspec.NODEFAULT if field.is_required or field.default_varies else None for field in record.fields
+    ]
     specs = [
         (f"f{number}", field_types[number], msgspec.field(name=field.name, default=defaults[number]))
         for number, field in enumerate(record.fields)

@@ -122,9 +122,11 @@ class RowFitter:
         self._has_cells = has_cells
         self._subject = f"topic {topic!r} cannot hold this {'key' if is_key else 'value'}"
         self._declarations = [
-            _Declaration(one, is_key, has_cells, is_sql, keeps_uuids) for one in encodings if one
+            _Declaration(encoding, is_key, has_cells, is_sql, keeps_uuids)
+            for encoding in encodings
+            if encoding
         ][::-1]
-        self.is_typed = any(one.types[0].kind != "any" for one in self._declarations)
+        self.is_typed = any(declaration.types[0].kind != "any" for declaration in self._declarations)
         """Whether any declaration has a type. Otherwise, there is nothing to fit a row to."""
 
     def fit(self, row: Any, inspect: Callable[[Any], None] | None = None) -> Fitted:
@@ -153,10 +155,11 @@ class RowFitter:
     def kinds_at(self, path: Iterable[str]) -> set[str]:
         """Return the kinds that the classes write at a path of field names, even if its column is untyped."""
         names = list(path)
-        return {kind for one in self._declarations for kind in kinds_at(one.types, names)}
+        return {kind for declaration in self._declarations for kind in kinds_at(declaration.types, names)}
 
     def _best(self, row: Any) -> tuple[_Declaration, Any, list[Misfit]]:
-        doubtful, errors = [], []
+        doubtful = []
+        errors = []
         for declaration in self._declarations:
             doubts: list[Misfit] = []
             try:
@@ -178,7 +181,10 @@ class _Declaration:
     def __init__(
         self, encoding: Encoding, is_key: bool, has_cells: bool, is_sql: bool, keeps_uuids: bool
     ) -> None:
-        self._encoding, self._is_key, self._has_cells, self._is_sql = encoding, is_key, has_cells, is_sql
+        self._encoding = encoding
+        self._is_key = is_key
+        self._has_cells = has_cells
+        self._is_sql = is_sql
         self._keeps_uuids = keeps_uuids
         self.types = encoding.accepted or (implied_by(encoding.shape),)
         self._is_recorded = bool(encoding.accepted) or encoding.format in ("text", "int64")
@@ -237,7 +243,8 @@ class _Declaration:
         """Return whether a value has the form that a custom serializer writes, which its class must read."""
         assert accepted.written is not None
         return type(value) in _WRITTEN_CLASSES.get(accepted.written.kind, ()) and any(
-            one.has_validator or may_coerce(value, one.kind) for one in alternatives(accepted, self.types)
+            option.has_validator or may_coerce(value, option.kind)
+            for option in alternatives(accepted, self.types)
         )
 
     def _converted(self, value: Any, accepted: Accepted, doubts: list[Misfit]) -> Any:
@@ -316,7 +323,8 @@ class _Declaration:
         row = _parsed(value) if union.tag else None
         if isinstance(row, dict):
             parts = self._named_members(row, union)
-        results, errors = [], []
+        results = []
+        errors = []
         for part in parts:
             own: list[Misfit] = []
             try:
@@ -326,7 +334,7 @@ class _Declaration:
         if not results:
             raise max(errors, key=lambda error: len(error.path))
         fitted, own, _ = min(
-            results, key=lambda one: (bool(one[1]), one[0] is not value, one[2].kind == "string")
+            results, key=lambda result: (bool(result[1]), result[0] is not value, result[2].kind == "string")
         )
         doubts += own
         return fitted
@@ -347,7 +355,8 @@ class _Declaration:
         return [members[str(tag)]]
 
     def _container(self, given: Any, accepted: Accepted, doubts: list[Misfit]) -> Any:
-        value, parts = _parsed(given), accepted.parts
+        value = _parsed(given)
+        parts = accepted.parts
         if not isinstance(value, _CONTAINERS[accepted.kind]):
             raise unexpected(_name(accepted), given)
         if accepted.kind == "record":
@@ -373,10 +382,13 @@ class _Declaration:
         return value if all(map(is_, items, value)) else items
 
     def _record(self, given: dict[str, Any], record: Accepted, doubts: list[Misfit]) -> Any:
-        row, is_same, has_cells = dict(given), True, type(given) is _Cells
+        row = dict(given)
+        is_same = True
+        has_cells = type(given) is _Cells
         for field in record.fields:
             # Most fields are plain, and fit as they are.
-            value, accepted = row.get(field.name, ""), field.type
+            value = row.get(field.name, "")
+            accepted = field.type
             if (
                 type(value) is _PLAIN.get(accepted.kind)
                 and value != ""
@@ -475,7 +487,9 @@ def _name_in(row: dict[str, Any], field: AcceptedField, record: Accepted) -> str
         return exact
     wanted = {name.upper() for name in names}
     similar = (name for name in row if name.upper() in wanted)
-    return next((name for name in similar if all(name not in one.read_names for one in record.fields)), None)
+    return next(
+        (name for name in similar if all(name not in field.read_names for field in record.fields)), None
+    )
 
 
 def _parsed(value: Any) -> Any:

@@ -75,7 +75,8 @@ def nested_columns(values: list[Any]) -> Iterator[tuple[Path, list[Any]]]:
     pending: list[tuple[Path, list[Any]]] = [((), values)]
     for path, column in pending:
         yield path, column
-        classes, children = set(map(type, column)), dict[str | None, list[Any]]()
+        classes = set(map(type, column))
+        children = dict[str | None, list[Any]]()
         if list in classes:
             children[None] = [item for value in column if type(value) is list for item in value]
         for value in column if dict in classes else ():

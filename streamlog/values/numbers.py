@@ -37,7 +37,9 @@ def is_exact(number: Decimal | int) -> bool:
 
 def digits_of(numbers: Iterable[Decimal]) -> tuple[int, int]:
     """Return the digits that a decimal type needs before and after the point to hold all finite `numbers`."""
-    sizes = [(one.adjusted() + 1, -int(one.as_tuple().exponent)) for one in numbers if one.is_finite()]
+    sizes = [
+        (number.adjusted() + 1, -int(number.as_tuple().exponent)) for number in numbers if number.is_finite()
+    ]
     before, after = map(max, zip((0, 0), *sizes, strict=True))
     return before, after
 

@@ -36,7 +36,8 @@ class _Field(NamedTuple):
 
 def model_decoder(of_type: Any, format: str) -> Callable[[bytes], Any]:
     """Return the function that decodes "json" or "msgpack" to a model, or to a union of models."""
-    adapter, is_asymmetric = pydantic_adapter(of_type), _is_asymmetric(of_type, set())
+    adapter = pydantic_adapter(of_type)
+    is_asymmetric = _is_asymmetric(of_type, set())
     if format == "json" and not is_asymmetric:
         validate: Callable[[bytes], Any] = (
             adapter.validator if is_complete(adapter) else adapter
@@ -81,7 +82,8 @@ def is_table_model(cls: Any) -> bool:
 
 @lru_cache(1024)
 def _fields(cls: Any) -> list[_Field]:
-    config, fields = config_of(cls), []
+    config = config_of(cls)
+    fields = []
     for name, info in declared_fields(cls, PYDANTIC).items():
         paths = validation_paths(name, info.validation_alias or info.alias, config)
         is_json = any(type(mark).__name__ == "Json" for mark in info.metadata)

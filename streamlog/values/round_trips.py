@@ -74,7 +74,9 @@ def keeps_values(of_type: Any) -> bool:
             is_plain = field_names(cls) is not None and not hasattr(cls, "__post_init__") and cls not in outer
             return is_plain and all(keeps(field.type, (*outer, cls)) for field in part.fields)
         if isinstance(part, info.UnionType):  # an infinite float is written as null
-            return all(keeps(one, outer) and not isinstance(one, info.FloatType) for one in part.types)
+            return all(
+                keeps(member, outer) and not isinstance(member, info.FloatType) for member in part.types
+            )
         return keeps(part.item_type, outer) if isinstance(part, info.ListType) else isinstance(part, scalars)
 
     return not any(map(is_pydantic, union_members(of_type))) and keeps(info.type_info(of_type), ())
@@ -91,7 +93,7 @@ def equivalent_struct(cls: Any) -> Any:
     info: Any = msgspec.inspect.type_info
     types = {field.name: field.type for field in info(cls).fields}
     attributes = [getattr_static(cls, name, None) for name in types]
-    if any(isdatadescriptor(one) and not ismemberdescriptor(one) for one in attributes):
+    if any(isdatadescriptor(attribute) and not ismemberdescriptor(attribute) for attribute in attributes):
         return cls  # a setter may validate its field
     with suppress(NameError, TypeError):
         hints = get_type_hints(cls, include_extras=True)
@@ -238,12 +240,14 @@ def faulty_field(value: Any, error: Exception) -> str:
         for step in re.findall(r"\.[^.[]+|\[.*?\]", located[1]):
             if step not in (parts := _parts(value)):  # msgspec does not name the keys of a dict
                 break
-            path, value = path + step, parts[step]
+            path = path + step
+            value = parts[step]
     elif isinstance(error, (TypeError, UnicodeError)) and not is_pydantic(type(value)):
         while found := next((item for item in _parts(value).items() if _is_unsupported(item[1])), None):
             if len(path) > 200:  # the value contains itself
                 break
-            path, value = path + found[0], found[1]
+            path = path + found[0]
+            value = found[1]
     return f" (field {path.removeprefix('.')!r} is {value!r:.80})" if path else ""
 
 

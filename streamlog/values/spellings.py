@@ -34,7 +34,9 @@ def respelling(source: TypeShape, target: TypeShape, keeps_scales: bool = False)
 
     A decimal whose scale that version does not fix loses its trailing zeros, unless `keeps_scales` is true.
     """
-    there, back, own = conversion(source, target), conversion(target, source), conversion(source, source)
+    there = conversion(source, target)
+    back = conversion(target, source)
+    own = conversion(source, source)
     has_numbers = target.contains("decimal", "double") or source.contains("decimal", "double")
     if source == target and not has_numbers:
         return own or (lambda key: key)
@@ -42,7 +44,8 @@ def respelling(source: TypeShape, target: TypeShape, keeps_scales: bool = False)
     def respell(key: Any) -> Any:
         other = key if there is None else there(key)
         if source != target:
-            again, wanted = other if back is None else back(other), key if own is None else own(key)
+            again = other if back is None else back(other)
+            wanted = key if own is None else own(key)
             if identity(_without_nulls(again)) != identity(_without_nulls(wanted)):
                 return NOT_HELD
         return _numbers_as(other, target, keeps_scales) if has_numbers else other

@@ -26,7 +26,8 @@ class WrittenShapes:
     """The corrections for one class, or one union of classes."""
 
     def __init__(self, types: Types) -> None:
-        self._types, self._fields_left = types, UNTYPED_FIELDS_MAX
+        self._types = types
+        self._fields_left = UNTYPED_FIELDS_MAX
 
     def of_topic(self, shape: TypeShape) -> TypeShape:
         """Return the corrected shape of the whole key or value."""
@@ -43,16 +44,18 @@ class WrittenShapes:
 
     def _corrected(self, shape: TypeShape, given: list[Accepted], outer: tuple[int, ...]) -> TypeShape:
         """Correct a shape whose values have any of the given types. `outer` identifies the enclosing records."""
-        read = [one for part in given for one in alternatives(part, self._types) if one.kind != "null"]
+        read = [
+            option for part in given for option in alternatives(part, self._types) if option.kind != "null"
+        ]
         written = [
-            one
+            option
             for part in read
-            for one in alternatives(part.written or part, self._types)
-            if one.kind != "null"
+            for option in alternatives(part.written or part, self._types)
+            if option.kind != "null"
         ]
         kinds = {
-            "string" if one.values and all(type(value) is str for value in one.values) else one.kind
-            for one in written
+            "string" if option.values and all(type(value) is str for value in option.values) else option.kind
+            for option in written
         }
         kind = next(iter(kinds)) if len(kinds) == 1 else "any"
         if kind in _SPELLINGS:
@@ -60,13 +63,13 @@ class WrittenShapes:
         if shape.kind == "any":
             actual = self._untyped(kind, written, outer)
             return shape if actual == ANY else replace(shape, written=actual)
-        if kind != shape.kind and any(one.written for one in read):
+        if kind != shape.kind and any(option.written for option in read):
             if all(other == shape.kind or (shape.kind, other) in _KEPT for other in kinds):
                 return shape
             return TypeShape(kind) if kind in ("boolean", "long", "double", "string") else ANY
         if shape.element is not None and kind == shape.kind:
             return replace(
-                shape, element=self._corrected(shape.element, [one.parts[-1] for one in written], outer)
+                shape, element=self._corrected(shape.element, [option.parts[-1] for option in written], outer)
             )
         if kind == shape.kind == "record":
             by_name: dict[str, list[AcceptedField]] = {}
@@ -103,7 +106,7 @@ class WrittenShapes:
         identity = id(written[0].fields or written[0].parts)
         if identity in outer or self._fields_left <= 0:
             return ANY
-        names = dict.fromkeys(field.name for one in written for field in one.fields)
+        names = dict.fromkeys(field.name for option in written for field in option.fields)
         self._fields_left -= len(names)
         outline = TypeShape(
             kind, None if kind == "record" else ANY, tuple(Field(name, ANY) for name in names)

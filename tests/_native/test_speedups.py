@@ -185,10 +185,10 @@ def test_extension_does_not_leak_memory(streamlog_cluster):
             for _ in range(count):
                 speedups.encode_columnar([b"k" * 40, None], [None, b"v" * 40], [5, 600])
                 speedups.encode_columnar([b"k", "text"], [b"v", b"w"], [5, 600])
-                for one in (sealed, in_v2, headers):
-                    one.records("t", 0)
-                    speedups.decode_v2(one.payload[40:], one.record_count)
-                    speedups.decode_v2(one.payload[40:-1] + b"\x7f", one.record_count)
+                for stored in (sealed, in_v2, headers):
+                    stored.records("t", 0)
+                    speedups.decode_v2(stored.payload[40:], stored.record_count)
+                    speedups.decode_v2(stored.payload[40:-1] + b"\x7f", stored.record_count)
                 to_columnar(in_v2).to_v2()
                 producer.send("t", b"v", key=b"k" * 40)
 

@@ -35,7 +35,8 @@ def increment_for_ever(folder, name, brokers):
     if brokers > 1:
         start_failing_brokers(cluster, notes)
     for number in itertools.count():
-        key, attempt = random.choice(KEYS), f"{name}.{number}"
+        key = random.choice(KEYS)
+        attempt = f"{name}.{number}"
         last = store.last(key)
         count, expected = (0, 0) if last is None else (last.value[0], last.offset + 1)
         try:
@@ -58,8 +59,10 @@ def test_counters_and_transfers_are_stored_once(tmp_path, brokers, kills):
         assert set(notes_of(tmp_path, "returned")) <= stored_attempts(reader)
 
     killed_owners = run_and_kill("tests.acceptance.test_event_store", tmp_path, [str(brokers)], kills, check)
-    returned, conflicts = set(notes_of(tmp_path, "returned")), set(notes_of(tmp_path, "conflict"))
-    paid, unpaid = notes_of(tmp_path, "paid"), notes_of(tmp_path, "unpaid")
+    returned = set(notes_of(tmp_path, "returned"))
+    conflicts = set(notes_of(tmp_path, "conflict"))
+    paid = notes_of(tmp_path, "paid")
+    unpaid = notes_of(tmp_path, "unpaid")
     for mode in ("r", "rw"):
         with streamlog.open(tmp_path / "data", mode=mode) as cluster:
             stored = stored_attempts(cluster)
@@ -78,7 +81,8 @@ def test_counters_and_transfers_are_stored_once(tmp_path, brokers, kills):
 
 
 def stored_attempts(cluster):
-    store, attempts = open_counters(cluster), set()
+    store = open_counters(cluster)
+    attempts = set()
     for key in KEYS:
         history = store.read(key)
         assert [event.value[0] for event in history] == list(range(1, len(history) + 1)), key

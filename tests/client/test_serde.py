@@ -226,7 +226,8 @@ def test_any_callable_or_class_can_be_a_deserializer() -> None:
 )
 def test_equal_dicts_are_equal_keys(spec: object) -> None:
     """Otherwise equal keys with a different item order could go to different partitions."""
-    forward, backward = {"a": 1, "b": 2}, {"b": 2, "a": 1}
+    forward = {"a": 1, "b": 2}
+    backward = {"b": 2, "a": 1}
     key = resolve_serializer(spec, "key_serializer")
     value = resolve_serializer(spec, "value_serializer")
     assert key is not None

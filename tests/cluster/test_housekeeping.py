@@ -215,7 +215,8 @@ def test_a_broker_that_leaves_during_the_run_does_not_end_the_cleaner(
     simulation = Simulation(seed=1)
     opened = streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation)
     opened.create_topic("t", 2, 1, {"cleanup.policy": "compact"})
-    cluster, house = brokers_of(opened), brokers_of(opened).housekeeping
+    cluster = brokers_of(opened)
+    house = brokers_of(opened).housekeeping
     left: list[int] = []
 
     def leaving(*_: object, **__: object) -> bool:
@@ -235,7 +236,8 @@ def test_a_broker_that_leaves_during_the_run_does_not_end_the_cleaner(
 def test_concurrent_runs_execute_one_at_a_time(clocked: Clocked, monkeypatch: pytest.MonkeyPatch) -> None:
     import threading
 
-    entered, go = threading.Event(), threading.Event()
+    entered = threading.Event()
+    go = threading.Event()
     running: list[int] = []
 
     clocked.cluster.create_topic("t", 1, 1, {"retention.ms": "1000"})
@@ -411,7 +413,8 @@ def test_failed_run_is_recorded_and_retried(clocked: Clocked, monkeypatch: pytes
 
 
 def test_offsets_are_expired_at_their_interval(clocked: Clocked, monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster, asked = clocked.cluster, []
+    cluster = clocked.cluster
+    asked = []
     cluster.ensure_offsets_topic()
     monkeypatch.setattr(
         type(cluster.broker.coordinators.groups),

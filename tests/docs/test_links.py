@@ -24,7 +24,7 @@ def file_names() -> set[str]:
     folders = ("streamlog", "tests", "docs", "examples", "benchmarks")
     return {
         path.name
-        for path in [*ROOT.glob("*.py"), *(one for name in folders for one in (ROOT / name).rglob("*.py"))]
+        for path in [*ROOT.glob("*.py"), *(file for name in folders for file in (ROOT / name).rglob("*.py"))]
     }
 
 

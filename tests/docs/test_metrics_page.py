@@ -84,6 +84,7 @@ def test_the_page_names_every_metric_and_no_other() -> None:
                 app = streamlog.Streams(cluster, "shop")
                 app.stream("orders")
                 stack.enter_context(app)
-                code, page = in_code(cluster.metrics()), on_page()
+                code = in_code(cluster.metrics())
+                page = on_page()
     assert sorted(code) == sorted(page)
     assert {name: sorted(code[name]) for name in code} == {name: sorted(page[name]) for name in page}

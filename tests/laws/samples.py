@@ -13,7 +13,8 @@ from zoneinfo import ZoneInfo
 import numpy
 import pytest
 
-UTC, EAST = timezone.utc, timezone(timedelta(hours=2))
+UTC = timezone.utc
+EAST = timezone(timedelta(hours=2))
 Color = Enum("Color", {"BLUE": "blue", "GREEN": "green", "RED": "red"}, type=str)
 Size = Enum("Size", {"SMALL": "s", "MEDIUM": "m", "LARGE": "l"})
 Level = IntEnum("Level", {"LOW": 9, "HIGH": 10, "TOP": 100})

@@ -31,7 +31,8 @@ T = TypeVar("T")
 
 Color = enum.Enum("Color", {"BLUE": "blue", "RED": "red"}, type=str)
 Fewer = enum.Enum("Color", {"BLUE": "blue"}, type=str)
-Loose, Tight = dataclass({"y": int | None}), dataclass({"y": int})
+Loose = dataclass({"y": int | None})
+Tight = dataclass({"y": int})
 Consent = dataclass({}, channels=(list[str], lambda: ["mail"]))
 
 
@@ -171,7 +172,8 @@ def test_new_validator_is_tried_on_the_records(cluster, warned):
 @cells(kind=KINDS)
 def test_sample_is_bounded_and_an_unchanged_declaration_reads_nothing(cluster, monkeypatch, kind):
     fill(cluster, None, (False, 2_000), {"x": 1}, {"x": 1})
-    counts, read = [], LogFollower.read
+    counts = []
+    read = LogFollower.read
 
     def counting(self, ranges):
         counts.extend(map(len, ranges.values()))
@@ -224,8 +226,10 @@ def test_declaring_does_not_advance_a_counter(cluster):
 # -- The rows of "Changing a class" ------------------------------------------------------------------------
 
 A, B, C = (dataclass({"x": int}, name) for name in "ABC")
-Defaulted, Longer = dataclass({"x": int}, y=(int, int)), dataclass({"x": int, "y": int})
-Fraction, Exact = dataclass({"x": float}), dataclass({"x": Decimal})
+Defaulted = dataclass({"x": int}, y=(int, int))
+Longer = dataclass({"x": int, "y": int})
+Fraction = dataclass({"x": float})
+Exact = dataclass({"x": Decimal})
 Stamped = dataclass({"x": int}, id=(UUID, uuid4))
 FAILS = DeserializationError
 # The old type and a value, the new type and a value, and then whether the new declaration warns, what the new

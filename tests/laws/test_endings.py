@@ -94,7 +94,9 @@ def are_stopping(cluster):
 
 @cells(reader=READERS, ending=axis("stop close exception"), moment=MOMENTS, where=exists, sample=30)
 def test_a_thread_skips_nothing(cluster, location, patience, warned, reader, ending, moment):
-    finished, due, closed = [], threading.Event(), threading.Event()
+    finished = []
+    due = threading.Event()
+    closed = threading.Event()
 
     def handle(visit):
         if due.is_set() and ending == "exception":
@@ -138,7 +140,10 @@ def test_a_thread_skips_nothing(cluster, location, patience, warned, reader, end
 )
 def test_a_task_skips_nothing(cluster, location, patience, warned, reader, ending, moment):
     anyio = pytest.importorskip("anyio")
-    started, finished, due, ended = [], [], asyncio.Event(), asyncio.Event()
+    started = []
+    finished = []
+    due = asyncio.Event()
+    ended = asyncio.Event()
 
     async def handle(visit):
         started.append(visit)
@@ -153,7 +158,8 @@ def test_a_task_skips_nothing(cluster, location, patience, warned, reader, endin
 
     async def main():
         async with streamlog.aio.connect(**location) as own:
-            worker, scope = TaskReader(own, await declare(own), handle), anyio.CancelScope()
+            worker = TaskReader(own, await declare(own), handle)
+            scope = anyio.CancelScope()
 
             async def work():
                 with scope, suppress(ClosedError):
@@ -446,7 +452,8 @@ def test_a_restart_after_an_unclean_election_skips_nothing(tmp_path, warned, rea
 @pytest.mark.posix("signals")
 @cells(ending=axis("SIGTERM SIGINT stop"))
 def test_an_interrupted_batch_run_says_so(cluster, warned, ending):
-    app, seen = Streams(cluster, "desk", commit_records=2), []
+    app = Streams(cluster, "desk", commit_records=2)
+    seen = []
 
     def handle(visit):
         seen.append(visit.number)

@@ -101,7 +101,8 @@ def public_functions():
     for module_name in MODULES:
         module = pkgutil.resolve_name(module_name)
         for name in exported(module):
-            member, path = getattr(module, name), f"{module_name}.{name}".removeprefix("streamlog.")
+            member = getattr(module, name)
+            path = f"{module_name}.{name}".removeprefix("streamlog.")
             if inspect.isfunction(member):
                 yield path, member
             elif inspect.isclass(member) and not issubclass(member, BaseException):
@@ -134,8 +135,11 @@ async def result_of(call):
 
 async def outcome(scene, path, by_name):
     """Call a method of a blocking or asyncio client. Return its result, and the state that it may change."""
-    cluster, group_id, partition = scene.cluster, f"group-{by_name}", TopicPartition("items", 1)
-    consumer, group = cluster.consumer(group_id=group_id), cluster.consumer_group(group_id, ["items"])
+    cluster = scene.cluster
+    group_id = f"group-{by_name}"
+    partition = TopicPartition("items", 1)
+    consumer = cluster.consumer(group_id=group_id)
+    group = cluster.consumer_group(group_id, ["items"])
     producer = cluster.producer()
     await result_of(consumer.assign([partition]))
     await result_of(consumer.position(partition))

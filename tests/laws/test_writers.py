@@ -212,7 +212,8 @@ def test_value_that_comes_back_different_is_reported(scene, warned, writer, alte
 
 @cells(writer=only(WRITERS, "write", "send", "stream"), field=only(FIELDS, "int", "decimal", "aware", "uuid"))
 def test_sqlmodel_table_is_read_back_or_reported(scene, warned, writer, field):
-    model, detail = classes.sql_model_table(field.type), field.values[0]
+    model = classes.sql_model_table(field.type)
+    detail = field.values[0]
     scene.declare_target(model.declared)
     writer(scene, [("k", model.item(detail))])
     [record] = stored(scene)
@@ -264,7 +265,8 @@ def test_writer_with_the_class_runs_its_validators(scene, warned, writer, valida
 def test_no_class_gets_an_unfit_value_silently(scene, warned, writer, kind, misfit):
     model = kind(misfit.type)
     scene.declare_target(model.declared)
-    message, warnings = rejection(writer, scene, model, misfit.value), warned.take()
+    message = rejection(writer, scene, model, misfit.value)
+    warnings = warned.take()
     if message or writer not in WITHOUT_CLASS.values():
         assert_names(message, "copies")
         assert stored(scene) == []
@@ -359,7 +361,8 @@ def test_row_that_only_a_validator_can_read_is_written(scene, warned, writer):
 
 @cells(writer=QUERIES | only(WRITERS, "sql_values"))
 def test_row_may_fit_any_stored_declaration(scene, warned, writer):
-    wide, narrow = dataclass(str), dataclass(Color)
+    wide = dataclass(str)
+    narrow = dataclass(Color)
     for model in wide, narrow:
         scene.declare_target(model.declared)
     warned.take()
@@ -379,7 +382,8 @@ def stream_unchecked(scene, topic):
 
 @cells(writer={"send": send_unchecked, "stream": stream_unchecked}, by_name={"name": True, "handle": False})
 def test_explicit_serializer_is_not_checked_and_read_gets_past_it(scene, writer, by_name):
-    model, failed = dataclass(int), []
+    model = dataclass(int)
+    failed = []
     scene.declare_source("json", [("k", row("many")), ("k", row(1))])
     scene.declare_target(model.declared)
     writer(scene, "copies" if by_name else scene.target)
@@ -426,7 +430,9 @@ FAILING_READERS = {
     is_early={"before": True, "after": False},
 )
 def test_dead_letters_have_their_sources_class_and_are_not_checked(scene, warned, reader, kind, is_early):
-    model, key, unreadable = kind(Decimal), KEYS["uuid"], []
+    model = kind(Decimal)
+    key = KEYS["uuid"]
+    unreadable = []
     scene.fill(model, FIELDS["decimal"].values, key)
     scene.target = "copies"
     if is_early:
@@ -470,7 +476,8 @@ TIMED_WRITERS = {
 
 def fill_with_fast_clock(scene, **target_options):
     """Write three items, of which the last is three hours ahead."""
-    model, now = dataclass(datetime), datetime.now(UTC).replace(microsecond=0)
+    model = dataclass(datetime)
+    now = datetime.now(UTC).replace(microsecond=0)
     scene.fill(model, [now, now, now + timedelta(hours=3)])
     scene.declare_target(model.declared, **target_options)
 

@@ -44,12 +44,10 @@ class Databases:
     """A cluster and a DuckDB database with the same streams and table."""
 
     def __init__(self, cluster, duck, rng, partitions):
-        self.cluster, self.duck, self._rng, self._partitions = (
-            cluster,
-            duck,
-            rng,
-            dict(zip((*STREAMS, TABLE, LOOKUP), partitions, strict=True)),
-        )
+        self.cluster = cluster
+        self.duck = duck
+        self._rng = rng
+        self._partitions = dict(zip((*STREAMS, TABLE, LOOKUP), partitions, strict=True))
         self._topics = {name: self._create(name) for name in (*STREAMS, TABLE)}
         for name in STREAMS:
             duck.execute(f"CREATE TABLE {name} ({DECLARED})")
@@ -88,8 +86,8 @@ class Databases:
         )
 
     def _insert(self, name, rows):
-        values = (", ".join("NULL" if one is None else f"'{one}'" for one in row) for row in rows)
-        self.duck.execute(f"INSERT INTO {name} VALUES {', '.join(f'({one})' for one in values)}")
+        values = (", ".join("NULL" if cell is None else f"'{cell}'" for cell in row) for row in rows)
+        self.duck.execute(f"INSERT INTO {name} VALUES {', '.join(f'({row})' for row in values)}")
 
     def write(self, number):
         """Write the records of a round."""
@@ -104,7 +102,8 @@ class Databases:
                 for partition in range(self._partitions[name]) if number == ROUNDS - 1 else ():
                     self._send(producer, name, (0, "", -1, START + timedelta(days=1)), partition=partition)
             for _ in range(15):
-                key, row = str(rng.randrange(8)), None if rng.random() < 0.2 else self._row(rng.randrange(30))
+                key = str(rng.randrange(8))
+                row = None if rng.random() < 0.2 else self._row(rng.randrange(30))
                 self._send(producer, TABLE, row, key=key.encode())
                 self._users[key] = row
         self.duck.execute(f"DELETE FROM {TABLE}")
@@ -148,7 +147,7 @@ def test_nested_queries_agree_with_duckdb(seed, has_classes, monkeypatch):
     duckdb = pytest.importorskip("duckdb")
     rng = random.Random(seed)
     use_batches_of(rng.choice([7, 20, 1_000]), monkeypatch)
-    queries = {f"result_{number}": one for number, one in enumerate(random_queries(rng, has_classes))}
+    queries = {f"result_{number}": query for number, query in enumerate(random_queries(rng, has_classes))}
     with (
         streamlog.open(":memory:", sync="off", config={"log.retention.ms": -1}) as cluster,
         duckdb.connect(config={"threads": 1}) as duck,

@@ -73,7 +73,10 @@ class Databases:
     """A cluster and a DuckDB database with the same streams and tables."""
 
     def __init__(self, cluster, duck, rng):
-        self.cluster, self.duck, self._rng, self._rows = cluster, duck, rng, 0
+        self.cluster = cluster
+        self.duck = duck
+        self._rng = rng
+        self._rows = 0
         self._topics = {}
         for name in STREAMS + TABLES:
             self._topics[name] = self._create(name)
@@ -93,11 +96,13 @@ class Databases:
 
     def write(self, name, times_ms):
         """Write a random record for each timestamp. In a table, some are tombstones."""
-        rng, sent = self._rng, []
+        rng = self._rng
+        sent = []
         with self.cluster.producer() as producer:
             for time_ms in times_ms:
                 self._rows += 1
-                key, row = rng.choice(KEYS), self._row()
+                key = rng.choice(KEYS)
+                row = self._row()
                 row = None if name in TABLES and rng.random() < 0.15 else row
                 future = producer.send(self._topics[name], **self._record(key, row), timestamp=time_ms)
                 sent.append((key, row, time_ms, future))

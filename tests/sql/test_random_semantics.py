@@ -28,7 +28,9 @@ from tests.sql.batch_sizes import use_batches_of
 from tests.sql.cleaning import clean_for_most_seeds
 
 QUERIES = 8
-TABLE, STREAM, UNDECLARED = "stock", "changes", "raw"
+TABLE = "stock"
+STREAM = "changes"
+UNDECLARED = "raw"
 NUMBERS = ["@.n", "@.x", "@.x / 2", "COALESCE(@.x, @.n) / 4", "@.n + @.x"]
 CONDITIONS = ["@.id IS NOT NULL", "@.n IS NULL OR @.n < 2", "@.x >= @.n", "COALESCE(@.tag, 'red') = 'red'"]
 IDS = {key: str(UUID(int=ord(key))) for key in "pqrsyz"}
@@ -52,7 +54,9 @@ class Query(NamedTuple):
 
 def random_query(rng, has_classes):
     source = rng.choice([TABLE, STREAM, UNDECLARED])
-    sources, aliases, is_table = f"{source} a", "a", source == TABLE
+    sources = f"{source} a"
+    aliases = "a"
+    is_table = source == TABLE
     if rng.random() < 0.5:
         other = source if is_table else rng.choice([source, STREAM, UNDECLARED])
         kind = rng.choice(["", "LEFT"])
@@ -67,16 +71,15 @@ def random_query(rng, has_classes):
                 *["a.t = b.t"] * has_classes,
             ]
         )
-        sources, aliases = f"{sources} {kind} JOIN {other} b {within} ON {on}", "ab"
+        sources = f"{sources} {kind} JOIN {other} b {within} ON {on}"
+        aliases = "ab"
         is_table = is_table or bool(kind)
 
     def pick(templates):
         return rng.choice(templates).replace("@", rng.choice(aliases))
 
-    rest, key = (
-        f"FROM {sources} WHERE {pick(CONDITIONS)}",
-        pick(["@.id", "@.tag", "@.n", "@.x", *["@.t"] * has_classes]),
-    )
+    rest = f"FROM {sources} WHERE {pick(CONDITIONS)}"
+    key = pick(["@.id", "@.tag", "@.n", "@.x", *["@.t"] * has_classes])
     form = rng.choice(["rows", "distinct", "groups", "groups"])
     if form == "rows":
         return Query(f"SELECT {key} AS k, {pick(NUMBERS)} AS v {rest}", is_table, False)
@@ -168,10 +171,12 @@ def test_each_set_of_rules_agrees_with_duckdb(seed, has_classes, monkeypatch, tm
     use_batches_of((2, 1_000, 7)[seed % 3], monkeypatch)
     queries = [random_query(rng, has_classes) for _ in range(QUERIES)]
     sample = UNDECLARED, "p", {"id": "p", "tag": "red", "n": 1, "x": 0.5}
-    first, second = [sample, *random_records(rng, True)], list(random_records(rng, False))
+    first = [sample, *random_records(rng, True)]
+    second = list(random_records(rng, False))
     write = partial(write_instances, rng=rng) if has_classes else write_json
     if has_classes:
-        first, second = list(for_classes(first, rng)), list(for_classes(second, rng))
+        first = list(for_classes(first, rng))
+        second = list(for_classes(second, rng))
     with streamlog.open(tmp_path, sync="off") as cluster:
         if not has_classes:
             create_sources(cluster)

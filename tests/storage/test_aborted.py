@@ -19,7 +19,9 @@ from streamlog.storage.keys import ABORTED_BASE, pack_key, unpack_key
 from streamlog.storage.verification import verify_environment
 from tests.storage.batch_runs import single
 
-FIRST, LONG, LATER = AbortedTransaction(7, 3, 5), AbortedTransaction(8, 0, 9), AbortedTransaction(7, 10, 12)
+FIRST = AbortedTransaction(7, 3, 5)
+LONG = AbortedTransaction(8, 0, 9)
+LATER = AbortedTransaction(7, 10, 12)
 
 
 @pytest.fixture

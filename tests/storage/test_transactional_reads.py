@@ -26,7 +26,11 @@ def environment(tmp_path):
 
 def write_history(environment, rng, other_share=0.0, marker_share=0.5, counts=(1, 1, 1, 2, 5), headers=None):
     """Store three producers' transactions. Return the end offset, the aborted ones and the visible records."""
-    batches, aborted, visible, unfinished, offset = [], [], [], {}, 0
+    batches = []
+    aborted = []
+    visible = []
+    unfinished = {}
+    offset = 0
     while len(batches) < 300 or unfinished:
         producer = rng.choice([0, 7, 1 << 40])
         identity = {"producer_id": producer, "producer_epoch": 0}
@@ -34,7 +38,8 @@ def write_history(environment, rng, other_share=0.0, marker_share=0.5, counts=(1
             batch = rng.choice(shapes())
             visible += batch.with_offsets(offset, 0).records("t", 3)
         elif producer in unfinished and (rng.random() < marker_share or len(batches) >= 300):
-            kind, written = rng.choice([ControlType.COMMIT, ControlType.ABORT]), unfinished.pop(producer)
+            kind = rng.choice([ControlType.COMMIT, ControlType.ABORT])
+            written = unfinished.pop(producer)
             batch = control_batch(kind, timestamp=1, **identity)
             if kind is ControlType.ABORT:
                 aborted.append(AbortedTransaction(producer, written[0].offset, offset))
@@ -62,7 +67,8 @@ def test_only_committed_records_are_read(environment, monkeypatch, seed, is_pure
     options = [{}, {"other_share": 0.1}, {"counts": [1, 3, 70]}, long_runs][seed % 4]
     end, aborted, visible = write_history(environment, rng, **options)
     for bytes_max in (1, 3_000, 1 << 20):
-        start, fields = rng.randrange(end // 2), frozenset(rng.sample(FIELDS, rng.randrange(5)))
+        start = rng.randrange(end // 2)
+        fields = frozenset(rng.sample(FIELDS, rng.randrange(5)))
         results = read_all(environment, start, end, bytes_max, aborted, fields)
         found = [record for some, *_ in results[::2] for record in some]
         assert found == [record for record in visible if record.offset >= start]

@@ -28,12 +28,14 @@ STEPS = {
     "map": (lambda value: value * 2 + 1, lambda key, value, change: [(key, change(value))]),
     "flat_map": (
         lambda value: [value] * (value % 3),
-        lambda key, value, more: [(key, one) for one in more(value)],
+        lambda key, value, more: [(key, item) for item in more(value)],
     ),
     "rekey": (lambda value: f"r{value % 2}", lambda key, value, rename: [(rename(value), value)]),
 }
 JOINS = ("join", "left_join")
-WITHIN_MS, GAP_MS, SIZE_MS = 7, 5, 10
+WITHIN_MS = 7
+GAP_MS = 5
+SIZE_MS = 10
 
 
 def pair(left, right):
@@ -77,15 +79,19 @@ def build(app, steps, join, aggregate, has_classes):
         group = group.window(tumbling(size_ms=SIZE_MS))
     elif aggregate == "sessions":
         group = group.window(session(gap_ms=GAP_MS, grace_ms=1000))
-    group.reduce(adapted(lambda one, other: one + other), "sums").to(out)
+    group.reduce(adapted(lambda total, other: total + other), "sums").to(out)
 
 
 class Naive:
     """A minimal reference implementation of the same program."""
 
     def __init__(self, steps, join, aggregate):
-        self.steps, self.join, self.aggregate = steps, join, aggregate
-        self.table, self.seen, self.out = {}, {"a": [], "b": []}, []
+        self.steps = steps
+        self.join = join
+        self.aggregate = aggregate
+        self.table = {}
+        self.seen = {"a": [], "b": []}
+        self.out = []
 
     def process(self, topic, key, value, time):
         if topic == "t":
@@ -110,23 +116,23 @@ class Naive:
             return
         self.emit_unmatched(time)  # only records that reach the join advance its stream time
         partners = [
-            one
-            for one in self.seen["b" if topic == "a" else "a"]
-            if one[0] == key and time - one[2] <= WITHIN_MS
+            entry
+            for entry in self.seen["b" if topic == "a" else "a"]
+            if entry[0] == key and time - entry[2] <= WITHIN_MS
         ]
-        for one in partners:
-            left, right = (value, one[1]) if topic == "a" else (one[1], value)
+        for entry in partners:
+            left, right = (value, entry[1]) if topic == "a" else (entry[1], value)
             self.out.append((key, pair(left, right), time))
-            one[3] = True
+            entry[3] = True
         self.seen[topic].append([key, value, time, bool(partners)])
 
     def emit_unmatched(self, time):
         """Emit the records of a left join that can no longer find a match."""
         if self.join[0] == "left_join":
-            for one in self.seen["a"]:
-                if not one[3] and one[2] + WITHIN_MS < time:
-                    one[3] = True
-                    self.out.append((one[0], pair(one[1], None), one[2]))
+            for entry in self.seen["a"]:
+                if not entry[3] and entry[2] + WITHIN_MS < time:
+                    entry[3] = True
+                    self.out.append((entry[0], pair(entry[1], None), entry[2]))
 
     def result(self):
         if self.aggregate is None:
@@ -134,7 +140,8 @@ class Naive:
         sums = {}
         for key, value, time in self.out:
             if self.aggregate == "sessions":
-                name, merged = [time, time], value
+                name = [time, time]
+                merged = value
                 for span in [span for span in sums if span[0] == key]:
                     if span[1] - GAP_MS <= time <= span[2] + GAP_MS:
                         name = [min(name[0], span[1]), max(name[1], span[2])]
@@ -171,7 +178,8 @@ def test_random_program_matches_the_naive_interpreter(
     if join == ("left_join", "stream") and aggregate == "windows":
         # An unmatched record is emitted when its join window closes, which is too late for another window.
         aggregate = "all"
-    naive, time = Naive(steps, join, aggregate), 0
+    naive = Naive(steps, join, aggregate)
+    time = 0
     with streamlog.open(":memory:", sync="off") as cluster:
         app = Streams(cluster, "app")
         build(app, steps, join, aggregate, has_classes)
@@ -273,7 +281,7 @@ def naive_steps(rows, steps):
         elif kind == "rekey":
             rows = [(function(value), value) for _, value in rows]
         elif kind == "flat_map":
-            rows = [(key, one) for key, value in rows for one in function(deepcopy(value))]
+            rows = [(key, item) for key, value in rows for item in function(deepcopy(value))]
         else:
             rows = [(key, bump(deepcopy(value))) for key, value in rows] * (2 if kind == "process" else 1)
     return rows
@@ -327,7 +335,8 @@ def test_random_branches_match_the_naive_interpreter(records, branches, way, par
             streams = [app.stream(declared(app, "a", Visit))]
             table = app.table(declared(app, "t", Visit))
         else:
-            streams, table = [app.stream("a", key="str", value="json")], app.table("t", value="json")
+            streams = [app.stream("a", key="str", value="json")]
+            table = app.table("t", value="json")
         outputs = []
         for number, (start, steps, ending) in enumerate(branches):
             name = output = f"out{number}"

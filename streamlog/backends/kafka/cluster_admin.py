@@ -93,7 +93,8 @@ class KafkaAdmin:
     """Administers a Kafka cluster through a `Connection`."""
 
     def __init__(self, current: CurrentConnection, cluster: Cluster) -> None:
-        self._current, self._cluster = current, cluster
+        self._current = current
+        self._cluster = cluster
         self._share_groups: ShareGroups | None = None
 
     @property

@@ -35,18 +35,24 @@ class KafkaShareMembership:
     ) -> None:
         """Create a member. It is at the end when `is_empty`, if given, returns True."""
         self.at_end = False
-        self._pool, self._is_worker, self._is_empty, self._leave = pool, is_worker, is_empty, leave
+        self._pool = pool
+        self._is_worker = is_worker
+        self._is_empty = is_empty
+        self._leave = leave
         self._held: dict[tuple[str, int, int], Held] = {}
         self._dead: set[tuple[str, int, int]] = set()
         self._waiter = pool.runtime.waiter()
-        self._pause_ms, self._end_check_ms = 1, 0
+        self._pause_ms = 1
+        self._end_check_ms = 0
 
     @property
     def group_config(self) -> ShareGroupConfig:
         return self._pool.config
 
     def exchange(self, outcomes: list[Outcome], records_max: int, *, renews: bool = False) -> Delivery:
-        pool, delivery, clock = self._pool, Delivery(), self._pool.runtime.clock
+        pool = self._pool
+        delivery = Delivery()
+        clock = self._pool.runtime.clock
         with pool.lock:
             self._acknowledge(outcomes, delivery)
             if renews and any(map(pool.is_expired, self._held.values())):
@@ -88,7 +94,9 @@ class KafkaShareMembership:
         delivery.rejected = sorted(set(delivery.rejected))
 
     def _apply(self, held: Held, outcome: int, delay_ms: int, delivery: Delivery) -> None:
-        pool, job, limit = self._pool, held.job, self.group_config.delivery_count_limit
+        pool = self._pool
+        job = held.job
+        limit = self.group_config.delivery_count_limit
         was_dead = place_of(job) in self._dead
         self._dead.discard(place_of(job))
         if outcome == ACCEPT:
@@ -117,7 +125,8 @@ class KafkaShareMembership:
         delivery.dead.append((held.job, cause))
 
     def _fetch(self, records_max: int, delivery: Delivery) -> None:
-        pool, limit = self._pool, self.group_config.delivery_count_limit
+        pool = self._pool
+        limit = self.group_config.delivery_count_limit
         for place in [place for place, held in self._held.items() if pool.is_expired(held)]:
             pool.finish(self._held.pop(place), RELEASE)  # otherwise its client would never fetch again
         pool.commit_or_warn()

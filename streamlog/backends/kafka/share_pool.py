@@ -93,7 +93,10 @@ class SharePool:
         topics: tuple[str, ...],
         config: ShareGroupConfig,
     ) -> None:
-        self.group_id, self.topics, self.config, self.runtime = group_id, topics, config, connection.runtime
+        self.group_id = group_id
+        self.topics = topics
+        self.config = config
+        self.runtime = connection.runtime
         self.deliveries_max = config.delivery_count_limit
         """The limit for one offset. That in `config`, for a job with all its copies, may be higher."""
         self.lock = self.runtime.lock()
@@ -104,9 +107,12 @@ class SharePool:
         self.client_id = str(configured or f"streamlog-{self.runtime.random.getrandbits(48):012x}")
         self.error: StreamlogError | None = None
         """An error for the next member that fetches."""
-        self._cluster, self._connection, self._now_ms = cluster, connection, self.runtime.clock.monotonic_ms
+        self._cluster = cluster
+        self._connection = connection
+        self._now_ms = self.runtime.clock.monotonic_ms
         self._client: Any = None
-        self._unacknowledged, self._has_outcomes = 0, False
+        self._unacknowledged = 0
+        self._has_outcomes = False
         self._fetching_ms: int | None = None
         """The time of the last poll, if it was empty. The client then acquires jobs in the background."""
         self._delayed: list[tuple[int, Held]] = []
@@ -172,7 +178,8 @@ class SharePool:
 
     def _poll(self) -> None:
         now_ms = self._now_ms()
-        since_ms, self._fetching_ms = self._fetching_ms or now_ms, now_ms
+        since_ms = self._fetching_ms or now_ms
+        self._fetching_ms = now_ms
         try:
             messages = self._client.poll(0)
         except KafkaException as error:
@@ -203,7 +210,8 @@ class SharePool:
         """Remove and return a ready job, if one may start now."""
         if not self.ready or (self._runs_alone and self._is_running):
             return None
-        first, limit = self.ready[0], self.config.delivery_count_limit
+        first = self.ready[0]
+        limit = self.config.delivery_count_limit
         # Alternate the ends, so that the jobs on both sides of a bad one are accepted before the limit.
         held = (
             self.ready[-1] if is_worker and first.is_suspect and first.job.delivery_count % 2 == 0 else first
@@ -265,7 +273,8 @@ class SharePool:
 
     def delay(self, held: Held, delay_ms: int, *, may_shorten: bool) -> None:
         """Release a job after a delay. If its copy fails, shorten the delay, or release it now and raise."""
-        due_ms, lock_ms = self._now_ms() + delay_ms, self.config.record_lock_duration_ms
+        due_ms = self._now_ms() + delay_ms
+        lock_ms = self.config.record_lock_duration_ms
         if delay_ms < HOLD_MS_MAX and due_ms < held.since_ms + lock_ms and not self.needs_copy(held):
             self._delayed.append((due_ms, held))
             return
@@ -365,7 +374,8 @@ class SharePool:
             self.log.warn("late acknowledgements", "jobs may be delivered again: %s", error)
 
     def _give_up(self, old: list[Held]) -> None:
-        locked, limit = [], self.config.delivery_count_limit
+        locked = []
+        limit = self.config.delivery_count_limit
         for held in old:
             if self.is_expired(held):
                 self.release(held, was_started=False)
@@ -419,7 +429,8 @@ class SharePool:
         call_all([self._service.stop, self._drain, *closes, self._stop_retries, self.log.flush])
 
     def _drain(self) -> None:
-        self._is_closing, latest_ms = True, self._now_ms() + HOLD_MS_MAX
+        self._is_closing = True
+        latest_ms = self._now_ms() + HOLD_MS_MAX
         self._delayed = [(min(due_ms, latest_ms), held) for due_ms, held in self._delayed]
         self._maintain(0)
         while self._delayed:

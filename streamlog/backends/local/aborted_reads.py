@@ -15,7 +15,9 @@ from streamlog.storage.records import read_records
 
 def warn_of_aborted(group_id: str, assigned: AssignedPartition, reader: LogReader) -> bool:
     """Check the records that were delivered since `assigned.unchecked_from`. Return whether any was aborted."""
-    replica, start, end = assigned.replica, assigned.unchecked_from, assigned.position
+    replica = assigned.replica
+    start = assigned.unchecked_from
+    end = assigned.position
     view, snapshot = assigned.open(reader)
     try:
         offsets = [aborted.first_offset for aborted in aborted_of(replica, snapshot, start, end)]

@@ -142,7 +142,8 @@ class RecordAccumulator:
             self.sender.run_step(self._move, backend, timeout_ms)
 
     def _move(self, backend: WritableBackend, timeout_ms: int) -> None:
-        sender, images = self.sender, backend.topics
+        sender = self.sender
+        images = backend.topics
         if not self.is_closed:
             self._close_and_send(None)
         for batch in tuple(sender.in_flight):
@@ -367,8 +368,11 @@ class RecordAccumulator:
         segments: list[tuple[ProducerBatch, int, int]],
     ) -> None:
         """Append one partition's records in slices, measuring single records only if a slice is too big."""
-        topic, capacity_bytes = buffer.image.name, buffer.batch_bytes
-        total, start, step = len(records.values), 0, STEP_RECORDS
+        topic = buffer.image.name
+        capacity_bytes = buffer.batch_bytes
+        total = len(records.values)
+        start = 0
+        step = STEP_RECORDS
         if speedups is not None:
             start = speedups.write_columns(self, buffer, partition, records, segments)
         while start < total:
@@ -438,7 +442,8 @@ class RecordAccumulator:
         """Close a batch and mark it as ready to send. Idempotent; must be called inside a step."""
         if batch.is_closed:
             return
-        buffer, sender = self.topics[batch.topic], self.sender
+        buffer = self.topics[batch.topic]
+        sender = self.sender
         # These lines make no calls, so no signal handler or other thread can run between them.
         batch.is_closed = True
         buffer.batches[batch.partition] = None

@@ -61,7 +61,8 @@ def election_partitions(
         return None
     images = backend.topic(topic).partitions
     if partitions is None:
-        numbers, kind = range(len(images)), election_of(election)
+        numbers = range(len(images))
+        kind = election_of(election)
         partitions = [number for number in numbers if needs_election(images[number], kind)] or numbers
     return [(topic, number) for number in partitions]
 

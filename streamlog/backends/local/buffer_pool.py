@@ -67,7 +67,8 @@ class BufferPool:
         self.gate.record_bytes_max = self._threshold_bytes
 
     def _wait(self) -> None:
-        sender, buffer_memory = self._sender, self._config.buffer_memory
+        sender = self._sender
+        buffer_memory = self._config.buffer_memory
         clock = sender.backend.runtime.clock
         deadline_ms = clock.monotonic_ms() + self._config.max_block_ms
         while sender.buffered_bytes > buffer_memory:

@@ -163,7 +163,8 @@ class LocalBackend:
 
     def fetch(self, fields: Fields | None, is_first: bool) -> AssignedPartition | None:
         """Implement `ConsumerBackend.fetch`."""
-        leaders, gate = self._leaders, self.gate
+        leaders = self._leaders
+        gate = self.gate
         if not is_first:
             if gate is None and not self.watcher.ready:
                 return None
@@ -220,7 +221,10 @@ class LocalBackend:
         return self._cluster.leader_of(assigned.replica).reader
 
     def _fetch_ready(self, fields: Fields | None) -> AssignedPartition | None:
-        watcher, leaders, engine, config = self.watcher, self._leaders, self._engine, self._config
+        watcher = self.watcher
+        leaders = self._leaders
+        engine = self._engine
+        config = self._config
         left = len(watcher.ready)
         while left > 0:
             left -= 1
@@ -305,7 +309,8 @@ class LocalBackend:
 
     def wait(self, timeout_ms: int | None) -> None:
         """Wait for a notification, or until the next check for changes that do not notify the watcher."""
-        engine, leaders = self._engine, self._leaders
+        engine = self._engine
+        leaders = self._leaders
         timeouts_ms = [] if timeout_ms is None else [timeout_ms]
         membership = cast("Membership | None", engine.membership)
         if membership is not None:
@@ -342,10 +347,14 @@ class LocalBackend:
 
     def offset_commit(self, offsets: Offsets) -> OffsetCommit:
         """Build an OffsetCommit for this generation. Raises RebalanceInProgressError before joining."""
-        membership, group_id = cast("Membership | None", self._engine.membership), self._config.group_id
-        member_id, generation, instance_id = "", -1, None
+        membership = cast("Membership | None", self._engine.membership)
+        group_id = self._config.group_id
+        member_id = ""
+        generation = -1
+        instance_id = None
         if membership is not None:
-            member_id, generation = membership.member_id, membership.generation
+            member_id = membership.member_id
+            generation = membership.generation
             instance_id = self._config.group_instance_id
             if not member_id:
                 if membership.is_advancing:
@@ -379,14 +388,16 @@ class LocalBackend:
         A cooperative member still owns them during a rebalance. It can commit them in the new generation once
         all members have sent SyncGroup, so this method sends SyncGroup for the members in this process.
         """
-        membership, clock = cast("Membership | None", self._engine.membership), self._engine.clock
+        membership = cast("Membership | None", self._engine.membership)
+        clock = self._engine.clock
         until_ms = clock.monotonic_ms() + rebalance_timeout_ms
         has_begun = True
         while True:
             event = self.offset_commit(offsets)
             is_next = False
             if membership is not None:
-                current, joined = membership.generation, membership.known_as[1]
+                current = membership.generation
+                joined = membership.known_as[1]
                 # After missing a generation, the member owns nothing.
                 is_next = has_begun and joined == current + 1
                 event = msgspec.structs.replace(event, generation=joined if is_next else current)
@@ -431,7 +442,9 @@ def _native_fetch(
     if speedups is None:
         return None
     config = engine.config
-    bytes_max, level, check_crcs = config.max_partition_fetch_bytes, config.isolation_level, config.check_crcs
+    bytes_max = config.max_partition_fetch_bytes
+    level = config.isolation_level
+    check_crcs = config.check_crcs
     arguments = watcher, Watcher, cluster, LogReader
     return partial(speedups.fetch_ready, *arguments, bytes_max, level, check_crcs, engine.filled)
 

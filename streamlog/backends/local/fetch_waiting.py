@@ -79,7 +79,8 @@ class FetchGate:
             self._begun_ms += (now_ms - self._begun_ms) // self._wait_ms * self._wait_ms
         while (watch := self._watcher.take()) is not None:
             self._held.setdefault(watch, _Counted(UNKNOWN_OFFSET))
-        size_bytes, is_urgent = 0, False
+        size_bytes = 0
+        is_urgent = False
         for watch in list(self._held):
             assigned = watch.subject
             if not isinstance(assigned, AssignedPartition) or assigned.watch is not watch or assigned.paused:
@@ -125,7 +126,8 @@ class FetchGate:
         Also return whether the fetch offset is at the end. Each batch is counted once, however often new
         records arrive.
         """
-        partition, counted = assigned.replica, self._held[watch]
+        partition = assigned.replica
+        counted = self._held[watch]
         view, snapshot = assigned.open(reader)
         try:
             check_range(partition, view, assigned.fetch_offset)

@@ -73,7 +73,8 @@ def _stand_by() -> None:
 
 def _pause() -> None:
     _forking.acquire()
-    deadline_ms, patience_ms = _clock.monotonic_ms() + PAUSE_MS_MAX, 2
+    deadline_ms = _clock.monotonic_ms() + PAUSE_MS_MAX
+    patience_ms = 2
     while _directories() and not _try_to_pause(patience_ms):
         _resume()
         if _clock.monotonic_ms() >= deadline_ms:

@@ -67,7 +67,8 @@ class GroupCommit:
             if self._next is joined:  # its leader was interrupted, or is slow
                 self._next = None
             return
-        own, previous = _Round(batch, self._new_waiter(), self._new_waiter()), self._latest
+        own = _Round(batch, self._new_waiter(), self._new_waiter())
+        previous = self._latest
         try:
             self._latest = own
             if previous is not None and previous.members:

@@ -43,7 +43,8 @@ class Leaders:
 
         An unresponsive or isolated broker does not report that it has lost leadership.
         """
-        version, watcher = self._cluster.leaders_version, self._watcher
+        version = self._cluster.leaders_version
+        watcher = self._watcher
         if version != self.version_seen:
             for assigned in self._engine.assigned.values():
                 if self.rack is not None:
@@ -72,7 +73,8 @@ class Leaders:
     def on_unserved(self, assigned: AssignedPartition, error: StreamlogError) -> None:
         """Handle a changed or missing leader, a deleted or recreated topic, or a closing cluster."""
         self._cluster.check_usable()
-        tp, engine = assigned.tp, self._engine
+        tp = assigned.tp
+        engine = self._engine
         if engine.assigned.get(tp) is not assigned:
             return
         try:

@@ -381,7 +381,8 @@ class Membership:
         self._assignment.on_revoked([tp for tp in self._assignment.owned() if tp.topic not in kept])
         if self._has_ended:
             return  # the listener left the group
-        config, owned = self.config, tuple(self._assignment.owned())
+        config = self.config
+        owned = tuple(self._assignment.owned())
         subscription = consumer_protocol.Subscription(
             topics=topics, owned=owned, generation=self.generation, rack=config.client_rack
         )
@@ -482,7 +483,8 @@ class Membership:
 
     def request_rejoin(self) -> None:
         """Rejoin after a backoff because an assigned topic was deleted and may be recreated."""
-        self._joined_topics, self._topics_version = (), -1
+        self._joined_topics = ()
+        self._topics_version = -1
         self._back_off()
 
     def _post(self, phase: Phase, event: Any) -> None:

@@ -181,7 +181,8 @@ def open_for_command(
     Options that are given must match the owner's. If the files for sharing cannot be created, for example on
     a full disk, the directory is opened exclusively.
     """
-    text, parsed = _checked_path(path), ClusterConfig.from_options({}, config)
+    text = _checked_path(path)
+    parsed = ClusterConfig.from_options({}, config)
     _check_sync(sync or "full")
     if not text.startswith(MEMORY):
         try:
@@ -200,11 +201,9 @@ def open_for_vacuum(location: str, config: Mapping[str, Any] | None, options: Ma
     options = {
         name: value for name, value in options.items() if name not in ("shared", "mode", "ignore_warnings")
     }
-    brokers, sync, runtime = (
-        options.pop("brokers", None),
-        options.pop("sync", "full"),
-        options.pop("runtime", None),
-    )
+    brokers = options.pop("brokers", None)
+    sync = options.pop("sync", "full")
+    runtime = options.pop("runtime", None)
     _check_sync(sync)
     parsed = ClusterConfig.from_options(options, config)
     remembered = parsed.remembered([*(config or ()), *options])

@@ -80,7 +80,8 @@ def _serve(backend: BrokerCluster) -> tuple[Server, list[Handler]]:
     from streamlog.cluster.sharing.sockets import SocketTransport
 
     backend.check_usable()
-    transport, location = SocketTransport(backend.runtime), backend.directory.location
+    transport = SocketTransport(backend.runtime)
+    location = backend.directory.location
     handlers: list[Handler] = []
     server = Server(backend.runtime, transport, transport.listen(location), location, handlers)
     server.start()
@@ -109,12 +110,15 @@ def ask(
     from streamlog.cluster.sharing import frames
     from streamlog.cluster.sharing.sockets import SocketTransport
 
-    path, runtime = os.fspath(location), ThreadedRuntime()
-    transport, deadline_ms = SocketTransport(runtime), runtime.clock.monotonic_ms() + ms_max
+    path = os.fspath(location)
+    runtime = ThreadedRuntime()
+    transport = SocketTransport(runtime)
+    deadline_ms = runtime.clock.monotonic_ms() + ms_max
     while True:
         left_ms = max(0, deadline_ms - runtime.clock.monotonic_ms())
         frame = frames.Ask(frames.PROTOCOL, frames.COMPATIBLE_VERSION, request, plugin, left_ms)
-        data, answers = frames.encode(frame, frames.FIRST_FRAME_BYTES_MAX), None
+        data = frames.encode(frame, frames.FIRST_FRAME_BYTES_MAX)
+        answers = None
         connection = transport.connect(path)
         if connection is not None:
             answers = _exchange(runtime, connection, data, deadline_ms + GRACE_MS)

@@ -154,7 +154,8 @@ class LocalShareGroups:
         start, offset = (
             max(view.log_start_offset, own) for own in (progress.start_offset, progress.next_offset)
         )
-        count, timestamp = min(progress.released, offset - start), -1
+        count = min(progress.released, offset - start)
+        timestamp = -1
         due_ms = [progress.due_since_ms] if count and progress.due_since_ms else []
         with suppress(OffsetOutOfRangeError):  # records were deleted just now
             if count and progress.returned_offset is not None:
@@ -170,7 +171,8 @@ class LocalShareGroups:
         return count + max(0, view.high_watermark - offset), timestamp, min(due_ms, default=-1)
 
     def purge(self, group_id: str) -> int:
-        level, ranges = self.config(group_id).isolation_level, []
+        level = self.config(group_id).isolation_level
+        ranges = []
         for tp in self.offsets(group_id):
             partition = self._backend.partition(*tp)
             ranges.append(log_range(partition, settled_view_of(partition), level))

@@ -46,7 +46,8 @@ class ShareLog:
         self.partition = partition
         self.range: LogRange | None = None
         self.high_watermark = 0
-        self._cluster, self._isolation_level = cluster, isolation_level
+        self._cluster = cluster
+        self._isolation_level = isolation_level
         self._records: list[Record] = []
         self._start = self._end = 0
 
@@ -69,7 +70,8 @@ class ShareLog:
             self._start = first
             if self._end <= first:
                 raise OffsetNotAvailableError(f"offset {first} of {self.partition.name} is not readable yet")
-        records, end = self._records, min(end, self._end)
+        records = self._records
+        end = min(end, self._end)
         index = bisect_left(records, end, key=_offset_of)
         following = records[index].offset if index < len(records) else self._end
         if following > end and self.range is not None:
@@ -85,7 +87,8 @@ class ShareLogs:
         self.logs: dict[TopicPartition, ShareLog] = {}
         self.is_complete = False
         """Whether every partition had a leader at the last `ranges`."""
-        self._cluster, self._topics = cluster, topics
+        self._cluster = cluster
+        self._topics = topics
         self._state_partition = state_partition(cluster, group_id)
         self._watches: list[Watch] = []
         self._versions: object = None
@@ -93,11 +96,14 @@ class ShareLogs:
 
     def ranges(self, isolation_level: str) -> list[LogRange]:
         """Return the bounds of the available logs. Any later change ends the watcher's next wait."""
-        cluster, watcher = self._cluster, self.watcher
+        cluster = self._cluster
+        watcher = self.watcher
         versions = cluster.metadata_version, cluster.leaders_version, isolation_level
-        is_complete, self.is_complete = self.is_complete and versions == self._versions, False
+        is_complete = self.is_complete and versions == self._versions
+        self.is_complete = False
         if not is_complete:
-            is_complete, self._versions = self._open(isolation_level), versions
+            is_complete = self._open(isolation_level)
+            self._versions = versions
         for _ in range(len(watcher.ready)):
             watch = watcher.take()
             log = None if watch is None else self.logs.get(watch.subject)

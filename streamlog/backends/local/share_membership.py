@@ -62,9 +62,13 @@ class LocalShareMembership:
         group_config: ShareGroupConfig,
         is_worker: bool,
     ) -> None:
-        self.group_config, self.at_end = group_config, False
+        self.group_config = group_config
+        self.at_end = False
         self.delays_returns = False
-        self._cluster, self._group_id, self._config, self._is_worker = cluster, group_id, config, is_worker
+        self._cluster = cluster
+        self._group_id = group_id
+        self._config = config
+        self._is_worker = is_worker
         self._member_id = f"{cluster.runtime.random.getrandbits(64):016x}"
         self._member = ShareMember(topics, cluster.incarnation, "streamlog")
         self._logs = ShareLogs(cluster, group_id, topics)
@@ -209,7 +213,8 @@ class LocalShareMembership:
         self._finished_ends = reply.finished_ends
         self._finished_until_ms = self._cluster.runtime.clock.monotonic_ms() + FINISHED_AGE_MS_MAX
         if reply.options != self._options:
-            self.group_config, self._options = ShareGroupConfig().with_stored(reply.options), reply.options
+            self.group_config = ShareGroupConfig().with_stored(reply.options)
+            self._options = reply.options
         if reply.rejected:
             final = {
                 given.partition for given in request.acknowledgements if given.outcome not in (GAP, RETURN)
@@ -223,7 +228,9 @@ class LocalShareMembership:
 
     def _read(self, acquired: Acquired, delivery: Delivery) -> None:
         """Add acquired records to the delivery, and queue acknowledgements for the other offsets."""
-        tp, offset, log = acquired.partition, acquired.first, self._logs.logs.get(acquired.partition)
+        tp = acquired.partition
+        offset = acquired.first
+        log = self._logs.logs.get(acquired.partition)
         while acquired.cause and offset < acquired.end and (job := self._failed.get((*tp, offset))):
             delivery.dead.append((job, acquired.cause))
             offset += 1
@@ -236,7 +243,8 @@ class LocalShareMembership:
                 break
             except CorruptRecordError as error:
                 # Count the attempt, because a share consumer cannot seek past the batch.
-                delivery.error, end = error, min(acquired.end, max(offset + 1, error.next_offset or 0))
+                delivery.error = error
+                end = min(acquired.end, max(offset + 1, error.next_offset or 0))
                 offset = self._acknowledge(tp, offset, end, GAP if acquired.cause else RELEASE).end
                 continue
             except StreamlogError as error:
@@ -311,10 +319,12 @@ class LocalShareMembership:
 class _Departure:
     """Repeats a failed request to leave in the heartbeat thread, because in-process members never expire."""
 
-    has_left, heartbeat_interval_ms = True, 1_000
+    has_left = True
+    heartbeat_interval_ms = 1_000
 
     def __init__(self, cluster: Brokers, request: ShareRequest) -> None:
-        self._cluster, self._request = cluster, request
+        self._cluster = cluster
+        self._request = request
 
     def heartbeat(self, now_ms: int) -> None:
         self._cluster.call_share(self._request, RETRY_MS)

@@ -92,7 +92,8 @@ class SharedDirectory:
         plugin: Callable[[str], Handler],
     ) -> None:
         """Prepare the opening. `plugin` is passed to the host."""
-        self.location, self.given_location = os.path.realpath(location), location
+        self.location = os.path.realpath(location)
+        self.given_location = location
         self.terms = terms
         self.role = role
         self.runtime: Runtime = ThreadedRuntime() if runtime is None else runtime
@@ -342,7 +343,8 @@ class SharedDirectory:
     def _start_brokers(self, directory: ClusterDirectory) -> None:
         undo: list[Callable[[], object]] = [directory.close]
         try:
-            terms, guest = self._agreed_terms(), self.guest
+            terms = self._agreed_terms()
+            guest = self.guest
             # Guests queue at the socket while the stores are opened.
             listener = _unless_unshareable(lambda: self._transport.listen(self.location))
             undo.insert(0, listener.close)
@@ -460,7 +462,8 @@ class SharedDirectory:
 
     def _give_up_brokers(self) -> None:
         try:
-            guest, producers = self.guest, [reference() for reference in self._direct_producers.copy()]
+            guest = self.guest
+            producers = [reference() for reference in self._direct_producers.copy()]
             if self.local is not None:
                 self.local.housekeeping.on_close.skip()  # the next owner is waiting
             if guest is not None:
@@ -476,7 +479,8 @@ class SharedDirectory:
 
     def _stop_brokers(self) -> None:
         with self._lock:
-            local, host = self.local, self._host
+            local = self.local
+            host = self._host
             if local is None or host is None:
                 return
             if self.guest is not None:
@@ -575,7 +579,8 @@ class SharedDirectory:
     def add_handler(self, handler: Handler) -> Callable[[], None]:
         """Register a handler for relayed requests, and return a function that unregisters it."""
         self.check_usable()
-        handlers, guest = self.handlers, self.guest
+        handlers = self.handlers
+        guest = self.guest
 
         def announce() -> None:
             if guest is not None and not guest.closed:
@@ -643,8 +648,10 @@ def transport_of(runtime: Runtime) -> Transport:
 
 def _attach(guest: Guest, local: BrokerCluster) -> None:
     """Connect a guest to the brokers that its own process runs."""
-    guest.link.local, local.own_name = local, guest.own_name
-    guest.metrics.events, guest.metrics.produced = local.metrics.events, local.metrics.produced
+    guest.link.local = local
+    local.own_name = guest.own_name
+    guest.metrics.events = local.metrics.events
+    guest.metrics.produced = local.metrics.produced
     guest.metrics.collect(local.metrics.readings)
 
 

@@ -212,8 +212,11 @@ class TransactionManager(TransactionBackend):
         """
         if not ongoing.offsets:
             return
-        backend, clock, waiter = self._backend, self.clock, None
-        transactional_id, wait_ms = self.identity.transactional_id, self.config.max_block_ms
+        backend = self._backend
+        clock = self.clock
+        waiter = None
+        transactional_id = self.identity.transactional_id
+        wait_ms = self.config.max_block_ms
         count = len(backend.topic(CONSUMER_OFFSETS_TOPIC).partitions)
         partitions = [
             (CONSUMER_OFFSETS_TOPIC, coordinator_partition(group_id, count)) for group_id in ongoing.offsets

@@ -211,24 +211,29 @@ class MetadataLog(RequestHandler):
                 records, reply = request.decide(self.image)
             case api.CreateTopic():
                 created = self._created(request)
-                records, reply = [created], created
+                records = [created]
+                reply = created
             case api.CreatePartitions():
                 grown = topic_changes.decide_add_partitions(
                     self.image, request.name, request.total, request.assignments
                 )
-                records, reply = [grown], grown
+                records = [grown]
+                reply = grown
             case api.DeleteTopic():
                 deleted = topic_changes.decide_delete_topic(self.image, request.name)
-                records, reply = [deleted], self.image.topic(request.name)
+                records = [deleted]
+                reply = self.image.topic(request.name)
             case api.AlterTopicConfig():
                 changed = topic_changes.decide_change_config(self.image, request.name, request.changes)
-                records, reply = [changed, *self._elect_unclean(request.name, request.changes)], changed
+                records = [changed, *self._elect_unclean(request.name, request.changes)]
+                reply = changed
             case api.AlterBrokerConfig():
                 altered = topic_changes.decide_change_broker_config(
                     self.image, request.broker_id, request.changes
                 )
                 name = None if request.broker_id == cluster_image.CLUSTER_DEFAULT else ""
-                records, reply = [altered, *self._elect_unclean(name, request.changes)], altered
+                records = [altered, *self._elect_unclean(name, request.changes)]
+                reply = altered
             case _:
                 records, reply = self.controller.decide(turn, request)
         if not self._checked(records):
@@ -262,7 +267,8 @@ class MetadataLog(RequestHandler):
             )
 
     def _created(self, request: api.CreateTopic) -> cluster_image.TopicCreated:
-        counts, topic_id = self.counts_of(request), request.topic_id or self.new_topic_id()
+        counts = self.counts_of(request)
+        topic_id = request.topic_id or self.new_topic_id()
         return topic_changes.decide_create_topic(
             self.image,
             request.name,
@@ -288,7 +294,8 @@ class MetadataLog(RequestHandler):
         for record in records:
             if self._config is None or not isinstance(record, (TopicCreated, TopicConfigChanged)):
                 continue
-            defaults, present = TopicConfig.inherited(self._config), self.image.topics.get(record.name)
+            defaults = TopicConfig.inherited(self._config)
+            present = self.image.topics.get(record.name)
             error = defaults.contradiction(record.config)
             if error is not None and (present is None or defaults.contradiction(present.config) is None):
                 raise error
@@ -355,7 +362,8 @@ class MetadataLog(RequestHandler):
         if __debug__ and len(self.image.topics) < 64:
             self.image.check_invariants()
         if self.on_records is not None and self.state is not state:
-            on_records, end = self.on_records, state.log_end_offset
+            on_records = self.on_records
+            end = state.log_end_offset
             self.outbox.append(lambda: on_records(records, end))
         if self.on_config is not None and any(isinstance(r, cluster_image.ConfigChanged) for r in records):
             self.outbox.append(self.on_config)
@@ -387,7 +395,8 @@ class MetadataLog(RequestHandler):
 
     def save_checkpoint(self) -> None:
         """Save the image, so that the next open need not replay the log. Runs on close, after all turns."""
-        state, image = self.state, self.image.checkpoint()
+        state = self.state
+        image = self.image.checkpoint()
         value = msgspec.msgpack.encode((state.log_end_offset, image))
         transaction = self.environment.write()
         try:

@@ -97,7 +97,8 @@ def _folded(
 
     The log is read past that offset to find the markers of transactions that began below it.
     """
-    fold, end_offset = LogFold(log_id), view.last_stable_offset
+    fold = LogFold(log_id)
+    end_offset = view.last_stable_offset
     with environment.snapshot() as snapshot:
         pieces = load_fold(snapshot, log_id)
     if fold.start(pieces, pause) and fold.offset > end_offset:

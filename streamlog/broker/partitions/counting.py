@@ -28,7 +28,8 @@ def count_records(reader: LogReader, partition: Partition, *, has_transactions: 
     """
     view, snapshot = reader.open(partition)
     try:
-        offset, end = view.log_start_offset, view.high_watermark
+        offset = view.log_start_offset
+        end = view.high_watermark
         if not has_transactions and load_cleaner_checkpoint(snapshot, partition.log_id) is None:
             return end - offset
     finally:
@@ -61,5 +62,6 @@ def _records_in(value: memoryview, offsets: int) -> int:
     if len(value) < BATCH_START + HEADER_BYTES:
         return offsets
     header = unpack_header(value, BATCH_START)
-    attributes, record_count = header[5], header[12]
+    attributes = header[5]
+    record_count = header[12]
     return 0 if attributes & CONTROL else min(max(record_count, 0), offsets)

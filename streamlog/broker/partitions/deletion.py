@@ -172,7 +172,8 @@ class Deletions:
         """
         from streamlog.storage import retention
 
-        transaction, partition = self._broker.transaction(turn), draft.partition
+        transaction = self._broker.transaction(turn)
+        partition = draft.partition
         cut = log.delete_head(transaction, partition.log_id, partition.state.log_start_offset, SLICE_BYTES)
         _delete_old_aborted(transaction, partition)
         if cut.batches:

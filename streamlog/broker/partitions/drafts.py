@@ -58,8 +58,11 @@ class PartitionDraft(msgspec.Struct, eq=False):
 
     def append(self, turn: Turn, batch: Batch) -> int:
         """Append a validated batch as the partition's leader, and return its base offset."""
-        partition, state = self.partition, self.state
-        base_offset, epoch, newest_ms = state.log_end_offset, state.leader_epoch, batch.max_timestamp
+        partition = self.partition
+        state = self.state
+        base_offset = state.log_end_offset
+        epoch = state.leader_epoch
+        newest_ms = batch.max_timestamp
         if newest_ms < state.max_timestamp:
             newest_ms = state.max_timestamp
         transaction = turn.transaction or partition.home.transaction(turn)
@@ -81,7 +84,8 @@ class PartitionDraft(msgspec.Struct, eq=False):
 
     def write(self, turn: Turn) -> None:
         """Write the checkpoint before the commit, in the same transaction as the batches it covers."""
-        state, partition = self.state, self.partition
+        state = self.state
+        partition = self.partition
         if state is self.before and not self.producers:
             return
         if (

@@ -61,7 +61,9 @@ class EventStores:
 
     def index(self, turn: Turn, draft: PartitionDraft) -> StreamlogError | None:
         """Index a turn's batches or, if older ones come first, one slice. If any are left, return the reason."""
-        key_index, partition, end_offset = _storage()[0], draft.partition, draft.state.log_end_offset
+        key_index = _storage()[0]
+        partition = draft.partition
+        end_offset = draft.state.log_end_offset
         transaction = turn.transaction or self._broker.transaction(turn)
         indexed = indexed_end(transaction, partition.log_id)
         if indexed >= end_offset:
@@ -129,7 +131,8 @@ class EventStores:
 
     def rejection(self, turn: Turn, draft: PartitionDraft, batch: Batch) -> StreamlogError | None:
         """Return the error for a conditional batch, or None if it may be appended. Raises StorageError."""
-        partition, state = draft.partition, draft.state
+        partition = draft.partition
+        state = draft.state
         where = {"topic": partition.topic, "partition": partition.number}
         if not partition.config.event_store:  # a client can see the topic's change just before this broker
             return OffsetNotAvailableError(f"topic {partition.topic!r} is not an event store", **where)
@@ -149,7 +152,8 @@ class EventStores:
         except key_index.UNREADABLE as error:
             return _readable_error(partition, error)
         for index, (last, is_open) in enumerate(latest):
-            actual, expected = version_after(last), conditions[index][1]
+            actual = version_after(last)
+            expected = conditions[index][1]
             if expected is not None and (actual > expected or (actual < expected and not is_open)):
                 message = f"expected version {expected}, not {actual}"
                 return VersionConflictError(message, actual=actual, condition=index, **where)
@@ -162,7 +166,8 @@ class EventStores:
 
 def _stable_offset(draft: PartitionDraft) -> int:
     """Return an offset before which no transaction is open, including those of this turn."""
-    table, offset = draft.partition.producers, draft.state.log_end_offset
+    table = draft.partition.producers
+    offset = draft.state.log_end_offset
     if table is not None and table.open_offsets:
         offset = min(offset, *table.open_offsets.values())
     for producer in draft.producers.values():

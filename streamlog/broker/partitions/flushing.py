@@ -36,7 +36,8 @@ class Flushing:
     """The sync state of one broker. It changes in turns, and in the broker's thread during a sync."""
 
     def __init__(self, broker: Broker, flush_ms: int) -> None:
-        environment, clock = broker.environment, broker.runtime.clock
+        environment = broker.environment
+        clock = broker.runtime.clock
         self._broker = broker
         mode = environment.sync_mode
         self.is_needed = mode == "off" or (mode == "normal" and environment.journaled is not None)

@@ -130,7 +130,8 @@ def encode_fold(offset: int, latest: Latest, pause: Callable[[], object] = no_pa
         size_bytes += len(key) + len(value) + 10
         if some and (len(some) >= PIECE_KEYS_MAX or size_bytes > PIECE_BYTES_MAX):
             pieces.append(msgspec.msgpack.encode((offset, some)))
-            some, size_bytes = {}, len(key) + len(value) + 10
+            some = {}
+            size_bytes = len(key) + len(value) + 10
             pause()
         some[key] = value
     pieces.append(msgspec.msgpack.encode((offset, some)))

@@ -197,7 +197,8 @@ def observe_marker(
     coordinator_epoch: int,
 ) -> None:
     """Stage the producer state that results from appending a marker at `base_offset`."""
-    producer_id, table = batch.producer_id, draft.partition.producers
+    producer_id = batch.producer_id
+    table = draft.partition.producers
     before = known_in(draft, producer_id)
     draft.producers[producer_id] = ended(before, batch, coordinator_epoch)
     if before is not None and before.open_offset >= 0:
@@ -211,7 +212,9 @@ def observe_marker(
 
 def observe_data(draft: PartitionDraft, batch: Batch, base_offset: int) -> None:
     """Stage the producer state that results from appending a data batch at `base_offset`."""
-    producer_id, producers, table = batch.producer_id, draft.producers, draft.partition.producers
+    producer_id = batch.producer_id
+    producers = draft.producers
+    table = draft.partition.producers
     if table is None:
         producers[producer_id] = observed(producers.get(producer_id), batch, base_offset)
         return
@@ -231,7 +234,9 @@ def load(reader: Reader, log_id: int, start_offset: int, end_offset: int) -> Pro
     saved = next((checkpoint for checkpoint, _ in found if checkpoint is not None), None)
     if saved is None:
         saved = ProducerCheckpoint(start_offset, {}, {})
-    states, written_ms, decided = dict(saved.states), dict(saved.written_ms), list(saved.decided)
+    states = dict(saved.states)
+    written_ms = dict(saved.written_ms)
+    decided = list(saved.decided)
     if saved.end_offset < start_offset:
         # The batches after the checkpoint were deleted, including any markers. Treat a transaction as open
         # only if one of its records remains.
@@ -298,7 +303,8 @@ def save_producers(
     transaction: WriteTransaction, turn: Turn, draft: PartitionDraft, expiration_ms: int
 ) -> None:
     """Write a checkpoint of the producer states as of this turn's commit, removing expired producers."""
-    partition, state = draft.partition, draft.state
+    partition = draft.partition
+    state = draft.state
     table = partition.producers
     staged = draft.producers
     written_ms: dict[int, int] = {}
@@ -316,7 +322,8 @@ def save_producers(
         producer_id: turn.wall_ms if producer_id in staged else written_ms[producer_id]
         for producer_id in kept
     }
-    log_id, end_offset = partition.log_id, state.log_end_offset
+    log_id = partition.log_id
+    end_offset = state.log_end_offset
     if table is not None and table.saved_offset <= state.high_watermark:
         newest = log.get_extra(transaction, log_id, CheckpointKind.PRODUCER_STATE)
         if newest is not None:
@@ -347,7 +354,8 @@ def stage_cut(transaction: WriteTransaction, turn: Turn, draft: PartitionDraft) 
 
     Source: Kafka ProducerStateManager.truncateFullyAndStartAt.
     """
-    partition, state = draft.partition, draft.state
+    partition = draft.partition
+    state = draft.state
     table = cut(transaction, partition.log_id, state.log_start_offset, state.log_end_offset)
     if table is not None and state.log_start_offset == state.log_end_offset:
         table = ProducerTable({}, state.log_end_offset)

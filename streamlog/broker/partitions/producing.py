@@ -29,7 +29,8 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
     """Append each entry of the request, or record the error that prevents it."""
     if turn.reclaiming:
         return DEFER  # this turn may use the space reserved for deletions, which a Produce must not
-    replication, acks = broker.replication, request.acks
+    replication = broker.replication
+    acks = request.acks
     results: list[Produced] = []
     waiting: list[tuple[Partition, int, int]] = []  # the entries that await replication (`acknowledgements`)
     for name, number, batch in request.entries:
@@ -70,7 +71,8 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
             elif partition.producers is not None:
                 partition.producers.unsaved_batches += 1
         else:
-            base_offset, end_offset = known.base_offset, known.last_offset + 1
+            base_offset = known.base_offset
+            end_offset = known.last_offset + 1
             append_time = known.max_timestamp if append_time >= 0 else -1
         turn.counts.append(partial(partition.meters.written, batch.last_offset_delta + 1, batch.size_bytes))
         results.append(Produced(base_offset, append_time, draft.state.log_start_offset))
@@ -109,7 +111,8 @@ def _known(
 
     Raises InvalidProducerEpochError, OutOfOrderSequenceError or InvalidTxnStateError.
     """
-    partition, is_transactional = draft.partition, batch.attributes & TRANSACTIONAL
+    partition = draft.partition
+    is_transactional = batch.attributes & TRANSACTIONAL
     # With replication, the dispatcher has already added the partition (see `cluster.transaction_partitions`).
     # The exception is a request with an `identity`: an in-process producer put it directly into the inbox,
     # bypassing the dispatcher. Add its partition here, even if replication has started in the meantime.

@@ -229,10 +229,8 @@ class LogReader:
             if offset >= end:
                 return view, []
             batches = log.read(snapshot, partition.log_id, offset, end, bytes_max, check_crcs)
-            messages, size_bytes = (
-                sum([b.record_count for b in batches]),
-                sum([b.size_bytes for b in batches]),
-            )
+            messages = sum([b.record_count for b in batches])
+            size_bytes = sum([b.size_bytes for b in batches])
             meters.fetched(messages, size_bytes, begun_ns)
             return view, batches
         except OffsetOutOfRangeError as error:

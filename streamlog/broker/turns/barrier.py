@@ -26,7 +26,8 @@ class TurnBarrier:
 
 def without_turns(handler: RequestHandler, lock: TurnLock, action: Callable[[], ResultT]) -> ResultT:
     """Call `action` under `lock`, postponing the turns and `close` calls that this thread requests."""
-    barrier, busy = cast("RequestHandler", TurnBarrier(lock)), handler.busy
+    barrier = cast("RequestHandler", TurnBarrier(lock))
+    busy = handler.busy
     try:
         with lock:
             busy[barrier] = True

@@ -106,7 +106,9 @@ class RequestHandler:
         self._broken: BaseException | None = None
         self.on_checkpoint_due: Callable[[], object] = bool  # wakes the thread that saves checkpoints
         self.paused = False  # runs no turns and sends no replies, so callers time out
-        self.disk_is_full, self.commit_delay_ms = False, 0  # injected faults: failing or slow commits
+        # Injected faults: failing or slow commits.
+        self.disk_is_full = False
+        self.commit_delay_ms = 0
         self.busy: dict[RequestHandler, bool] = {}
         """The handlers that are running a turn. Handlers whose turns must not nest share this dict.
 
@@ -263,7 +265,9 @@ class RequestHandler:
         if (journal := self.environment.journal) is not None and journal.is_held():
             call_in_thread(self.runtime, self.advance)
             return
-        lock, busy, turns = self._lock, self.busy, 0
+        lock = self._lock
+        busy = self.busy
+        turns = 0
         while self.inbox or self.unfinished is not None:
             try:  # no loop inside: CPython treats some backward jumps as outside the enclosing `try`
                 if not lock.acquire(False):
@@ -526,7 +530,8 @@ class RequestHandler:
 
     def _decide_all(self, turn: Turn) -> None:
         """Decide the requests in the inbox, up to the limits of one turn."""
-        requests, bytes_taken = turn.requests, 0
+        requests = turn.requests
+        bytes_taken = 0
         for pending in tuple(self.inbox):
             if pending.taken:
                 continue
@@ -606,7 +611,8 @@ class RequestHandler:
                 count()
         for pending in turn.requests:
             pending.taken = True
-        replies, times = turn.replies, self.request_times
+        replies = turn.replies
+        times = self.request_times
         if len(replies) > 1:
             chain(replies)
         for pending, value, error in replies:

@@ -112,7 +112,8 @@ def run_pipeline(arguments: argparse.Namespace, terminal: Terminal) -> int:
     options |= {name: value for name in _SETTINGS if (value := getattr(arguments, name)) is not None}
     with ExitStack() as stack:
         load = cache(lambda path: _imported(path, stack))
-        pipeline, records = _pipeline(arguments, load), _records(arguments, load, stack)
+        pipeline = _pipeline(arguments, load)
+        records = _records(arguments, load, stack)
         if arguments.setup:
             options["setup"] = _named(arguments.setup, load)
         if arguments.p99_ms:
@@ -155,7 +156,8 @@ def _pipeline(arguments: argparse.Namespace, load: Callable[[str], Any]) -> Any:
 
     if arguments.exec is not None:
         words = shlex.shlex(arguments.exec, posix=True)
-        words.whitespace_split, words.commenters = True, ""
+        words.whitespace_split = True
+        words.commenters = ""
         if platform.IS_WINDOWS:
             words.escape = ""  # backslashes separate folders there
         try:

@@ -135,7 +135,8 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     is_raw = arguments.raw or arguments.key_file or arguments.whole_file
     if arguments.format == "value" and not is_raw:
         arguments.format = implied_format(arguments.files, arguments.items) or "value"
-    maker, options = _record_maker(arguments), _csv_options(arguments)
+    maker = _record_maker(arguments)
+    options = _csv_options(arguments)
     report = _Report(terminal)
     sources = [LineSource(name, is_raw=is_raw, report=report) for name in arguments.files or [STDIN]]
     sizes = [source.size_bytes() for source in sources]

@@ -301,10 +301,12 @@ class Production:
         expired = [index for index, record in enumerate(records) if 0 <= record.timestamp < limit_ms]
         if not expired:
             return
-        timestamp, location = records[expired[0]].timestamp, group.locations[expired[0]]
+        timestamp = records[expired[0]].timestamp
+        location = group.locations[expired[0]]
         message, remedy = describe_expired(len(expired), timestamp, self._retention_ms, now_ms)
         command = f"streamlog topics alter {self._topic} --config retention.ms=-1 --dir {self._arguments.dir}"
-        subject, remedy = f"topic {self._topic!r}", remedy or f"Run `{command}` to keep all records"
+        subject = f"topic {self._topic!r}"
+        remedy = remedy or f"Run `{command}` to keep all records"
         message += f" (see {_describe_location(source, location)})"
         pitfalls.record(WARNING_NAME, subject, message, count=len(expired), remedy=remedy)
         if not self._has_warned:  # once per run, even if one process runs several commands
@@ -319,7 +321,8 @@ class Production:
 
     def _describe_size_error(self, error: RecordTooLargeError, line_bytes: int) -> str:
         """Explain a size error. Suggest the next power of two as the limit, since longer lines may follow."""
-        given, name = self._arguments, self._topic
+        given = self._arguments
+        name = self._topic
         size_bytes = getattr(
             error, "size_bytes", line_bytes + BATCH_OVERHEAD_BYTES
         )  # Kafka does not report it
@@ -341,7 +344,8 @@ class Production:
     def report(self) -> None:
         """Print the summary."""
         elapsed_ms = max(1, self._clock.monotonic_ms() - self._started_ms)
-        terminal, keyless = self._terminal, self._maker.keyless
+        terminal = self._terminal
+        keyless = self._maker.keyless
         if terminal.json:
             terminal.document(
                 {

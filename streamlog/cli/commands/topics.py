@@ -282,8 +282,10 @@ def _print_description(topic: dict[str, Any], terminal: Terminal, all_config: bo
 
 
 def _description(topic: Topic, arguments: argparse.Namespace) -> dict[str, Any]:
-    records, all_config = _record_counts(topic, arguments), getattr(arguments, "all_config", False)
-    effective, overrides = topic.config, topic.config_overrides
+    records = _record_counts(topic, arguments)
+    all_config = getattr(arguments, "all_config", False)
+    effective = topic.config
+    overrides = topic.config_overrides
     inherited = inherited_retention(effective, overrides)
     return {
         "topic": topic.name,

@@ -101,7 +101,10 @@ def _declared_encoder(
     if is_key or arguments.format != "csv":
         return DeclaredInput(topic, encoding, (), is_key=is_key).unchecked
     rows = DeclaredInput(
-        topic, encoding, [one.value for one in declarations_of(cluster, topic)], has_cells=True
+        topic,
+        encoding,
+        [declaration.value for declaration in declarations_of(cluster, topic)],
+        has_cells=True,
     )
 
     is_first = True
@@ -114,7 +117,8 @@ def _declared_encoder(
         try:
             data, doubt = rows.fit(data, row_headers)
         except ValueError as error:
-            data, doubt = rows.unchecked(data, row_headers), str(error)
+            data = rows.unchecked(data, row_headers)
+            doubt = str(error)
         if doubt:
             pitfalls.warn("row-may-not-fit", f"topic {topic!r}", doubt)
         return data
@@ -135,7 +139,8 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
         encoding = None if holds is None else holds.key if is_key else holds.value
         if encoding is None or encoding.format != "schema":
             return None if encoding is None else _declared_encoder(cluster, arguments, encoding, is_key)
-    subject, version = f"{arguments.topic}-{'key' if is_key else 'value'}", "latest"
+    subject = f"{arguments.topic}-{'key' if is_key else 'value'}"
+    version = "latest"
     if given and (Path(given).is_file() or given.endswith((".avsc", ".json"))):
         try:
             version = cluster.schemas.register(subject, *read_schema(given, None)).version

@@ -84,7 +84,8 @@ class CsvColumns:
         """Return the field `name` of an observed block with its final type."""
         if self._kinds.get(name, "string") == "string":
             return cells
-        arrow, target = self._arrow, self._target(name)
+        arrow = self._arrow
+        target = self._target(name)
         chunks = []
         order: list[int] = []
         for header, rows in self._decided(types):

@@ -36,13 +36,15 @@ class DeclaredColumn:
     """The conversion of the keys or the values in one export."""
 
     def __init__(self, arrow: Any, encoding: Encoding) -> None:
-        self._arrow, self._decode = arrow, decoder_of(encoding)
+        self._arrow = arrow
+        self._decode = decoder_of(encoding)
         shape = TypeShape("long") if encoding.format == "int64" else encoding.shape
         self._shape = shape.mapped(lambda part: TypeShape("local") if part.kind == "timestamp" else part)
         self.is_typed = shape.kind != "any"
         self.needs_records = self._shape.contains("decimal", "local")
         self._is_text = encoding.format == "text" and shape.kind in ("string", "uuid")
-        self._columns, self._declared = DescribedColumns(encoding), self._shape.fields
+        self._columns = DescribedColumns(encoding)
+        self._declared = self._shape.fields
         self._kept: dict[int, tuple[object, _Fields]] = {}
         """The observed batches by their `id`. Each entry holds its batch, so that the `id` stays unique."""
         self._errors = (*UNDECODABLE, OverflowError, arrow.ArrowException)
@@ -101,7 +103,8 @@ class DeclaredColumn:
 
     def _struct(self, column: list[bytes | None], fields: _Fields) -> Any:
         """Give the fields of a batch their final types, and combine them."""
-        arrow, types = self._arrow, list(shape_type(self._arrow, self._shape, DECIMAL128_DIGITS))
+        arrow = self._arrow
+        types = list(shape_type(self._arrow, self._shape, DECIMAL128_DIGITS))
         arrays = [
             self._converted(field.shape, cells) if array is None else array.cast(final.type)
             for field, final, (array, cells) in zip(self._shape.fields, types, fields, strict=True)
@@ -169,7 +172,9 @@ def _have_arrays(fields: _Fields) -> bool:
 
 def _with_fitted_fields(shape: TypeShape, columns: list[list[Any]]) -> TypeShape:
     pairs = zip(shape.fields, columns, strict=True)
-    return replace(shape, fields=tuple(replace(one, shape=_fitted(one.shape, cells)) for one, cells in pairs))
+    return replace(
+        shape, fields=tuple(replace(field, shape=_fitted(field.shape, cells)) for field, cells in pairs)
+    )
 
 
 def _widest(decimals: Any, cells: list[Any]) -> list[Any]:

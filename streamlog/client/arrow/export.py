@@ -111,7 +111,8 @@ class TopicView:
                 raise invalid_argument(
                     option, given, f"one of {', '.join(map(repr, allowed))}", allowed=allowed, brief=True
                 )
-        self._value, self._key = value, key
+        self._value = value
+        self._key = key
         self._declared: dict[str, DeclaredColumn] = {}
         self._imported: ImportedRows | None = None
         self._text_keys: Serde[Any] | None = None
@@ -121,8 +122,10 @@ class TopicView:
                 has_import = cache(lambda: any(writer.location for writer in descriptions_of(cluster, name)))
                 self._imported = ImportedRows(name, encoding_of(formats.value), column.check, has_import)
         self._make_consumer = make_consumer
-        self._cluster, self._topic_ids = cluster, topic_ids(cluster, [name]) if cluster is not None else {}
-        self._latest, self._partitions = latest, count
+        self._cluster = cluster
+        self._topic_ids = topic_ids(cluster, [name]) if cluster is not None else {}
+        self._latest = latest
+        self._partitions = count
         self._skips_resent = skip_resent
         self._topic_types = TopicTypes(make_consumer, name, count)
         self._csv = CsvColumns(self._arrow, self._topic_types)
@@ -175,7 +178,8 @@ class TopicView:
         """Use a handle's formats where the caller has given none. Other versions of its class add columns."""
         chosen = {"key": self._key, "value": self._value}
         for side in [side for side, given in chosen.items() if isinstance(given, UnlessDeclared)]:
-            own, merged = encoding_of(getattr(formats, side)).as_written(), getattr(stored, side)
+            own = encoding_of(getattr(formats, side)).as_written()
+            merged = getattr(stored, side)
             if decoder_of(own) is not None:
                 self._declared[side] = DeclaredColumn(
                     self._arrow, merged if merged and merged.format == own.format else own
@@ -279,7 +283,8 @@ class TopicView:
 
     def _observed(self, parts: Callable[[], Iterable[Columns]], kept_max: int) -> Iterable[Any]:
         """Convert all records to find the types of the columns, and return up to `kept_max` blocks."""
-        blocks, empty = deque[Any](maxlen=kept_max), self._schema
+        blocks = deque[Any](maxlen=kept_max)
+        empty = self._schema
         try:
             for part in parts():
                 blocks.append(block := self._convert(part))
@@ -287,7 +292,9 @@ class TopicView:
         except DeserializationError:
             if self._mixed or self._value != "json" or not (mixed := _mixed_paths(parts())):
                 raise
-            self._mixed, self._schema, self._csv = mixed, empty, CsvColumns(self._arrow, self._topic_types)
+            self._mixed = mixed
+            self._schema = empty
+            self._csv = CsvColumns(self._arrow, self._topic_types)
             return self._observed(parts, kept_max)
         for name in sorted(".".join(filter(None, path)) or "value" for path in self._mixed):
             message = f"field {name!r} has become text, because no Arrow type holds all its values"
@@ -310,7 +317,8 @@ class TopicView:
             index = bisect_left(
                 range(len(part) - 1), True, key=lambda last: bool(self._error_up_to(part, last))
             )
-            cause, offset = self._error_up_to(part, index) or error, part.offsets[index]
+            cause = self._error_up_to(part, index) or error
+            offset = part.offsets[index]
             reason = str(cause).rpartition("Unable to merge: ")[2].partition(" in row ")[0]
             raise DeserializationError(
                 f"record {offset} of {part.topic}-{part.partition} cannot be converted to Arrow: {reason}; "
@@ -344,7 +352,8 @@ class TopicView:
             return block.set_column(len(RECORD_COLUMNS), field, values)
 
     def _block(self, part: Columns) -> Any:
-        arrow, count = self._arrow, len(part)
+        arrow = self._arrow
+        count = len(part)
         registered = self._registered
         keys = registered.keys(part) if registered and self._key == "str" else part.keys
         if self._value != "json":
@@ -465,7 +474,8 @@ class TopicView:
             return table
         columns = {name: table.column(name) for name in RECORD_COLUMNS}
         if self._arrow.types.is_struct(kind):
-            names, types = {field.name for field in kind}, BatchTypes(headers)
+            names = {field.name for field in kind}
+            types = BatchTypes(headers)
             for field, column in zip(kind, table.column("value").flatten(), strict=True):
                 name = field.name
                 while name in RECORD_COLUMNS or (name != field.name and name in names):
@@ -510,7 +520,8 @@ def _ranges(
     consumer: Consumer, partitions: list[TopicPartition], start: object, end: object
 ) -> dict[TopicPartition, tuple[int, int]]:
     """Return the start and end offset of each partition, omitting empty ranges."""
-    first, last = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
+    first = consumer.beginning_offsets(partitions)
+    last = consumer.end_offsets(partitions)
 
     def offsets_for(
         option: str, given: object, otherwise: dict[TopicPartition, int]
@@ -529,7 +540,8 @@ def _ranges(
             )
         return dict.fromkeys(partitions, given)
 
-    starts, ends = offsets_for("start", start, first), offsets_for("end", end, last)
+    starts = offsets_for("start", start, first)
+    ends = offsets_for("end", end, last)
     ranges = {tp: (max(starts[tp], first[tp]), min(ends[tp], last[tp])) for tp in partitions}
     return {tp: (begin, stop) for tp, (begin, stop) in ranges.items() if begin < stop}
 

@@ -72,7 +72,7 @@ def array_of(arrow: Any, values: list[Any], declared: ColumnType | None, is_stri
 
 def _is_misread(classes: set[type]) -> bool:
     """Return whether Arrow might take numbers for times, or strings for bytes."""
-    kinds = {KINDS[one] for one in classes if one in KINDS}
+    kinds = {KINDS[cls] for cls in classes if cls in KINDS}
     return bool(kinds & {"bytes", "date", "time", "timestamp"}) and common_kind(kinds) == MIXED
 
 
@@ -121,7 +121,8 @@ def _arrow_type(arrow: Any, values: list[Any], declared: ColumnType | None, is_s
             _arrow_type(arrow, list(chain.from_iterable(present)), declared.element, is_strict)
         )
     if name == "MAP" and kinds <= {dict}:
-        keys, items = list(chain.from_iterable(present)), list(chain.from_iterable(map(dict.values, present)))
+        keys = list(chain.from_iterable(present))
+        items = list(chain.from_iterable(map(dict.values, present)))
         key_type = arrow.array(keys).type if keys else arrow.string()
         return arrow.map_(key_type, _arrow_type(arrow, items, declared.element, is_strict))
     if declared.fields and kinds <= {dict} and set().union(*present) <= dict(declared.fields).keys():

@@ -466,7 +466,8 @@ class Cluster(
             without_handle(self),
             bytes_max=config.max_request_size,
         )
-        backend, lifeline = self._clients.producer(config, loop), Lifeline()
+        backend = self._clients.producer(config, loop)
+        lifeline = Lifeline()
         tombstones = TombstoneCheck(
             without_handle(self), self._admin, config.partitioner, may_block=loop is None
         )

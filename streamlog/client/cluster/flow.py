@@ -77,7 +77,8 @@ class Flow(msgspec.Struct, frozen=True):
 
 def flow_of(cluster: Cluster, produced: Iterable[tuple[str, str, int]]) -> Flow:
     """Build the graph. `produced` has the number of records for each producer and topic."""
-    topics, groups = dict.fromkeys(cluster.topics), dict.fromkeys(cluster.groups)
+    topics = dict.fromkeys(cluster.topics)
+    groups = dict.fromkeys(cluster.groups)
     stored = [
         component
         for component in components(cluster).values()

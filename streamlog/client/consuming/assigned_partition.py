@@ -192,7 +192,8 @@ class AssignedPartition:
         If `fields` is given, keep those columns for `take_columns` instead. On OffsetOutOfRangeError,
         CorruptRecordError or NotLeaderOrFollowerError, the position is unchanged.
         """
-        partition, offset = self.replica, self.fetch_offset
+        partition = self.replica
+        offset = self.fetch_offset
         self.kept, self.fetched_bytes = None, 0
         meters = partition.meters
         begun_ns = meters.begin_fetch()
@@ -257,7 +258,8 @@ class AssignedPartition:
         Raise DeserializationError if the first record cannot be deserialized. A later failure ends the list
         before the failing record.
         """
-        start, buffer = self.next_index, self.buffer
+        start = self.next_index
+        buffer = self.buffer
         records = buffer if start == 0 and count_max >= len(buffer) else buffer[start : start + count_max]
         if deserialize_key is not None or deserialize_value is not None:
             decoded = batch.records(records) if batch and len(records) >= BATCH_RECORDS_MIN else None
@@ -358,7 +360,8 @@ def iterate_records(
     position, the group changes, or the deadline `until_ns` passes.
     """
     for assigned, group_changes, until_ns in partitions:
-        buffer, index = assigned.buffer, assigned.next_index
+        buffer = assigned.buffer
+        index = assigned.next_index
         if assigned.uncommitted_from == UNKNOWN_OFFSET:
             assigned.uncommitted_from = assigned.position
         may_continue = True

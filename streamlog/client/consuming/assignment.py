@@ -271,7 +271,8 @@ class Assignment:
     def _record_start(self, assigned: AssignedPartition) -> None:
         """Record the first offset that this member has yet to process."""
         if self.is_subscribed:
-            engine, has_fetched = self._engine, assigned.has_uncommitted
+            engine = self._engine
+            has_fetched = assigned.has_uncommitted
             start = Start(assigned.uncommitted_from if has_fetched else assigned.position, has_fetched)
             history = history_of(engine.cluster)
             history.add_start(str(engine.config.group_id), assigned.tp, assigned.partition.topic_id, start)

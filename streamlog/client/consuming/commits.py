@@ -139,7 +139,8 @@ class Commits:
         positions = self._positions()
         if not positions:
             return
-        timeout_ms, deadline_ms = self._config.default_api_timeout_ms, self.deadline_ms
+        timeout_ms = self._config.default_api_timeout_ms
+        deadline_ms = self.deadline_ms
         if deadline_ms is not None:
             timeout_ms = min(timeout_ms, max(deadline_ms - now_ms, LAST_COMMIT_MS if force else 0))
         try:
@@ -264,7 +265,8 @@ class Commits:
         wanted = self._positions(True) if offsets is None else self.checked(offsets)
         if not wanted or (offsets is None and self.barred_thread == engine.runtime.caller()):
             return
-        deadline_ms, left_ms = self._clock.monotonic_ms() + timeout_ms, timeout_ms
+        deadline_ms = self._clock.monotonic_ms() + timeout_ms
+        left_ms = timeout_ms
         reassigned: list[TopicPartition] = []
         while wanted:
             if left_ms <= 0:
@@ -304,7 +306,8 @@ class Commits:
         error: StreamlogError,
     ) -> dict[TopicPartition, OffsetAndMetadata]:
         """Advance a rebalance and return the offsets left to commit. Add lost partitions to `reassigned`."""
-        membership, is_stale = self._engine.membership, isinstance(error, IllegalGenerationError)
+        membership = self._engine.membership
+        is_stale = isinstance(error, IllegalGenerationError)
         if membership is None or (membership.is_stable and is_stale):
             raise self._stale() from error
         if self._engine.assignment.is_leaving:

@@ -183,7 +183,8 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
             raise unknown_argument(self.poll_columns, others)
         from streamlog.columns import checked_fields
 
-        engine, wanted = self._engine, checked_fields(fields)
+        engine = self._engine
+        wanted = checked_fields(fields)
         timeout_ms = milliseconds("poll_columns", timeout, 1000)
         count_max = COLUMNS_RECORDS_MAX if max_records is None else checked_count("max_records", max_records)
         columns: list[Columns] = engine.run_step(engine.poll, timeout_ms, count_max, wanted)
@@ -271,7 +272,8 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         if others:
             raise unknown_argument(self.subscribe, others)
         self._engine.check_usable()
-        lifeline, topics = self._lifeline, listed(topics)
+        lifeline = self._lifeline
+        topics = listed(topics)
         if lifeline is None:
             self._engine.assignment.subscribe(topics, (on_assigned, on_revoked, on_lost))
             return
@@ -416,7 +418,8 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
             IllegalStateError: The partition is not assigned to this consumer.
             ConfigError: The timestamp is negative, is a naive `datetime` or has another type.
         """
-        assigned, offsets = self._assigned(partition), self._engine.offsets
+        assigned = self._assigned(partition)
+        offsets = self._engine.offsets
         found = offsets.for_timestamp(assigned.partition, ms)
         self._engine.seek(assigned, offsets.end_offset(assigned.partition) if found is None else found.offset)
 

@@ -25,7 +25,8 @@ class EndOffsets:
 
     def set(self, assigned: AssignedPartition) -> None:
         """Set the end offset of a newly assigned partition."""
-        tp, topic_id = assigned.tp, assigned.partition.topic_id
+        tp = assigned.tp
+        topic_id = assigned.partition.topic_id
         known_id, end_offset = self._first.get(tp, ("", None))
         if end_offset is None or known_id != topic_id:
             end_offset = None
@@ -45,7 +46,8 @@ class EndOffsets:
 
     def are_reached(self) -> bool:
         """Return whether every partition has been read to its end offset."""
-        unfinished, partitions = self._unfinished, self._engine.assigned
+        unfinished = self._unfinished
+        partitions = self._engine.assigned
         while unfinished:
             assigned = unfinished[-1]
             if partitions.get(assigned.tp) is assigned and not self._is_reached(assigned):

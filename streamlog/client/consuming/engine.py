@@ -357,7 +357,8 @@ class ConsumerEngine:
 
     def _wait(self, timeout_ms: int | None) -> None:
         """Wait for records or a group change. An interrupt during the wait leaves the consumer usable."""
-        membership, caller = self.membership, self.caller
+        membership = self.membership
+        caller = self.caller
         if membership is not None:
             membership.is_waiting = True
         self.in_step, self.is_waiting = False, True
@@ -382,13 +383,15 @@ class ConsumerEngine:
 
     def _collect(self, count_max: int) -> list[Record]:
         """Collect decoded records, fetching more until there are `count_max` or none are left."""
-        filled, is_first = self.filled, True
+        filled = self.filled
+        is_first = True
         if self.collect_fast is not None:
             result = self.collect_fast(count_max)
             if type(result) is list:
                 return result
             is_first = result is None  # otherwise the calls below continue the same fetch
-        key, value = self.deserialize_key, self.deserialize_value
+        key = self.deserialize_key
+        value = self.deserialize_value
         records: list[Record] = []
         self.last_stored = []
         try:
@@ -399,7 +402,8 @@ class ConsumerEngine:
                     is_first = False
                     if assigned is None:
                         return records
-                buffer, start = assigned.buffer, assigned.next_index
+                buffer = assigned.buffer
+                start = assigned.next_index
                 taken = assigned.take(count_max - len(records), key, value, self._batch_decoder)
                 if key is not None or value is not None:
                     self.last_stored += buffer[start : start + len(taken)]
@@ -423,7 +427,9 @@ class ConsumerEngine:
         from streamlog.columns import joined
 
         parts: dict[AssignedPartition, list[Columns]] = {}
-        left, backend, is_first = count_max, self.backend, True
+        left = count_max
+        backend = self.backend
+        is_first = True
         try:
             for assigned in self.assigned.values():
                 if left and not assigned.paused and assigned.has_columns(fields):
@@ -479,7 +485,8 @@ class ConsumerEngine:
 
     def _rewind(self, assigned: AssignedPartition, offset: int) -> None:
         """Seek back to records that cannot be returned to the buffer, so that they are fetched again."""
-        uncommitted_from, reset_position = assigned.uncommitted_from, assigned.reset_position
+        uncommitted_from = assigned.uncommitted_from
+        reset_position = assigned.reset_position
         self.backend.seek(assigned, offset)
         assigned.reset_position = reset_position
         if uncommitted_from < offset:  # records delivered before these are still uncommitted
@@ -532,7 +539,8 @@ class ConsumerEngine:
             for assigned in self.assigned.values():
                 assigned.refetch()  # a running iterator finds no more records
             return
-        caller, waiter = self.runtime.caller(), self.runtime.waiter()
+        caller = self.runtime.caller()
+        waiter = self.runtime.waiter()
         if self.in_step and self.caller == caller:
             self._is_close_deferred = True  # a signal handler interrupted a step; close when that step ends
             return

@@ -26,7 +26,8 @@ class Gaps:
     """
 
     def __init__(self, engine: ConsumerEngine) -> None:
-        self._cluster, self._config = engine.cluster, engine.config
+        self._cluster = engine.cluster
+        self._config = engine.config
         group_id = self._config.group_id
         self._subject = "a consumer" if group_id is None else f"group {group_id!r}"
         self.total = self._taken = 0

@@ -53,8 +53,12 @@ class DeclarationCheck:
         self, cluster: Cluster, topic: str, formats: Formats, own: Description, declared: Declared
     ) -> None:
         assert own.key and own.value
-        self._cluster, self._topic, self._formats, self._declared = cluster, topic, formats, declared
-        self._key, self._value = own.key, own.value
+        self._cluster = cluster
+        self._topic = topic
+        self._formats = formats
+        self._declared = declared
+        self._key = own.key
+        self._value = own.value
         self._jobs: dict[str, Record] = {}
 
     def run(self) -> None:
@@ -67,7 +71,8 @@ class DeclarationCheck:
             if old is not None
             for change in harmful_changes(old, new)
         ]
-        missing, is_settled = _fields(changes, MISSING), True
+        missing = _fields(changes, MISSING)
+        is_settled = True
         if self._declared.is_new and not {self._key.format, self._value.format} <= set(_UNCHECKED):
             records, is_settled = _sample(self._cluster, self._topic)
             self._jobs, has_all_jobs = self._sample_jobs()
@@ -75,13 +80,16 @@ class DeclarationCheck:
             is_settled = is_settled and has_all_jobs
         if self._declared.is_upgrade:
             # The class is probably unchanged. Only what an outline omits may differ, such as nulls and enum values.
-            records, is_settled = list(filter(self._fits_outline, records)), True
+            records = list(filter(self._fits_outline, records))
+            is_settled = True
         changes = [] if is_settled else changes
         if problem := self._unreadable(records, "key") or self._other_spelling(records):
             self._warn("declared-keys-differ", f"it is declared with keys as {self._key}, but {problem}")
         if self._formats.is_table:  # a replaced value is not a row
             records = list({(record.partition, record.key): record for record in records}.values())
-        narrowed = [f"{one.field} no longer accepts {one.lost}" for one in changes if one.kind == NARROWED]
+        narrowed = [
+            f"{change.field} no longer accepts {change.lost}" for change in changes if change.kind == NARROWED
+        ]
         if missing:
             message = f"the class requires {missing}, so it cannot read the records of an earlier class"
             self._warn("new-field-without-default", message)
@@ -150,7 +158,8 @@ class DeclarationCheck:
 
     def _other_spelling(self, records: Sequence[Record]) -> str | None:
         """Describe a readable key that the declaration would write with other bytes."""
-        codec, keyed = self._formats.key, [record for record in records if record.key]
+        codec = self._formats.key
+        keyed = [record for record in records if record.key]
         if not keyed or self._declared.earlier or self._declared.is_upgrade:
             return None
         if codec is serde.STR:
@@ -164,7 +173,8 @@ class DeclarationCheck:
             if spellings in ({"text in quotes"}, {"binary"}, {"JSON objects"}):
                 return f"its keys are {spellings.pop()}, such as {keyed[0].key!r:.80}"
         elif isinstance(codec, serde.TypedSerde) and self._formats.is_table:
-            decode, encode = record_deserializer(codec, "key"), serde.resolve_serializer(codec, "key")
+            decode = record_deserializer(codec, "key")
+            encode = serde.resolve_serializer(codec, "key")
             assert decode is not None and encode is not None
             for record in keyed:
                 with suppress(StreamlogError):
@@ -173,7 +183,8 @@ class DeclarationCheck:
         return None
 
     def _varying(self, records: Sequence[Record]) -> list[Change]:
-        types, changes = self._value.accepted, list[Change]()
+        types = self._value.accepted
+        changes = list[Change]()
         stored = self._declared.merged.value or self._value
         # This decoder adds the tag of a record from before the union, but no defaults.
         decode = decoder_of(replace(stored, shape=ANY, members=dict.fromkeys(stored.members, ANY)))
@@ -207,7 +218,8 @@ def _read_ends(follower: LogFollower, spans: list[range], records: list[Record])
     """Add the records at both ends of each partition's span to `records`. Return whether there are no others."""
     # At least two offsets at each end, because the last may be that of a transaction's marker.
     filled = [(number, span) for number, span in enumerate(spans) if span][: SAMPLE_RECORDS // 4]
-    count, size = SAMPLE_RECORDS // 2 // max(len(filled), 1), 0
+    count = SAMPLE_RECORDS // 2 // max(len(filled), 1)
+    size = 0
     oldest = follower.read({number: span[:count] for number, span in filled})
     newest = follower.read({number: span[count:][-count:] for number, span in filled})
     for part in chain(oldest, newest):

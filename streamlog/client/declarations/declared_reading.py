@@ -55,7 +55,8 @@ def bound_formats(cluster: Cluster, topic: str, formats: Formats, stored: Encodi
         codec = serde.with_untagged(codec, stored.dataclass)
     if not isinstance(codec, serde.TypedSerde) or codec.of_type is None:
         return formats
-    cluster, encoding = without_handle(cluster), encoding_of(codec)
+    cluster = without_handle(cluster)
+    encoding = encoding_of(codec)
     members = _Members(cluster, topic, codec, encoding, stored)
     decode = members.guarded_decoder()
     has_import = cache(lambda: any(description.location for description in _descriptions(cluster, topic)))
@@ -99,9 +100,13 @@ class _Members:
         encoding: Encoding,
         stored: Encoding | None,
     ) -> None:
-        self._cluster, self._topic, self._codec, self._stored = cluster, topic, codec, stored
+        self._cluster = cluster
+        self._topic = topic
+        self._codec = codec
+        self._stored = stored
         self._clock = runtime_of(cluster).clock
-        self._tags, library = _own_tags(codec, encoding), getattr(msgspec, codec.format)
+        self._tags = _own_tags(codec, encoding)
+        library = getattr(msgspec, codec.format)
         self._mark = library.encode(TAG)
         # A class that has the tag among its fields rejects the other members by itself.
         self._ignores_tag = TAG in self._tags and all(field.name != TAG for field in encoding.shape.fields)
@@ -112,7 +117,10 @@ class _Members:
 
     def guarded_decoder(self) -> Callable[[bytes], Any]:
         """Return the serde's decoder, which raises `OtherMemberError` for a record of another member."""
-        decode, check, mark, ignores_tag = self._codec.deserialize, self._check, self._mark, self._ignores_tag
+        decode = self._codec.deserialize
+        check = self._check
+        mark = self._mark
+        ignores_tag = self._ignores_tag
 
         def guarded(data: bytes) -> Any:
             if ignores_tag and data.find(mark) >= 0:
@@ -146,11 +154,13 @@ class _Members:
         """Return whether a tag shares the stored union with one of the reader's classes."""
         if self._stored is None or tag not in self._stored.members:
             if (now_ms := self._clock.monotonic_ms()) >= self._expiry_ms:
-                self._unknown, self._expiry_ms = set(), now_ms + REFRESH_MS
+                self._unknown = set()
+                self._expiry_ms = now_ms + REFRESH_MS
             if (field, tag) not in self._unknown and len(self._unknown) < UNKNOWN_TAGS_MAX:
                 if descriptions := _descriptions(self._cluster, self._topic):
                     self._stored = merged(
-                        [one for one in descriptions if one.is_declared] or descriptions
+                        [description for description in descriptions if description.is_declared]
+                        or descriptions
                     ).value
                 self._unknown.add((field, tag))
         stored = self._stored

@@ -66,7 +66,9 @@ class _Stored:
     """The descriptions that one topic has now."""
 
     def __init__(self, cluster: Cluster, topic: str, *, warns: bool = True) -> None:
-        self._cluster, self._topic, self._warns = cluster, topic, warns
+        self._cluster = cluster
+        self._topic = topic
+        self._warns = warns
         self.by_key: dict[bytes, Description] = {}
         """The outlines of the descriptions, oldest first."""
         self._details: dict[bytes, _Details] = {}
@@ -99,7 +101,8 @@ class _Stored:
 
     def records_of(self, description: Description) -> dict[bytes, bytes]:
         """Return the records of a description. The outline is last, so that no reader finds it alone."""
-        key, sides = self.key_of(description), (description.key, description.value)
+        key = self.key_of(description)
+        sides = (description.key, description.value)
         accepted = [side.accepted if side else () for side in sides]
         details = msgspec.json.encode(_Details(*accepted))
         records = {b"%s:%s" % (key, _digest(details)): details} if any(accepted) else {}
@@ -129,7 +132,8 @@ class _Stored:
     def write(self, added: Iterable[Description], removed: Iterable[bytes] = ()) -> bool:
         """Remove keys, except those of `added`, and store what is new. Return whether anything was written."""
         wanted = {key: value for description in added for key, value in self.records_of(description).items()}
-        present, prefixes = [*self.by_key, *self._details], tuple(removed)
+        present = [*self.by_key, *self._details]
+        prefixes = tuple(removed)
         changes: dict[bytes, bytes | None] = {
             key: None for key in present if key.startswith(prefixes) and key not in wanted
         }

@@ -99,12 +99,17 @@ class ErrorPolicy:
             if not isinstance(dead_letters, str):
                 reject_argument("dead_letters", dead_letters, "the name of a topic")
             validate_topic_name(dead_letters)
-        self.on_error, self.retries, self.dead_letters = on_error, retries, dead_letters
-        self._backoff_ms, self._backoff_ms_max = delay_ms_of(backoff, "backoff"), backoff_ms_max
+        self.on_error = on_error
+        self.retries = retries
+        self.dead_letters = dead_letters
+        self._backoff_ms = delay_ms_of(backoff, "backoff")
+        self._backoff_ms_max = backoff_ms_max
         if max_backoff is not None:
             self._backoff_ms_max = delay_ms_of(max_backoff, "max_backoff")
             self._backoff_ms = min(self._backoff_ms, self._backoff_ms_max)
-        self._retry_timeout_ms, self._may_retry, self._may_skip = retry_timeout_ms, may_retry, may_skip
+        self._retry_timeout_ms = retry_timeout_ms
+        self._may_retry = may_retry
+        self._may_skip = may_skip
 
     def retry_delay_ms(
         self, error: Exception, attempts: int, *, failing_ms: int = 0, requested_ms: int = 0

@@ -114,7 +114,8 @@ class ProcessRun(GroupRun):
         serializers: dict[str, Any] = {name: options.pop(name) for name in SERIALIZERS if name in options}
         super().__init__(backend, group, handler, workers, policy, options)
         self._backend = backend
-        self._to, self.to = to, name_of(to)
+        self._to = to
+        self.to = name_of(to)
         self.exactly_once = exactly_once
         self.history = history
         sources: Sources = {}
@@ -134,7 +135,8 @@ class ProcessRun(GroupRun):
         if to is not None and (formats := formats_of(to)) and not self._serializer.converts:
             self._to_name, self._to_serializer = self._serializer.for_topic(to)
             if is_pydantic(cls := class_of(formats.value)) or not hasattr(cls, "__iter__"):
-                self._key_class, self._value_class = class_of(formats.key), cls
+                self._key_class = class_of(formats.key)
+                self._value_class = cls
 
     def _run_workers(self) -> None:
         self.history.check(self.group.topics)
@@ -144,7 +146,9 @@ class ProcessRun(GroupRun):
             self.history.save()
 
     def _consume(self, consumer: Consumer) -> None:
-        names, token, number = _names_in_use.setdefault(self._backend, {}), object(), 0
+        names = _names_in_use.setdefault(self._backend, {})
+        token = object()
+        number = 0
         while names.setdefault(name := f"{self.group.group_id}-process-{number}", token) is not token:
             # Use the lowest free transactional id, so that a restarted process reuses it and aborts any
             # transaction that was left open.
@@ -224,7 +228,8 @@ class ProcessRun(GroupRun):
             key, result = result
         elif type(result) is not bytes and is_record_like(result):
             named = result
-            key, result = named.key, named.value
+            key = named.key
+            result = named.value
         destination = self._to if named is None else _topic_of(named, read) or self._to
         if destination is None:
             return None, (key, result)
@@ -237,7 +242,8 @@ class ProcessRun(GroupRun):
         key, result, headers = serializer.serialize(topic, key, result, headers)
         if headers and named is None:
             named = Record(topic)
-        key, value = to_bytes(key, "key_serializer"), to_bytes(result, "value_serializer")
+        key = to_bytes(key, "key_serializer")
+        value = to_bytes(result, "value_serializer")
         size = RECORD_OVERHEAD_BYTES + len(key or b"") + len(value or b"")
         if named is None:
             self.sizes.check(size, topic)
@@ -245,7 +251,8 @@ class ProcessRun(GroupRun):
         headers = check_headers(headers or ())
         self.sizes.check(size + headers_bytes(headers), topic)
         buffer = buffer_of(topic)
-        partition, timestamp = getattr(named, "partition", None), getattr(named, "timestamp", None)
+        partition = getattr(named, "partition", None)
+        timestamp = getattr(named, "timestamp", None)
         if partition in (None, NO_PARTITION) or _was_read(named):
             partition = NO_PARTITION  # the input partition does not determine the output partition
         else:
@@ -266,7 +273,8 @@ class ProcessWorker(GroupWorker):
 
     def __init__(self, run: ProcessRun, consumer: Consumer, producer: Producer) -> None:
         super().__init__(run)
-        self.consumer, self._producer = consumer, producer
+        self.consumer = consumer
+        self._producer = producer
         self._attempt: Callable[[Record], Any] = partial(run.outputs_of, self.buffer_of)
         self._buffers: dict[str, TopicBuffer] = {}
         """The output topics that have been looked up in this poll."""
@@ -395,7 +403,8 @@ class ProcessWorker(GroupWorker):
 
     async def _transact(self, handle: Callable[[], Awaitable[Handled]]) -> BaseException | None:
         """Call `handle`, and commit its outputs and the positions. Return the error that ends the run."""
-        run, producer = self._run, self._producer
+        run = self._run
+        producer = self._producer
         self.take_outputs()
         self._handled = Handled([], 0, 0, 0)
         try:

@@ -140,7 +140,8 @@ def committed_among(reader: Consumer, copies: list[Record]) -> dict[tuple[str, i
     outcomes: dict[tuple[str, int, int], bool] = {}
     for tp, wanted in offsets.items():
         reader.assign([tp])
-        first, end = reader.beginning_offsets([tp])[tp], reader.end_offsets([tp])[tp]
+        first = reader.beginning_offsets([tp])[tp]
+        end = reader.end_offsets([tp])[tp]
         reader.seek(tp, max(first, wanted[0]))
         seen: set[int] = set()
         while reader.position(tp) < min(end, wanted[-1] + 1):
@@ -169,7 +170,8 @@ def columns_for(group_id: str, columns: Columns) -> Columns:
 
 def failures_in(group_id: str, columns: Columns) -> dict[tuple[TopicPartition, int], Failure]:
     """Return the failure of each copy that was resent for a streams application, by partition and offset."""
-    failures, tp = {}, TopicPartition(columns.topic, columns.partition)
+    failures = {}
+    tp = TopicPartition(columns.topic, columns.partition)
     for offset, headers in zip(columns.offsets, columns.headers or (), strict=True):
         if headers and headers[-1] == (TOPIC, tp.topic.encode()):
             with suppress(msgspec.DecodeError, UnicodeDecodeError):

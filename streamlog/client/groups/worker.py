@@ -98,15 +98,15 @@ class Run(ActiveRun):
                 value=handler,
                 allowed="a callable (record)",
             )
-        group_id, clock = group.group_id, group._backend.runtime.clock
-        self.group, self.group_id, self.clock, self.handler, self.policy = (
-            group,
-            group_id,
-            clock,
-            handler,
-            policy,
-        )
-        self.workers, self.metrics = workers, group._backend.metrics
+        group_id = group.group_id
+        clock = group._backend.runtime.clock
+        self.group = group
+        self.group_id = group_id
+        self.clock = clock
+        self.handler = handler
+        self.policy = policy
+        self.workers = workers
+        self.metrics = group._backend.metrics
         self.letters: DeadLetters | None = None
         super().__init__(f"group {group_id!r}")
         self.recorder = HandlerRecorder(group_id, clock, self.has_output)
@@ -184,9 +184,11 @@ class GroupWorker:
     """Whether polls become smaller if the handler is slow."""
 
     def __init__(self, run: Run) -> None:
-        self._run, self.group_id = run, run.group_id
+        self._run = run
+        self.group_id = run.group_id
         self._attempt = run.handler
-        self._now_ms, self._now_us = run.clock.monotonic_ms, run.clock.monotonic_us
+        self._now_ms = run.clock.monotonic_ms
+        self._now_us = run.clock.monotonic_us
         self._pacing: Pacing | None = None
         self._until_ms = 0
         self._skipped = 0
@@ -319,7 +321,8 @@ class GroupWorker:
         The run stops because every retry of that record would time out too. Unless `on_error` is "raise", the
         member first rejoins and tries again a few times.
         """
-        membership, config = engine_of(self.consumer).membership, self.consumer.config
+        membership = engine_of(self.consumer).membership
+        config = self.consumer.config
         if membership is None or not membership.is_expelled:
             return None
         self._expulsions += 1
@@ -347,7 +350,8 @@ class GroupWorker:
         """Handle records until none is left, one fails, or the worker has to commit (invariant 2)."""
         config = self.consumer.config
         pacing = self._pacing = self._pacing or Pacing(config, config.max_poll_records)
-        started_us, self._until_ms = self._now_us(), self._now_ms() + pacing.interval_ms
+        started_us = self._now_us()
+        self._until_ms = self._now_ms() + pacing.interval_ms
         self._skipped = 0
         self._copies = {}
         failure: BaseException | None = None
@@ -364,14 +368,20 @@ class GroupWorker:
         except BaseException as error:  # SystemExit or a cancellation, to which `on_error` does not apply
             failure = error
         commits.finished_offsets = None
-        ended_us, done = self._now_us(), len(times_ns) - 1
+        ended_us = self._now_us()
+        done = len(times_ns) - 1
         if records and self.is_paced:
             pacing.observe(done, ended_us - started_us)
         return Handled(records[:done], self._skipped, started_us, ended_us, failure, times_ns)
 
     async def _handle_each(self, records: list[Record], times_ns: list[int]) -> None:
-        run, attempt, awaited, retries = self._run, self._attempt, self.awaited, self._retries
-        now_ns, next_check_ns, membership = run.clock.monotonic_ns, 0, engine_of(self.consumer).membership
+        run = self._run
+        attempt = self._attempt
+        awaited = self.awaited
+        retries = self._retries
+        now_ns = run.clock.monotonic_ns
+        next_check_ns = 0
+        membership = engine_of(self.consumer).membership
         assert membership is not None
         for polled in records:
             if run.is_stopping:
@@ -384,11 +394,13 @@ class GroupWorker:
                 result = retry = None
             elif retry is None or retry.offset != record.offset:
                 try:
-                    result, retry = attempt(record), None
+                    result = attempt(record)
+                    retry = None
                     if awaited and isinstance(result, awaited):
                         result = await result
                 except Exception as error:
-                    result, retry = None, await self._after_error(record, error, 1)
+                    result = None
+                    retry = await self._after_error(record, error, 1)
             if retry is not None and record is not None:  # outside `except`, which would chain the errors
                 result = await self._retry(record, retry)
             if result is not None:
@@ -470,7 +482,8 @@ class GroupWorker:
         engine = engine_of(self.consumer)
         if stored is record:
             return record
-        key, value = engine.deserialize_key, engine.deserialize_value
+        key = engine.deserialize_key
+        value = engine.deserialize_value
         return replace(
             record, key=key(stored) if key else stored.key, value=value(stored) if value else stored.value
         )
@@ -511,10 +524,13 @@ class GroupWorker:
 
     async def _give_up(self, record: Record, error: Exception, attempts: int) -> None:
         """Skip a record that has no retries left or write its dead letter. Raise RunFailed if the run must end."""
-        run, policy, self._attempts = self._run, self._run.policy, attempts
+        run = self._run
+        policy = self._run.policy
+        self._attempts = attempts
         if (failure := await run.give_up(record, error, self.awaited)) is not None:
             raise RunFailed(failure)
-        place, reason = describe_record(record), describe_error(error)
+        place = describe_record(record)
+        reason = describe_error(error)
         if run.letters is not None:
             await self._write_letter(run.letters, record, error)
             message = "%s failed and goes to %r: %s"
@@ -529,7 +545,8 @@ class GroupWorker:
 
     async def _skip(self, polled: Record, error: Exception) -> Handled:
         """Give up on a record that the handler cannot be given again, and move past it unless the run ends."""
-        self._skipped, record = 0, record_for(self._run.group_id, polled)
+        self._skipped = 0
+        record = record_for(self._run.group_id, polled)
         self._copies = {}
         try:
             if record is polled or (record is not None and await self._is_committed(polled, [polled])):
@@ -590,10 +607,12 @@ def unawaited_error(handler: object, option: str = "handler") -> ConfigError:
 
 def _first_offsets(records: list[Record]) -> dict[tuple[str, int], int]:
     offsets: dict[tuple[str, int], int] = {}
-    topic, partition = "", -1
+    topic = ""
+    partition = -1
     for record in records:
         if record.partition != partition or record.topic != topic:  # a poll has long runs of one partition
-            topic, partition = record.topic, record.partition
+            topic = record.topic
+            partition = record.partition
             offsets.setdefault((topic, partition), record.offset)
     return offsets
 

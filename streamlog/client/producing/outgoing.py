@@ -29,7 +29,8 @@ class Outgoing(NamedTuple):
     headers: list[Headers] | None = None
 
     def between(self, start: int, end: int) -> Outgoing:
-        timestamps, headers = self.timestamps, self.headers
+        timestamps = self.timestamps
+        headers = self.headers
         return Outgoing(
             self.keys[start:end],
             self.values[start:end],
@@ -69,11 +70,13 @@ class Outgoing(NamedTuple):
             yield self, size_bytes
             return
         ends = list(accumulate(self.sizes()))
-        start, taken = 0, 0
+        start = 0
+        taken = 0
         while start < len(ends):
             end = max(bisect_right(ends, taken + capacity_bytes, start), start + 1)
             yield self.between(start, end), ends[end - 1] - taken
-            start, taken = end, ends[end - 1]
+            start = end
+            taken = ends[end - 1]
 
 
 def _chosen(column: list[ResultT], indexes: list[int]) -> list[ResultT]:
@@ -116,7 +119,8 @@ def of_each(function: Callable[[Any], ResultT], headers: Iterable[Any]) -> Itera
     last: object = function
     for header in headers:
         if header is not last:
-            last, result = header, function(header)
+            last = header
+            result = function(header)
         yield result
 
 

@@ -182,7 +182,8 @@ class KeyPartitioner(StickyPartitioner):
     ) -> list[int]:
         if partition_count == 1:
             return [0] * len(keys)
-        sticky, hashed = self.current(partition_count), self.hash
+        sticky = self.current(partition_count)
+        hashed = self.hash
         return [sticky if key is None else hashed(key) % partition_count for key in keys]
 
     def one(self, key: bytes | None, partition_count: int, value: bytes | None = None) -> int:

@@ -91,7 +91,8 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         # `send` looks for a topic's buffer here first. It is empty if every record must go to the backend.
         self._topics = backend.topics
         self._on_close = on_close
-        self._serializer, self._tombstones = serializer, tombstones
+        self._serializer = serializer
+        self._tombstones = tombstones
         self._default_timeout_ms = config.delivery_timeout_ms + DELIVERY_GRACE_MS
 
     def __repr__(self) -> str:
@@ -336,7 +337,8 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             ```
         """
         forks.notice()
-        backend, name = self._backend, name_of(topic)
+        backend = self._backend
+        name = name_of(topic)
         records = checked_outgoing(backend.buffer_of(name), values, keys, timestamps, headers)
         if name is not topic:
             self._serializer.check_bytes(topic, records)
@@ -527,7 +529,10 @@ def place_alone(
 
     Return the topic's buffer, the partition and the timestamp.
     """
-    topic, key, value, backend = record.topic, record.key, record.value, producer._backend
+    topic = record.topic
+    key = record.key
+    value = record.value
+    backend = producer._backend
     buffer = producer._topics.get(topic)
     if buffer is None or buffer.image is not buffer.images.get(topic):
         buffer = backend.buffer_of(topic)

@@ -118,7 +118,8 @@ class ProducerBatch(msgspec.Struct, eq=False):
 
     def take(self) -> None:
         """Move the records from the tail into the columns and set the final index of their futures."""
-        tail, first = self.tail, len(self.values)
+        tail = self.tail
+        first = len(self.values)
         count = len(tail)
         if count == 1 and not first:  # fast path for synchronous sends; does a third of the work
             alone = tail[0]
@@ -194,9 +195,14 @@ class ProducerBatch(msgspec.Struct, eq=False):
         self, codec: Codec, level: int | None, start: int, end: int, stamp: tuple[int, int, int, bool]
     ) -> list[Batch]:
         producer_id, producer_epoch, first, is_transactional = stamp
-        keys, values, timestamps, headers = self.keys, self.values, self.timestamps, self.header_column()
+        keys = self.keys
+        values = self.values
+        timestamps = self.timestamps
+        headers = self.header_column()
         if end - start < len(values):
-            keys, values, timestamps = keys[start:end], values[start:end], timestamps[start:end]
+            keys = keys[start:end]
+            values = values[start:end]
+            timestamps = timestamps[start:end]
             headers = headers and headers[start:end]
         encoded = seal_columnar(
             keys,
@@ -267,7 +273,8 @@ class ProducerBatch(msgspec.Struct, eq=False):
     def metadata(self, index: int) -> RecordMetadata:
         """Return the metadata of record `index`, or raise the error that prevented it from being written."""
         if self.error is not None:
-            failure, known = error_for_record(self, index), self.reported_failures
+            failure = error_for_record(self, index)
+            known = self.reported_failures
             # These lines make no calls, so a signal handler cannot interrupt them. If the call is interrupted
             # before this point, the failure still counts as unreported.
             if known is None:
@@ -276,10 +283,12 @@ class ProducerBatch(msgspec.Struct, eq=False):
                 known |= {index}
             raise failure
         if self.starts is None:
-            start, produced = 0, self.produced[0]
+            start = 0
+            produced = self.produced[0]
         else:
             part = bisect_right(self.starts, index) - 1
-            start, produced = self.starts[part], self.produced[part]
+            start = self.starts[part]
+            produced = self.produced[part]
         timestamp = produced.log_append_time if produced.log_append_time >= 0 else self.timestamps[index]
         if produced.base_offset == NO_OFFSET:
             return RecordMetadata(self.topic, self.partition, NO_OFFSET, self.timestamps[index])

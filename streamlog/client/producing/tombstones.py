@@ -32,7 +32,9 @@ class TombstoneCheck:
 
     def __init__(self, cluster: Cluster, admin: Admin, partitioner: object, may_block: bool) -> None:
         """If sending may not block, as in an event loop, the topics are sampled by `finish` instead."""
-        self._cluster, self._partitioner, self._may_block = cluster, str(partitioner), may_block
+        self._cluster = cluster
+        self._partitioner = str(partitioner)
+        self._may_block = may_block
         self._admin = admin
         self._is_checked: dict[str, bool] = {}
 

@@ -73,7 +73,8 @@ class TopicBuffer:
         spec = "sticky" if config.partitioner_ignore_keys else config.partitioner
         leaderless = [number for number, partition in enumerate(image.partitions) if partition.leader < 0]
         self.partitioner = create_partitioner(spec, image.name, rng, leaderless)
-        partition_of, count = self.partitioner.one, self.count
+        partition_of = self.partitioner.one
+        count = self.count
         self.hashes = isinstance(self.partitioner, Crc32Partitioner)
         self.place: Callable[[bytes | None, bytes | None], int] = lambda key, value: partition_of(
             key, count, value
@@ -136,8 +137,10 @@ def by_partition(
 
     Also return the input index of each record in the grouped order, or None if the order is unchanged.
     """
-    count, total = buffer.count, len(records.keys)
-    is_dense, partitioner = count <= 4 * total, buffer.partitioner
+    count = buffer.count
+    total = len(records.keys)
+    is_dense = count <= 4 * total
+    partitioner = buffer.partitioner
     if speedups is not None and is_dense and count > 1 and isinstance(partitioner, Crc32Partitioner):
         found: list[list[int]] | None = speedups.by_partition(records.keys, count, partitioner.current(count))
         if found is not None:

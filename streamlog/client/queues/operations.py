@@ -60,7 +60,8 @@ def described_failure(letter: Record) -> dict[str, Any]:
         for name, value in letter.headers
         if name.startswith(PREFIX)
     }
-    attempts, failed_ms = facts.get("attempts", ""), facts.get("time", "")
+    attempts = facts.get("attempts", "")
+    failed_ms = facts.get("time", "")
     kind = facts.get("exception.class.name", "").rpartition(".")[2]
     return {
         "job": f"{letter.partition}@{letter.offset}",
@@ -82,7 +83,8 @@ def position_of(job_id: object) -> Position:
 
 def described_schedule(cluster: Cluster, job: ScheduledJob[Any, Any]) -> dict[str, Any]:
     """Return the facts about a scheduled job, without its key and value. `overdue` is in seconds."""
-    due_ms, repeats = microseconds_of(job.due) // 1000, None
+    due_ms = microseconds_of(job.due) // 1000
+    repeats = None
     if job.cron is not None:
         repeats = f"{job.cron} ({job.timezone})"
     elif job.every is not None:
@@ -160,7 +162,9 @@ def purge_waiting(cluster: Cluster, group_id: str) -> int:
 
     That includes overdue scheduled jobs, unless they are periodic. Other groups still get the enqueued ones.
     """
-    schedule, now_us, count = schedule_of(cluster, group_id), wall_us(runtime_of(cluster)), 0
+    schedule = schedule_of(cluster, group_id)
+    now_us = wall_us(runtime_of(cluster))
+    count = 0
     for entry in schedule.entries():
         if entry.due_us > now_us:
             break

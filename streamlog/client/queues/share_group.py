@@ -108,7 +108,8 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         if config is not None and not isinstance(config, Mapping):
             raise ShareGroupConfig.not_a_mapping_error(config)
         super().__init__(backend_of(cluster), group_id, partial(runs_of, cluster))
-        self._cluster, self._topics = cluster, names and tuple(dict.fromkeys(names))
+        self._cluster = cluster
+        self._topics = names and tuple(dict.fromkeys(names))
         self._changes: dict[str, str | None] = {}
         self._is_declared = False
         self._producer_options: dict[str, Any] = {}
@@ -385,7 +386,8 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         return self._topics
 
     def _member(self, config: ShareConsumerConfig, *, is_worker: bool) -> ShareConsumer:
-        cluster, schedule = self._cluster, schedule_of(self._cluster, self.group_id)
+        cluster = self._cluster
+        schedule = schedule_of(self._cluster, self.group_id)
         join = partial(self._groups.join, self.group_id, self._subscription(), config, is_worker=is_worker)
         on_close: list[Callable[[], None]] = []
         consumer = ShareConsumer(ShareEngine(cluster, self.group_id, config, join), on_close)
@@ -478,7 +480,8 @@ def opened(group: ShareGroup) -> ShareGroup:
 
 def declare(group: ShareGroup) -> None:
     """Store a group's options and topics, and create its dead-letter topic."""
-    cluster, topics = group._cluster, group._topics or ()
+    cluster = group._cluster
+    topics = group._topics or ()
     backend_of(cluster).check_may_write("using a share group")
     if group._is_declared and group.group_id in group._groups.names():
         return  # the options may have been changed since
@@ -534,7 +537,8 @@ def prepare_run(
     if policy.dead_letters is not None:
         open_group(group._cluster, group.group_id, group._topics, None, {"dead_letters": policy.dead_letters})
     config = group.config
-    policy.dead_letters, limit = config.dead_letters, config.delivery_count_limit
+    policy.dead_letters = config.dead_letters
+    limit = config.delivery_count_limit
     if limit <= policy.retries < INT32_MAX:
         if group._changes.get(ShareGroupConfig.DOTTED["delivery_count_limit"]) is not None:
             reject_argument(
@@ -548,7 +552,8 @@ def prepare_run(
 
 def write_dead_letters(cluster: Cluster, group_id: str) -> None:
     """Write the letters of a group's failed jobs on behalf of the listener's clients, which cannot."""
-    groups, config = admin_of(cluster).share_groups(), ShareConsumerConfig()
+    groups = admin_of(cluster).share_groups()
+    config = ShareConsumerConfig()
     join = partial(groups.join, group_id, tuple(groups.topics(group_id)), config, is_worker=False)
     engine = ShareEngine(cluster, group_id, config, join)
     try:

@@ -59,14 +59,21 @@ class QueueWorker:
         late_calls: LateCalls | None = None,
     ) -> None:
         """Create a worker, which holds `idle_turn` while it waits for jobs. `handler` applies the run's timeout."""
-        self._handler, self._late_calls, self._metrics = handler, late_calls, JobMetrics(run)
-        self.group_id, self.is_busy = run.group_id, False
-        self._run, self._engine, self._keeper, self._idle_turn = run, engine, keeper, idle_turn
+        self._handler = handler
+        self._late_calls = late_calls
+        self._metrics = JobMetrics(run)
+        self.group_id = run.group_id
+        self.is_busy = False
+        self._run = run
+        self._engine = engine
+        self._keeper = keeper
+        self._idle_turn = idle_turn
         self._stored: Job | None = None
         self._renewed_us = 0
         self._uses_registry = False
         """Set by asyncio if deserializing a job could block its event loop."""
-        engine.log, engine.has_on_error = run.log, callable(run.policy.on_error)
+        engine.log = run.log
+        engine.has_on_error = callable(run.policy.on_error)
 
     # -- the calls that asyncio overrides --------------------------------------------------------------------
 
@@ -91,7 +98,8 @@ class QueueWorker:
             return await self._work()
 
     async def _work(self) -> BaseException | None:
-        engine, failure = self._engine, None
+        engine = self._engine
+        failure = None
         while failure is None and not self._run.is_stopping:
             if engine.fetched:
                 failure = await self._step()
@@ -103,7 +111,8 @@ class QueueWorker:
 
     def _fetch(self, timeout_ms: int, records_max: int) -> None:
         """Store the outcomes and, unless the run is stopping, fetch jobs."""
-        run, engine = self._run, self._engine
+        run = self._run
+        engine = self._engine
         try:
             if run.is_stopping:
                 engine.return_fetched()
@@ -117,9 +126,13 @@ class QueueWorker:
 
     async def _step(self) -> BaseException | None:
         """Handle the fetched jobs, and store their outcomes together with the next fetch."""
-        run, engine, failure, dead = self._run, self._engine, None, 0
+        run = self._run
+        engine = self._engine
+        failure = None
+        dead = 0
         finished: list[Job] = []
-        now_ns, is_logged = run.clock.monotonic_ns, self._metrics.is_logged()
+        now_ns = run.clock.monotonic_ns
+        is_logged = self._metrics.is_logged()
         times_ns = [now_ns()]
         self.is_busy = True
         self._keeper.wake()
@@ -146,7 +159,8 @@ class QueueWorker:
         return failure
 
     async def _attempt(self, stored: Job) -> _Attempt:
-        run, self._stored = self._run, stored
+        run = self._run
+        self._stored = stored
         if self._late_calls is not None and self._late_calls.take_success(stored):
             return ACCEPT, 0, None, None
         try:
@@ -255,7 +269,8 @@ class QueueWorker:
 
     def keep_locks(self) -> None:
         """Do the work of invariant 2, in the keeper's thread."""
-        engine, now_us = self._engine, self._run.clock.monotonic_us()
+        engine = self._engine
+        now_us = self._run.clock.monotonic_us()
         if not engine.is_overdue:
             return
         lock_us = 1_000 * engine.membership.group_config.record_lock_duration_ms
@@ -317,8 +332,10 @@ class QueueRun(GroupRun):
         self, runtime: Runtime, make_member: Callable[[], Any], take_turns: bool, timeout_ms: int | None
     ) -> None:
         """Run the workers until they stop."""
-        self._timeout_ms, self._late_calls = timeout_ms, LateCalls(self, runtime, JobMetrics(self))
-        self._make_member, self._keeper = make_member, LockKeeper(runtime)
+        self._timeout_ms = timeout_ms
+        self._late_calls = LateCalls(self, runtime, JobMetrics(self))
+        self._make_member = make_member
+        self._keeper = LockKeeper(runtime)
         self._idle_turn: Any = runtime.lock() if take_turns else nullcontext()
         try:
             self.run(None)
@@ -335,7 +352,8 @@ class QueueRun(GroupRun):
     def _consume(self, consumer: Any) -> None:
         with ExitStack() as stack:
             handler: Callable[[Job], Any] = self.handler
-            engine, late_calls = share_engine_of(consumer), None
+            engine = share_engine_of(consumer)
+            late_calls = None
             if self._timeout_ms is not None:
                 late_calls = self._late_calls
                 limited = LimitedHandler(

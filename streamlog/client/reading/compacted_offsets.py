@@ -23,7 +23,8 @@ MARKERS_MAX: Final = 16
 def is_compacted_after(cluster: Cluster, tp: TopicPartition, offset: int) -> bool:
     """Return whether an offset from the given one on has neither a record nor a transaction marker."""
     partition = cluster.topic(tp.topic)[tp.partition]
-    offset, end = max(offset, partition.log_start_offset), partition.high_watermark
+    offset = max(offset, partition.log_start_offset)
+    end = partition.high_watermark
     return next(_gap_starts(cluster, tp, offset, end, MARKERS_MAX), None) is not None
 
 

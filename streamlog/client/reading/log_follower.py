@@ -43,7 +43,9 @@ class LogFollower:
     """Reads ranges of a topic's committed records. Only `views` is thread-safe."""
 
     def __init__(self, cluster: Cluster, topic: str) -> None:
-        self._cluster, self._backend, self._topic = cluster, backend_of(cluster), topic
+        self._cluster = cluster
+        self._backend = backend_of(cluster)
+        self._topic = topic
         self._consumer: Consumer | None = None
 
     @cached_property
@@ -149,7 +151,8 @@ class LogFollower:
         view, snapshot = backend.leader_of(partition).reader.open(partition)
         bytes_max = min(FETCH_BYTES, RECORD_BYTES * (end - start))
         # Only whole batches are read, and `end` may be inside one.
-        start, end = max(start, view.log_start_offset), max(end, view.high_watermark)
+        start = max(start, view.log_start_offset)
+        end = max(end, view.high_watermark)
         try:
             with snapshot:
                 aborted = (

@@ -67,7 +67,8 @@ class RecordDecoder:
     """
 
     def __init__(self, cluster: Cluster, topic: str, formats: Formats) -> None:
-        self.topic, self.formats = topic, formats
+        self.topic = topic
+        self.formats = formats
         codec = formats.key
         self._has_one_spelling = codec is serde.STR or codec is serde.BYTES or codec is serde.INT64
         self._serialize = RecordSerializer(formats.key, None, cluster, ("key", "value")).serialize

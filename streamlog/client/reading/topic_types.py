@@ -88,9 +88,11 @@ class TopicTypes:
 
     def decided(self, types: ColumnTypes) -> ColumnTypes:
         """Return a record's types, completed by what later files have decided."""
-        specs, marks = dict(types.specs), dict(types.marks)
+        specs = dict(types.specs)
+        marks = dict(types.marks)
         for name in types.undecided:
-            own, state = state_in(types, name) or BLANKS, self.state(name)
+            own = state_in(types, name) or BLANKS
+            state = self.state(name)
             if state == TEXT_COLUMN:
                 marks[name] = TEXT
             elif state.is_decided:

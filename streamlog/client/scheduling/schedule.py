@@ -69,12 +69,15 @@ class Schedule:
     """The scheduled jobs of one share group. It is thread-safe."""
 
     def __init__(self, cluster: Cluster, group_id: str) -> None:
-        self._cluster, self._group_id, self._name = cluster, group_id, schedule_name(group_id)
+        self._cluster = cluster
+        self._group_id = group_id
+        self._name = schedule_name(group_id)
         self._backend = backend_of(cluster)
         self._runtime = self._backend.runtime
         self._process = os.getpid()
         self._writer = Writer(cluster, self._name)
-        self._users_lock, self._index_lock = self._runtime.lock(), self._runtime.lock()
+        self._users_lock = self._runtime.lock()
+        self._index_lock = self._runtime.lock()
         self._users: set[object] = set()
         self._mover: Mover | None = None
         self._index: Index | None = None
@@ -114,7 +117,8 @@ class Schedule:
         if skip_if_unfinished is not False and (skip_if_unfinished is not True or recurrence is None):
             reject_argument("skip_if_unfinished", skip_if_unfinished, "False, or True with cron or every")
         job_id = new_id(self._runtime) if job_id is None else job_id
-        job_key, due_us = key_of(job_id), checked_due_us(wall_us(self._runtime), delay, at, recurrence)
+        job_key = key_of(job_id)
+        due_us = checked_due_us(wall_us(self._runtime), delay, at, recurrence)
         job = self._writer.job(topic, value, key, headers, partition, producer_options or {})
         if recurrence is not None:
             job = replace(job, skip_if_unfinished=skip_if_unfinished)
@@ -150,7 +154,8 @@ class Schedule:
         def page_after(last: Entry | None, index: Index) -> list[Entry]:
             return list(islice(index.waiting(last), PAGE_JOBS))
 
-        end, last = self._read(lambda index: index.checkpoint.position, 0), None
+        end = self._read(lambda index: index.checkpoint.position, 0)
+        last = None
         periodic: set[bytes] = set()
         while page := self._read(partial(page_after, last), None):
             yield from [entry for entry in page if entry.offset < end and entry.key not in periodic]
@@ -170,8 +175,10 @@ class Schedule:
 
     def move_due(self, timeout_ms: int) -> None:
         """Wait until every job that is due now is readable in its topic, or was rejected and postponed."""
-        clock, now_us = self._runtime.clock, wall_us(self._runtime)
-        deadline_ms, pause_ms = clock.monotonic_ms() + timeout_ms, 1
+        clock = self._runtime.clock
+        now_us = wall_us(self._runtime)
+        deadline_ms = clock.monotonic_ms() + timeout_ms
+        pause_ms = 1
         earlier_error = self._mover and self._mover.error
         moved: Summary | None = None
 

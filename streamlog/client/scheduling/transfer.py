@@ -84,7 +84,9 @@ class Transfer:
     """Chooses and moves due jobs, and remembers the failures of earlier attempts."""
 
     def __init__(self, cluster: Cluster, name: str, group_id: str) -> None:
-        self._cluster, self._name, self._group_id = cluster, name, group_id
+        self._cluster = cluster
+        self._name = name
+        self._group_id = group_id
         self._runtime = backend_of(cluster).runtime
         self._jobs_max = JOBS_MAX
         self._rejected: dict[bytes, str] = {}
@@ -93,11 +95,13 @@ class Transfer:
     def choose(self, due: Iterable[Entry], now_us: int) -> list[DueJob]:
         """Return the jobs for the next transaction."""
         chosen: list[DueJob] = []
-        size_bytes, now_ms = 0, self._runtime.clock.monotonic_ms()
+        size_bytes = 0
+        now_ms = self._runtime.clock.monotonic_ms()
         image_of = cache(partial(find_topic, self._cluster))
         config_of = cache(self._config_of)
         for entry in due:
-            job, problem = entry.job, self._rejected.get(entry.key, "")
+            job = entry.job
+            problem = self._rejected.get(entry.key, "")
             assert job is not None  # others are never due
             try:
                 image = None if job.is_cancelled else image_of(job.topic)
@@ -136,7 +140,8 @@ class Transfer:
             or image.topic_id != last.topic_id
         ):
             return False
-        tp, offset = TopicPartition(last.topic, last.partition), last.offset
+        tp = TopicPartition(last.topic, last.partition)
+        offset = last.offset
         if (progress := admin_of(self._cluster).share_groups().progress(self._group_id).get(tp)) is None:
             return False
         if offset < progress.end:
@@ -176,7 +181,8 @@ class Transfer:
             )
             summary = Summary(checkpoint.position, count, enqueued, tombstones)
             sent = producer.send(self._name, msgspec.msgpack.encode(summary), SUMMARY_KEY, partition=0)
-        self._jobs_max, self._rejected = min(2 * self._jobs_max, JOBS_MAX), {}
+        self._jobs_max = min(2 * self._jobs_max, JOBS_MAX)
+        self._rejected = {}
         problems = {due.entry.job.topic: due.problem for due in chosen if due.problem and due.entry.job}
         for topic, problem in problems.items():
             message = (

@@ -43,7 +43,8 @@ class Appender:
 
     def __init__(self, cluster: Cluster) -> None:
         self._backend: Any = backend_of(cluster)  # a `WritableBackend`, which belongs to a higher layer
-        self._is_shared, self._clock = is_shared(cluster), self._backend.runtime.clock
+        self._is_shared = is_shared(cluster)
+        self._clock = self._backend.runtime.clock
         self._idle: list[ProducerIdentity] = []
 
     def close(self) -> None:
@@ -51,13 +52,16 @@ class Appender:
 
     def append(self, topic: str, number: int, batch: Batch, timeout_ms: int) -> Produced:
         """Append a batch and return its position, or raise its error."""
-        deadline_ms, left_ms, pause_ms = self._clock.monotonic_ms() + timeout_ms, timeout_ms, BACKOFF_MS
+        deadline_ms = self._clock.monotonic_ms() + timeout_ms
+        left_ms = timeout_ms
+        pause_ms = BACKOFF_MS
         while (produced := self._send(topic, number, batch, left_ms)).error is not None:
             # A dispatcher retries these errors itself, but a single broker has none.
             if not isinstance(produced.error, (ConcurrentTransactionsError, OffsetNotAvailableError)):
                 raise produced.error
             self._backend.runtime.waiter().wait(pause_ms)
-            left_ms, pause_ms = deadline_ms - self._clock.monotonic_ms(), min(2 * pause_ms, BACKOFF_MS_MAX)
+            left_ms = deadline_ms - self._clock.monotonic_ms()
+            pause_ms = min(2 * pause_ms, BACKOFF_MS_MAX)
             if left_ms <= 0:
                 raise StreamlogTimeoutError(
                     f"nothing was appended within {timeout_ms} ms: {produced.error}",
@@ -77,9 +81,11 @@ class Appender:
         put = backend.put_produce  # first: if it is a dispatcher's, `is_replicated` is already true
         identity = retrying = failure = None
         if backend.is_replicated:
-            identity, key = self._borrow_identity(), (topic, number)
+            identity = self._borrow_identity()
+            key = (topic, number)
             if self._is_shared and backend.may_send_alone(key):
-                begun_ms, stamped = self._clock.monotonic_ms(), identity.stamped(key, batch, None)
+                begun_ms = self._clock.monotonic_ms()
+                stamped = identity.stamped(key, batch, None)
                 produced: Produced = backend.send_alone(topic, number, stamped, timeout_ms)
                 failure = produced.error
                 if failure is None:

@@ -26,7 +26,9 @@ class QueryCheck:
     """The check that the persistent queries of a table run. It takes far longer than a lookup, so it is periodic."""
 
     def __init__(self, cluster: Cluster, topic: str) -> None:
-        self._cluster, self._topic, self._clock = cluster, topic, runtime_of(cluster).clock
+        self._cluster = cluster
+        self._topic = topic
+        self._clock = runtime_of(cluster).clock
         self._due_ms = self._clock.monotonic_ms()
 
     def run_if_due(self) -> None:
@@ -42,7 +44,8 @@ class QueryCheck:
         """Return whether SQL's catalogue mentions the topic. Other tables are spared the slow import of SQL."""
         if CATALOGUE not in backend_of(self._cluster).topics:
             return False
-        name, parts = self._topic.lower().encode(), replica_of(self._cluster, CATALOGUE).snapshot()[0]
+        name = self._topic.lower().encode()
+        parts = replica_of(self._cluster, CATALOGUE).snapshot()[0]
         return any(name in value.lower() for part in parts for value in part.values or () if value)
 
 

@@ -52,14 +52,18 @@ class StoredRows:
 
     def add(self, part: Columns) -> None:
         """Apply records of a partition. A transaction's can arrive after later ones, which they do not replace."""
-        rows, pack, unpack, growth = self._partitions[part.partition], _PREFIX.pack, _PREFIX.unpack_from, 0
+        rows = self._partitions[part.partition]
+        pack = _PREFIX.pack
+        unpack = _PREFIX.unpack_from
+        growth = 0
         columns: list[Any] = [part.keys, part.values, part.offsets, part.timestamps, part.headers]
         for key, value, offset, timestamp, headers in zip(*columns, strict=True):
             if key is None:
                 self.has_keyless_records = True
                 continue
             if (old := rows.get(key)) is None:
-                first_offset, growth = offset, growth + len(key) + ROW_BYTES - _PREFIX.size
+                first_offset = offset
+                growth = growth + len(key) + ROW_BYTES - _PREFIX.size
             else:
                 first_offset, old_offset, _, _, _ = unpack(old)
                 if old_offset > offset:
@@ -107,7 +111,8 @@ class StoredRows:
     def parts(self) -> Iterator[Columns]:
         """Yield all records in batches. They are not in the order of their offsets."""
         for number, rows in sorted(self._partitions.items()):
-            keys, entries = iter(rows), iter(rows.values())
+            keys = iter(rows)
+            entries = iter(rows.values())
             while batch := list(islice(entries, _BATCH_ROWS)):
                 _, offsets, times, headers, deleted = zip(*map(_PREFIX.unpack_from, batch), strict=True)
                 yield Columns(

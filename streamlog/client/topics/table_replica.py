@@ -83,8 +83,10 @@ class TableReplica:
     """The rows of one topic. Thread-safe."""
 
     def __init__(self, cluster: Cluster, topic: str) -> None:
-        self._cluster, self._topic = cluster, topic
-        self._clock, self._lock = runtime_of(cluster).clock, runtime_of(cluster).lock()
+        self._cluster = cluster
+        self._topic = topic
+        self._clock = runtime_of(cluster).clock
+        self._lock = runtime_of(cluster).lock()
         self._follower = LogFollower(cluster, topic)
         self._progress = CommittedRecords(self._follower)
         self.limits = RetentionLimits(cluster, topic)
@@ -229,7 +231,9 @@ class TableReplica:
         if topic_id != self._topic_id:
             self._follower.close()
             component_of(self._cluster, _DeletedTables, _DeletedTables).free_if_due()
-            rows, self._topic_id, self._retry_ms = None, topic_id, 0
+            rows = None
+            self._topic_id = topic_id
+            self._retry_ms = 0
         if rows is not None and views != self._views and not self._continue(rows, views):
             rows = None
         if rows is None and now_ms >= self._retry_ms:
@@ -238,7 +242,8 @@ class TableReplica:
         return rows
 
     def _loaded(self, views: Sequence[ReplicaState]) -> StoredRows | None:
-        rows, self._limit_bytes = StoredRows(self._topic), _limit_mb() << 20
+        rows = StoredRows(self._topic)
+        self._limit_bytes = _limit_mb() << 20
         self._progress = CommittedRecords(self._follower)
         if not self._read(rows, self._progress.advance(views)):
             self._retry_ms = self._clock.wall_ms() + RETRY_MS
@@ -294,7 +299,8 @@ class TableReplica:
         check: Check | None,
     ) -> tuple[StoredRows, bool, CommittedRecords]:
         """Read the whole topic. Return the rows of some keys or of all, whether all pass the check, and the progress."""
-        rows, passes = StoredRows(self._topic), True
+        rows = StoredRows(self._topic)
+        passes = True
         with closing(LogFollower(self._cluster, self._topic)) as follower:
             progress = CommittedRecords(follower)
             for part in follower.read_spans(progress.advance(views)):

@@ -189,7 +189,8 @@ class TableRows:
 
     def _latest(self, records: Iterable[Record], partitions: int) -> dict[bytes, Record]:
         """Return the latest record of each canonical key."""
-        latest, ordered = LatestRecords(partitions), sorted(records, key=attrgetter("partition", "offset"))
+        latest = LatestRecords(partitions)
+        ordered = sorted(records, key=attrgetter("partition", "offset"))
         for _, group in groupby(ordered, attrgetter("partition")):
             own = list(group)
             keys = list(map(self._decoder.identify, own))

@@ -88,7 +88,9 @@ class TopicReading:
         self.policy = DecodingPolicy("read", on_error)
         if last is not None and (isinstance(last, bool) or not isinstance(last, int) or last < 0):
             raise invalid_argument("last", last, "an integer >= 0")
-        self._cluster, self._decoder, self._last = cluster, decoder, last
+        self._cluster = cluster
+        self._decoder = decoder
+        self._last = last
         self._may_be_seconds = isinstance(since, int) and 0 < since < SECONDS_MAX
         self._keys = None if key is None else [decoder.canonical_key(key)]
         self._since_ms = 0 if since is None else _since_ms(since, runtime_of(cluster).clock.wall_ms())
@@ -120,7 +122,8 @@ class TopicReading:
         return ranges
 
     def _all(self, follower: LogFollower, records_max: int) -> Iterator[Batch]:
-        ranges, consumer = self._ranges(follower), follower.consumer
+        ranges = self._ranges(follower)
+        consumer = follower.consumer
         consumer.assign(ranges)
         for tp, offsets in ranges.items():
             consumer.seek(tp, offsets.start)

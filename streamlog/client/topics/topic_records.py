@@ -62,7 +62,10 @@ class _Writer:
     def write(
         self, record: Record, partition: int | None, timestamp: int | datetime | None
     ) -> RecordMetadata:
-        producer, topic, key, value = self.producer(), record.topic, record.key, record.value
+        producer = self.producer()
+        topic = record.topic
+        key = record.key
+        value = record.value
         if self._shared is None or self._shared.local is not None:
             return producer.send(topic, value, key, record.headers or None, partition, timestamp).result()
         buffer, number, timestamp_ms = place_alone(producer, record, partition, timestamp)
@@ -96,7 +99,8 @@ class TopicRecords:
         self, cluster: Cluster, name: str, formats: Formats | None, checks_sizes: bool = False
     ) -> None:
         """With `checks_sizes`, `serialized` rejects what is too large for `write`. Connectors may compress it."""
-        self.cluster, self._name = cluster, name
+        self.cluster = cluster
+        self._name = name
         self._formats = formats or _UNDECLARED
         self._is_remote = is_remote(cluster)
         self._serializer = RecordSerializer(
@@ -166,7 +170,8 @@ class TopicRecords:
 
     def serialized(self, value: Any, key: Any, headers: HeadersLike | None) -> Record:
         """Return a record as bytes. Raise SerializationError if it does not fit the topic."""
-        name, formats = self._name, self._formats
+        name = self._name
+        formats = self._formats
         if formats.is_table and key is None:
             raise SerializationError(
                 f"topic {name!r} is a table, so each record needs a key; pass key=", topic=name

@@ -146,7 +146,8 @@ class ClusterReader:
         image = self.image()
         offset, base, config = self._effective
         if offset != self.image_offset or base is not self.given_config:
-            offset, base = self.image_offset, self.given_config
+            offset = self.image_offset
+            base = self.given_config
             config = self.config_in(image)
             self._effective = offset, base, config
         return config
@@ -513,7 +514,8 @@ class ClusterReader:
 
     def _good_replica(self, stores: Stores, partition: Partition, image: PartitionImage) -> int:
         """Return the leader, or another in-sync replica if the leader's store cannot be trusted."""
-        leader_id, audit = broker_of(image), stores.audit(self.directory)
+        leader_id = broker_of(image)
+        audit = stores.audit(self.directory)
         if not audit.faults and not audit.lagging:
             return leader_id
         good = audit.good_replicas(image)

@@ -149,7 +149,8 @@ def _encoded(
             batches.append(bytes(value[BATCH_START:]))
         else:
             if not is_converted:
-                is_converted, left = True, min(left, CONVERTED_BYTES_MAX)
+                is_converted = True
+                left = min(left, CONVERTED_BYTES_MAX)
             try:
                 batches.append(for_clients(parse_batch(value, position=BATCH_START)))
             except (CorruptRecordError, InvalidRecordError) as error:
@@ -183,7 +184,8 @@ def offset_at(
         return broker.reader.offset_for_timestamp(partition, timestamp, isolation_level)
     view, snapshot = broker.reader.open(partition)
     with snapshot:
-        start, end = view.log_start_offset, end_for(view, isolation_level)
+        start = view.log_start_offset
+        end = end_for(view, isolation_level)
         if timestamp == EARLIEST:
             return OffsetAndTimestamp(start, -1, view.leader_epoch)
         check_end_known(partition, view)

@@ -60,12 +60,15 @@ class Plan:
         self.ranges: list[LogRange] = []
         self.count = 0
         self.next_due_ms: int | None = None
-        self._machine, self._is_exact = machine, is_exact
-        self._records_max, self._bytes_left = records_max, bytes_max
+        self._machine = machine
+        self._is_exact = is_exact
+        self._records_max = records_max
+        self._bytes_left = bytes_max
 
     def add(self, broker: Broker, partition: Partition, wall_ms: int) -> None:
         """Add a partition if it has records to deliver, or a change that the coordinator must learn of."""
-        config, view = self._machine.config, settled_view_of(partition)
+        config = self._machine.config
+        view = settled_view_of(partition)
         log = log_range(partition, view, config.isolation_level)
         progress = self._machine.state.partitions.get(log.partition)
         if progress is None or progress.topic_id != log.topic_id:
@@ -129,7 +132,9 @@ class ShareRead:
         self.unsent: list[Acknowledgement] = []
         self.error: StreamlogError | None = None
         """The reason why nothing was delivered."""
-        self._log, self._bytes_max, self._is_first = log, bytes_max, is_first
+        self._log = log
+        self._bytes_max = bytes_max
+        self._is_first = is_first
         self._offset = self._batch_end = 0
         self._present: list[tuple[int, int]] = []
         """The ranges of the last batch that compaction has left."""
@@ -199,7 +204,8 @@ class ShareRead:
         return True
 
     def _deliver(self, span: Acquired, end: int) -> None:
-        first, delivered = self._offset, self.delivered
+        first = self._offset
+        delivered = self.delivered
         if first < end:
             if delivered and (delivered[-1].end, delivered[-1].delivery_count) == (
                 first,

@@ -95,7 +95,8 @@ class Guest(GuestReader):
         self.coordinator: GuestGroups = GuestGroups(self)  # type: ignore[assignment]
         self.heartbeats = Heartbeats(runtime)
         self.dispatcher = Dispatcher(self, None)
-        self.put_produce, self.advance = self.dispatcher.put, self.dispatcher.advance
+        self.put_produce = self.dispatcher.put
+        self.advance = self.dispatcher.advance
         self.asks = Workers(runtime, "streamlog-relay")
         self._transactions = GuestTransactions(self)
         self.call_transaction = self._transactions.call
@@ -207,7 +208,8 @@ class Guest(GuestReader):
             self.link.reconnect()
         self._producer_ids += welcome.producer_ids
         if self.terms.adopts:
-            self.sync, self.given_config = welcome.terms.sync or "full", config_of(welcome.terms)
+            self.sync = welcome.terms.sync or "full"
+            self.given_config = config_of(welcome.terms)
             self.terms = frames.Terms(None, {}, None, adopts=True)
         elif not self.link.admission.done:
             self.presence.record_terms(self.sync, self.terms.options)
@@ -249,7 +251,8 @@ class Guest(GuestReader):
     def request(self, request: api.CoordinatorRequest, timeout_ms: int) -> Any:
         """Send a request to its coordinator, and return the reply."""
         self.check_usable()
-        leaders, clock = self.leaders_version, self.runtime.clock
+        leaders = self.leaders_version
+        clock = self.runtime.clock
         deadline_ms = clock.monotonic_ms() + timeout_ms
         pending = self.link.post(request)
         silence_ms = self.given_config.broker_session_timeout_ms

@@ -151,7 +151,9 @@ class SqlSink(Sink):
         self._database.close()
 
     def positions(self) -> Mapping[str, int]:
-        self._targets, self._names, self._destinations = {}, {}, set()
+        self._targets = {}
+        self._names = {}
+        self._destinations = set()
         with self._database.transaction() as connection:
             self._database.lock_definition(connection, OFFSETS)
             definition = self._database.new_table(
@@ -201,11 +203,16 @@ class SqlSink(Sink):
     ) -> list[Record]:
         """Note the tables of a batch. During a refill, omit the records that their tables already have."""
         names = self._table_names(records)
-        routes = [(one.topic, one.partition, name) for one, name in zip(originals, names, strict=True)]
+        routes = [
+            (record.topic, record.partition, name) for record, name in zip(originals, names, strict=True)
+        ]
         by_partition = {at.place.split(" ")[1]: at for at in current_positions(positions).values()}
-        firsts, self._destinations = {}, set()
+        firsts = {}
+        self._destinations = set()
         for route, index in dict(zip(routes, range(len(routes)), strict=True)).items():
-            record, last, name = records[index], originals[index], names[index]
+            record = records[index]
+            last = originals[index]
+            name = names[index]
             position = by_partition[f"{last.topic}-{last.partition}"]
             is_refill = position.key in self._positions and refills.refill_end(
                 self._positions, position.place
@@ -244,7 +251,8 @@ class SqlSink(Sink):
         done = f"keys checked by {connector}"
         if self._has_checked_keys or done in self._positions:
             return
-        markers, is_complete = {done: 0}, True
+        markers = {done: 0}
+        is_complete = True
         for records in batches:
             is_complete = is_complete and records is not None
             keyed = [
@@ -283,7 +291,9 @@ class SqlSink(Sink):
             targets = (
                 self._definitions.target_for(connection, table, []) for table in tables & self._own_tables
             )
-            return any(one and not one.keys and not is_empty(connection, one.name) for one in targets)
+            return any(
+                target and not target.keys and not is_empty(connection, target.name) for target in targets
+            )
         return True
 
     def has_key_as_text(self, record: Record) -> bool:
@@ -462,7 +472,8 @@ class SqlSink(Sink):
             yield from self._by_table(records or []).get(name, ())
 
     def _identified(self, target: Target, entries: list[RowEntry]) -> Identified:
-        marker, offsets = _marker(target), self._offsets
+        marker = _marker(target)
+        offsets = self._offsets
         if marker not in self._positions and any(entry.fields is None for entry in entries):
             with self._database.transaction() as connection:  # another connector may have stored it
                 if connection.execute(offsets.select().where(offsets.c.place == marker)).first():
@@ -478,7 +489,8 @@ class SqlSink(Sink):
             )
             if target is None:
                 return None
-            marker, has_rows = _marker(target), sa.select(1).select_from(target.table).exists()
+            marker = _marker(target)
+            has_rows = sa.select(1).select_from(target.table).exists()
             is_obsolete = marker in self._positions and not connection.scalar(sa.select(has_rows))
             if is_obsolete:  # the table was emptied or recreated
                 connection.execute(offsets.delete().where(offsets.c.place == marker, ~has_rows))
@@ -599,7 +611,8 @@ class SqlSink(Sink):
 
     def _store(self, connection: Any, positions: Mapping[str, int]) -> None:
         """Store the offsets unless another worker has changed them. This fences off zombie workers."""
-        offsets, known = self._offsets, self._positions
+        offsets = self._offsets
+        known = self._positions
         new = [{"place": name, "next_offset": at} for name, at in positions.items() if name not in known]
         moved = [
             {"name": name, "old": known[name], "new": at} for name, at in positions.items() if name in known

@@ -177,7 +177,8 @@ class Sqlite(Database):
         connection.exec_driver_sql("BEGIN IMMEDIATE")
         declared = dict(map(tuple, self.catalog(connection, _STORED_COLUMNS, column.table)))
         definition, *dependents = (sql for _, sql in self.catalog(connection, _DEFINITIONS, column.table))
-        table, name = self.qualified(column.table), self.quoted(column.name)
+        table = self.qualified(column.table)
+        name = self.quoted(column.name)
         pattern = rf'([(,]\s*"?{re.escape(name)}"?\s+){re.escape(declared[column.name])}'
         definition, count = re.subn(pattern, rf"\g<1>{kind}", definition)
         if count != 1:

@@ -129,7 +129,8 @@ class TableDefinitions:
             for name, value in target.by_column(entry.cells or entry.fields or {}).items()
             if value is not None and name in target.untyped
         }
-        types, has_changed = target.by_column(self._inferred_types(entries if filled else [])), False
+        types = target.by_column(self._inferred_types(entries if filled else []))
+        has_changed = False
         for name in filled:
             with self._database.transaction() as connection:
                 if target.has_values(connection, name):
@@ -159,7 +160,8 @@ class TableDefinitions:
             written: Returns the entries that the table has received, as far as the topic still has them.
             widens_json: Whether plain JSON may turn a column of an evolving table into text.
         """
-        types, self._failures = {}, {}
+        types = {}
+        self._failures = {}
         typed = {name for entry in entries for name in target.by_column(entry.typed_fields)}
         all_follow = widens_json and self._may_evolve(target)
         for name, values in self._misfits(target, entries).items():
@@ -222,7 +224,8 @@ class TableDefinitions:
         keyed = [entry for entry in entries if entry.key is not None]
         key_columns = keys
         if self._key is None and any(entry.is_event for entry in keyed):
-            keys, key_columns = [], [self._key_column(keyed)]
+            keys = []
+            key_columns = [self._key_column(keyed)]
         if any(key_schema(entry.record).windowed for entry in keyed):
             missing = [column for column in WINDOW if column not in map(str.lower, types)]
             types = types | dict.fromkeys(missing, self._database.column_type("timestamptz"))
@@ -293,7 +296,8 @@ class TableDefinitions:
         """Return the values that do not fit, by column. They include those that come from record keys."""
         misfits: dict[str, list[Any]] = {}
         for entry in entries:
-            fields, cells = target.by_column(entry.fields or {}), target.by_column(entry.cells or {})
+            fields = target.by_column(entry.fields or {})
+            cells = target.by_column(entry.cells or {})
             values = [
                 (name, cells[name] if cells and name not in target.parsed else value)
                 for name, value in fields.items()

@@ -36,7 +36,8 @@ class WrittenCells:
 
     def find(self, connection: Any, entries: Iterable[RowEntry]) -> None:
         """Match the rows with the entries that the sink has written, which are given oldest first."""
-        target, name = self._target, self._name
+        target = self._target
+        name = self._name
         if name in self._identity and isinstance(target.types[name], sa.Integer):
             return  # the digits are those of the record key
         stored = {key: self._comparable(name, value) for key, _, value in self._rows(connection)}

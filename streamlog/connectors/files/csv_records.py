@@ -44,7 +44,9 @@ class CsvRecords:
             is_finished: Whether the file has not changed for `FINISHED_MS`.
             exclusion: The columns whose cells must not be stored, not even in `open_row`.
         """
-        self._log, self._warn, self._is_finished = log, warn, is_finished
+        self._log = log
+        self._warn = warn
+        self._is_finished = is_finished
         self._options = options
         self._reader = CsvReader(log, options, warn, exclusion)
         self._open_row_bytes_max = OPEN_ROW_BYTES_MAX if exclusion is None else 0

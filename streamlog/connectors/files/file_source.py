@@ -166,10 +166,17 @@ class FileSource(Source):
 
     def attach(self, destination: Destination) -> None:
         super().attach(destination)
-        cluster, topic, key = destination.cluster, destination.topic, self._options.key
+        cluster = destination.cluster
+        topic = destination.topic
+        key = self._options.key
         has_rows = self._options.format in ("csv", "parquet") or (self._options.format and key)
         table = next(
-            (one for one in descriptions_of(cluster, topic) if one.location == FILES and one.kind), None
+            (
+                description
+                for description in descriptions_of(cluster, topic)
+                if description.location == FILES and description.kind
+            ),
+            None,
         )
         if table is not None and not (key and key == table.key_columns):
             raise ConnectorError(
@@ -193,7 +200,10 @@ class FileSource(Source):
     def _check_declared_key(self, destination: Destination, effect: str) -> None:
         """Warn if the topic is declared as a table with typed keys, and the source has no key column."""
         declarations = () if self._options.key else declarations_of(destination.cluster, destination.topic)
-        if any(one.kind == TABLE and one.key and one.key.format != "bytes" for one in declarations):
+        if any(
+            declaration.kind == TABLE and declaration.key and declaration.key.format != "bytes"
+            for declaration in declarations
+        ):
             message = f"it is declared as a table, but the import names no key column, so {effect}"
             pitfalls.warn("import-lacks-key", f"topic {destination.topic!r}", message, count=0)
 
@@ -240,7 +250,10 @@ class FileSource(Source):
         self._logs = Logs(position or {})
         self._last_rows = LastRows(self._clock)
         self._excluded.has_found = any(log.last_mark.position for log in self._logs.by_number.values())
-        self._done, self._copies, self._segments, self._missing = {}, {}, [], set()
+        self._done = {}
+        self._copies = {}
+        self._segments = []
+        self._missing = set()
         try:
             listing = self._scan()
             for path in listing.unmatched:
@@ -281,7 +294,9 @@ class FileSource(Source):
 
     def _batches(self, listing: Listing) -> Iterator[Batch]:
         """Yield the new records of the scanned files, or one empty batch if another scan would find none."""
-        is_idle, is_stable, size = True, True, 0
+        is_idle = True
+        is_stable = True
+        size = 0
         for file in self._files.values():
             if self._done.get(file.path) == file:
                 continue
@@ -350,7 +365,8 @@ class FileSource(Source):
         lost = {number for number in lost if stem_of(self._logs[number].name) not in moving}
         for number in sorted(lost, key=int):
             log = self._logs[number]
-            path, size = log.path, log.last_mark.position
+            path = log.path
+            size = log.last_mark.position
             may_have_more = self._logs.give_up(number)
             if path.startswith(tuple(listing.unreadable)):
                 continue
@@ -403,7 +419,8 @@ class FileSource(Source):
         self._segments = []
 
     def _position(self) -> Mapping[str, Any]:
-        position, summary = self._logs.updated_position(), self._reports.summary()
+        position = self._logs.updated_position()
+        summary = self._reports.summary()
         if position.get(SKIPPED_FIELD, []) != summary:
             position.changed.add(SKIPPED_FIELD)
             position[SKIPPED_FIELD] = summary
@@ -432,7 +449,8 @@ class FileSource(Source):
 
     def _read(self, file: ListedFile) -> Iterator[Segment | RowSegment]:
         """Yield a file's records after the position of its log."""
-        path, options = file.path, self._options
+        path = file.path
+        options = self._options
         self.unfinished.discard(path)
         number, original = self._logs.identify(file)
         if number is None:
@@ -455,7 +473,8 @@ class FileSource(Source):
             self._reports.clear_file(path)
             self._done[path] = file
             return
-        is_quiet, is_finished = self._is_older(file, QUIET_MS), self._is_older(file, FINISHED_MS)
+        is_quiet = self._is_older(file, QUIET_MS)
+        is_finished = self._is_older(file, FINISHED_MS)
         has_moved = log.name != path
         # A writer may complete its line just after the rename, which sets only the status change time.
         is_closed = has_moved and is_finished and self._age_ms(os.stat(path).st_ctime_ns) >= FINISHED_MS
@@ -500,7 +519,8 @@ class FileSource(Source):
 
     def _note_rows(self, path: str, number: str, records: list[Record]) -> None:
         """Check the columns of a file's next records, and mark an export as unfinished until its end is reached."""
-        options, destination = self._options, self.destination
+        options = self._options
+        destination = self.destination
         if options.holds_table(path):
             self._logs.edit(number).is_unfinished = True
         if records and (types := types_of(records[0].headers)):
@@ -519,7 +539,8 @@ class FileSource(Source):
 
     def _declared_kind(self, column: str) -> str:
         """Return the kind that the topic's class gives a column. Keys are always spelled by their inferred types."""
-        destination, is_key = self.destination, column.casefold() in map(str.casefold, self._options.key)
+        destination = self.destination
+        is_key = column.casefold() in map(str.casefold, self._options.key)
         if destination is None or destination.is_transformed or is_key:
             return "any"
         rows = destination.declared_rows(destination.topic)
@@ -542,7 +563,8 @@ class FileSource(Source):
         return orders.pop() if len(orders) == 1 else None
 
     def _splitter(self, file: ListedFile, log: Log, is_finished: bool) -> Split:
-        options, warn = self._options, partial(warn_of_content, file.path)
+        options = self._options
+        warn = partial(warn_of_content, file.path)
         if options.format == "json":
             return json_documents(
                 warn, options.envelopes, options.items, reports_invalid=not options.excluded

@@ -139,7 +139,8 @@ class LakeSink(Sink):
         self._typed = format if isinstance(format, TypedFormat) else None
 
     def positions(self) -> Mapping[str, int]:
-        self._progress, self._columns = {}, {}
+        self._progress = {}
+        self._columns = {}
         for name in self._store.names(POSITIONS):
             self._remember(self._read(name))
         return {place: progress.offset for place, progress in self._progress.items()}
@@ -168,7 +169,8 @@ class LakeSink(Sink):
             used: dict[str, Columns] = {}
             refused: list[Refusal] = []
             for place in places:
-                part, topic = parts.get(_partition(place), []), _topic(place)
+                part = parts.get(_partition(place), [])
+                topic = _topic(place)
                 try:
                     contents, columns[topic] = self._encode(place, part, columns[topic])
                 except Refused as error:
@@ -201,7 +203,8 @@ class LakeSink(Sink):
                     topic, columns[topic], [place for place in places if _topic(place) == topic], records
                 )
             except WideningError as error:
-                [name], fixed = error.args, self._fixed.setdefault(topic, set())
+                [name] = error.args
+                fixed = self._fixed.setdefault(topic, set())
                 if name not in fixed:
                     fixed.add(name)
                     return False
@@ -233,7 +236,7 @@ class LakeSink(Sink):
         new_records = [record for record in records if record.topic == topic]
         widened = self._typed.widening(columns, new_records, partial(self._written_records, topic, stored))
         may_fail = any(
-            columns.get(name, kind) != kind for one in stored for name, kind in one.columns.items()
+            columns.get(name, kind) != kind for progress in stored for name, kind in progress.columns.items()
         )
         for is_trial in (True, False) if may_fail else (False,):
             for name in names:

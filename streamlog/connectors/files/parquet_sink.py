@@ -178,7 +178,8 @@ class ParquetFormat:
         for name in self._partition_by:
             by_name.pop(name, None)
             omitted.pop(name, None)
-        arrays, is_table = {}, all(map(_is_table_row, examples(records)))
+        arrays = {}
+        is_table = all(map(_is_table_row, examples(records)))
         widens_json = may_become_text(examples(records), stops_at_misfits)
         for name in dict.fromkeys(chain(columns, [_key_column(kinds)], by_name, omitted)):
             if name in ORIGIN:
@@ -192,10 +193,8 @@ class ParquetFormat:
             if column is not None:
                 kinds[name], arrays[name] = column
             elif name in kinds or _is_field(name, records, fields):
-                kinds[name], arrays[name] = (
-                    UNTYPED,
-                    array_of(self._arrow, cells, STRING) if isinstance(cells, list) else cells,
-                )
+                kinds[name] = UNTYPED
+                arrays[name] = array_of(self._arrow, cells, STRING) if isinstance(cells, list) else cells
         arrays = {name: arrays[name] for name in kinds}  # the order of all other files
         if refused:
             raise Refused((records[number], error) for number, error in sorted(refused.items()))
@@ -354,7 +353,8 @@ class ParquetFormat:
         is_typed = bool(applied) or any(name in schema.described for schema in schemas)
         is_typed = is_typed or (is_table and str in map(type, cells))  # headers do not list text columns
         if native == INT64 and known in (None, BOOLEAN) and kinds_of(cells) == {"integer"}:
-            values, known = cells, INT64  # a BOOLEAN of MySQL or SQLite may hold any integer
+            values = cells
+            known = INT64  # a BOOLEAN of MySQL or SQLite may hold any integer
         kind = known if known and is_fixed else inferred_type(values, known)
         if (
             known is None
@@ -404,7 +404,8 @@ class ParquetFormat:
 
     def _origins(self, records: list[Record]) -> dict[str, Any]:
         arrow = self._arrow
-        types, columns = origin_types(arrow), {}
+        types = origin_types(arrow)
+        columns = {}
         for name, kind in zip(ORIGIN, types, strict=True):
             numbers = field_reader(name.removeprefix("_"))(records)
             if name == "_timestamp" and NO_TIMESTAMP in numbers:

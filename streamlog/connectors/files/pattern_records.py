@@ -71,9 +71,13 @@ class PatternRecords:
             modified_ms: The file's modification time, which supplies the year if timestamps have none.
             reports_unmatched: Whether to warn of lines that do not match, and quote one.
         """
-        self._split, self._pattern, self._log, self._options = split, pattern, log, options
+        self._split = split
+        self._pattern = pattern
+        self._log = log
+        self._options = options
         self._is_multiline = bool(pattern.flags & re.DOTALL) or "\\n" in pattern.pattern
-        self._warn, self._reports_unmatched = warn, reports_unmatched
+        self._warn = warn
+        self._reports_unmatched = reports_unmatched
         self._warned: set[str] = set()
         self._today: date = datetime.fromtimestamp(modified_ms / 1000, timezone.utc).date()
 

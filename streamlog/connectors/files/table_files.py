@@ -74,7 +74,8 @@ class TableFiles(FileSource):
             message = "replace=True compares the files with the topic, so only a sink can transform the rows"
             raise ConfigError(message, option="replace")
         destination.open_table(destination.topic)
-        position, pause = {**(position or {}), "replaces": True}, runtime_of(destination.cluster).waiter()
+        position = {**(position or {}), "replaces": True}
+        pause = runtime_of(destination.cluster).waiter()
         listing = Listing(self._paths, self._hidden)
         while not IS_STOPPING.get()():
             for records in self._changes(destination, listing):
@@ -94,14 +95,17 @@ class TableFiles(FileSource):
             subject = f"{', '.join(listing.unmatched or self._paths)} cannot be read"
             pitfalls.warn("file-not-read", subject, "the topic keeps its rows", count=0)
             return
-        (earlier, columns), numbers, skipped = self._topic_rows(destination), count(1), self.skipped
+        (earlier, columns) = self._topic_rows(destination)
+        numbers = count(1)
+        skipped = self.skipped
         self._excluded.has_found = bool(earlier)
         destination.refresh_declarations()
         self._start_from(self._shared_states(destination, listing))
         misfits: list[Refusal] = []
         keys: set[bytes] = set()
         with TemporaryFile() as spool:
-            sizes, has_updates = [], False
+            sizes = []
+            has_updates = False
             for file in sorted(listing.files, key=lambda file: file.path):
                 try:
                     for rows in self._file_rows(file, numbers, columns):
@@ -178,7 +182,8 @@ class TableFiles(FileSource):
         Raises:
             ConnectorError: The topic has records that are not such rows.
         """
-        cluster, topic = destination.cluster, destination.topic
+        cluster = destination.cluster
+        topic = destination.topic
         described = description_of(cluster, topic)
         has_other_key = described and not described.is_declared and described.key_columns != self._options.key
         rows: dict[bytes, bytes] = {}
@@ -206,7 +211,9 @@ class TableFiles(FileSource):
     ) -> Iterator[list[Record]]:
         """Yield all rows of a file with their keys. Raise `ValueError` if the export seems to have failed."""
         self._logs = Logs({})  # so that the file is neither resumed nor taken for a copy
-        is_empty, has_rows, skipped = True, False, self.skipped
+        is_empty = True
+        has_rows = False
+        skipped = self.skipped
         for segment in self._read(file):
             is_empty = is_empty and isinstance(segment, Segment) and not segment.content.strip()
             rows = segment.records
@@ -233,7 +240,9 @@ class TableFiles(FileSource):
 
 def _check_kind(destination: Destination) -> None:
     """Warn if the topic is declared to hold events, so that an update or a delete replaces nothing."""
-    if any(one.kind == EVENTS for one in declarations_of(destination.cluster, destination.topic)):
+    if any(
+        declaration.kind == EVENTS for declaration in declarations_of(destination.cluster, destination.topic)
+    ):
         message = (
             "it is declared without table=True, so queries also read the rows that the files have replaced"
         )

@@ -28,8 +28,11 @@ def summarize(
     source: Cluster, target: Cluster, topics: Mapping[str, MirroredTopic], groups: list[str]
 ) -> tuple[list[str], list[str]]:
     """Return descriptions of the programs that can resume on the target, and of what is not copied."""
-    existing, source_groups = set(source.topics), source.groups
-    state, moved, left = applications(existing), [], list(_omitted_options(target, topics))
+    existing = set(source.topics)
+    source_groups = source.groups
+    state = applications(existing)
+    moved = []
+    left = list(_omitted_options(target, topics))
     described: list[Component] = []
     with suppress(AuthorizationError):
         described = [part for part in components(source).values() if part.group in (None, *source_groups)]

@@ -36,8 +36,13 @@ if TYPE_CHECKING:
     from streamlog.connectors.running.standby import Standby
     from streamlog.runtime import Task as ThreadTask
 
-RUNNING, PAUSED, RETRYING, STANDBY = "RUNNING", "PAUSED", "RETRYING", "STANDBY"
-FAILED, STOPPED, FINISHED = "FAILED", "STOPPED", "FINISHED"
+RUNNING = "RUNNING"
+PAUSED = "PAUSED"
+RETRYING = "RETRYING"
+STANDBY = "STANDBY"
+FAILED = "FAILED"
+STOPPED = "STOPPED"
+FINISHED = "FINISHED"
 
 TOPICS_READ: Final[ContextVar[tuple[str, ...]]] = ContextVar("topics_read", default=())
 """The topics read by this thread's sink connector. The thread's log records must not be sent to them."""

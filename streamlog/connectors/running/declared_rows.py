@@ -35,15 +35,18 @@ class DeclaredRows:
     def __init__(
         self, topic: str, key: Encoding, value: Encoding, declarations: list[Description], is_checked: bool
     ) -> None:
-        self.declarations, self._topic, self._is_checked = declarations, topic, is_checked
+        self.declarations = declarations
+        self._topic = topic
+        self._is_checked = is_checked
         self.holds_rows = value.format in ("json", "msgpack")
-        values = [one.value for one in declarations]
-        self._keys = DeclaredInput(topic, key, [one.key for one in declarations], is_key=True)
+        values = [declaration.value for declaration in declarations]
+        self._keys = DeclaredInput(topic, key, [declaration.key for declaration in declarations], is_key=True)
         self._cells = DeclaredInput(topic, value, values, has_cells=True, keeps_uuids=not is_checked)
         self.kind_of = self._cells.kind_of if value.shape.fields else lambda column: "any"
         self._documents = DeclaredInput(topic, value, values, keeps_uuids=not is_checked)
         self.check_names = self._documents.check_names
-        self._fields, self._decode = value.shape.fields, decoder_of(value)
+        self._fields = value.shape.fields
+        self._decode = decoder_of(value)
         self._keeps_types = not self._fields and value.format != "msgpack"
         self._has_plain_keys = self.holds_rows and key.format in ("text", "int64")
         self._has_scalar_keys = key.shape.kind not in ("any", "string", "bytes", "record", "map")
@@ -53,7 +56,9 @@ class DeclaredRows:
 
         `has_cells` says that its fields are text, as in a CSV file.
         """
-        key, value, headers = record.key, record.value, record.headers
+        key = record.key
+        value = record.value
+        headers = record.headers
         if is_truncation(headers):
             return record
         values = self._cells if has_cells else self._documents
@@ -123,10 +128,8 @@ class DeclaredRows:
 
     def _with_booleans(self, value: bytes, headers: Headers) -> bytes:
         """Convert 0 and 1, as which SQLite and MySQL store booleans, in a row that does not fit otherwise."""
-        types, names = (
-            types_of(headers),
-            {field.name for field in self._fields if field.shape.kind == "boolean"},
-        )
+        types = types_of(headers)
+        names = {field.name for field in self._fields if field.shape.kind == "boolean"}
         if not (types and types.is_native and names):
             return value
         row = fields_of(value)

@@ -68,7 +68,8 @@ class DescribedRecords:
         }
         self._headers = lru_cache(256)(self._new_headers)
         self._columns = DescribedColumns(value)
-        self._kinds, self._unchecked = dict[str, str](), self._shapes
+        self._kinds = dict[str, str]()
+        self._unchecked = self._shapes
         self._marks_deletes = omits_keys and description.kind == TABLE
         self.changes_records = self._marks_deletes or self._converts_keys or self._decode_value is not None
 
@@ -147,7 +148,8 @@ class DescribedRecords:
 
     def _with_remaining_types(self, record: Record) -> Record:
         """Give their types to the declared fields that a transform has left in a value."""
-        value, kinds = None, {}
+        value = None
+        kinds = {}
         with suppress(*UNDECODABLE):
             value = DECODER.decode(record.value)
         if not isinstance(value, dict):
@@ -196,7 +198,7 @@ def _regular_kind(cells: list[Any], kind: str) -> str:
     """Return the kind that `_checked_cell` gives all the cells without changing any, or else an empty string."""
     if kind in ("timestamp", "local"):
         kinds = ("timestamp", "local") if all(cells) else ()
-        return next((one for one in kinds if parsed_column(_TYPES[one], cells)), "")
+        return next((kind for kind in kinds if parsed_column(_TYPES[kind], cells)), "")
     if kind == "decimal":
         return kind if all(cell is None or DECIMAL_STRING.fullmatch(cell) for cell in cells) else ""
     return kind if kind in CELL_TYPES and (kind != "date" or parsed_column(kind, cells)) else ""

@@ -71,8 +71,12 @@ class Destination:
         is_transformed: bool,
         is_checked: bool = True,
     ) -> None:
-        self.cluster, self.connector, self.topic, self.identity = cluster, connector, topic, identity
-        self.is_transformed, self.is_checked = is_transformed, is_checked
+        self.cluster = cluster
+        self.connector = connector
+        self.topic = topic
+        self.identity = identity
+        self.is_transformed = is_transformed
+        self.is_checked = is_checked
         self.misfits: list[tuple[Record, Exception]] | None = None
         self._described: dict[str, Description | None] = {}
         """The latest argument of `describe` for each topic ID."""
@@ -81,7 +85,8 @@ class Destination:
     def declared_rows(self, topic: str) -> DeclaredRows | None:
         """Return the conversion that a topic's declaration requires, if any. Raise if rows cannot be converted."""
         if topic not in self._declared:
-            self._declared[topic], declared = None, declaration_of(self.cluster, topic)
+            declared = declaration_of(self.cluster, topic)
+            self._declared[topic] = None
             if declared and declared.key and declared.value:
                 if declared.value.format == "schema" and not self.is_transformed:
                     raise ConnectorError(
@@ -135,7 +140,8 @@ class Destination:
             rows: The description, or None if nothing is known. That matters only if the topic has another source.
             deletes_old_keys: Whether the source deletes its earlier rows when the key columns change.
         """
-        topic_id, rows = self.cluster.topic(topic).topic_id, None if self.is_transformed else rows
+        topic_id = self.cluster.topic(topic).topic_id
+        rows = None if self.is_transformed else rows
         if (topic_id, rows) in self._described.items():
             return
         stored = descriptions_of(self.cluster, topic)
@@ -150,7 +156,7 @@ class Destination:
     def is_only_source(self) -> bool:
         """Return whether the topic's records are the unchanged rows of this source, as far as that is described."""
         descriptions = descriptions_of(self.cluster, self.topic)
-        return not self.is_transformed and sum(bool(one.source) for one in descriptions) == 1
+        return not self.is_transformed and sum(bool(description.source) for description in descriptions) == 1
 
     def written_columns(self) -> set[str]:
         """Return the fields of the topic's newest row, or none if they may not be the columns of the source."""
@@ -171,7 +177,12 @@ class Destination:
         self, topic: str, rows: Description, stored: Sequence[Description], deletes_old_keys: bool
     ) -> None:
         own = next(
-            (one for one in stored if one.source == self.connector or _is_same_source(one, rows)), None
+            (
+                description
+                for description in stored
+                if description.source == self.connector or _is_same_source(description, rows)
+            ),
+            None,
         )
         if own is None:
             is_accounted_for = any(other.source or other.is_declared for other in stored)
@@ -211,6 +222,7 @@ def _is_same_source(earlier: Description, later: Description) -> bool:
     """Return whether two connectors read the same table, possibly in a database file that has moved."""
     if not (earlier.location and later.location):
         return False
-    (old_path, old_table), (new_path, new_table) = earlier.location, later.location
+    (old_path, old_table) = earlier.location
+    (new_path, new_table) = later.location
     has_moved = os.path.basename(old_path) == os.path.basename(new_path) and not os.path.exists(old_path)
     return old_table == new_table and (old_path == new_path or has_moved)

@@ -37,7 +37,9 @@ class ReplacedRows:
 
     def __init__(self, cluster: Cluster, topics: list[str], sink: Sink, is_passthrough: bool) -> None:
         """Create the check. `is_passthrough` says that no predicate or transform precedes the sink."""
-        self._cluster, self._sink, self._is_passthrough = cluster, sink, is_passthrough
+        self._cluster = cluster
+        self._sink = sink
+        self._is_passthrough = is_passthrough
         self._started: set[tuple[str, int]] = set()
         self._first_places: dict[str, dict[bytes, tuple[int, int]]] = {topic: {} for topic in topics}
         """For each topic that is still being checked, the partition and offset of each key's first record."""
@@ -78,10 +80,10 @@ class ReplacedRows:
                     suppress(StreamlogError),
                     closing(read_records(self._cluster, tp, record.offset - EARLIER_OFFSETS_MAX)) as earlier,
                 ):
-                    for one in earlier:
-                        if one.offset >= record.offset:
+                    for previous in earlier:
+                        if previous.offset >= record.offset:
                             break
-                        yield one
+                        yield previous
 
     def _may_replace_event(self, record: Record) -> bool:
         if record.key is None or _is_row_change(record) or self._sink.remedy_for_replacing(record) is None:

@@ -177,7 +177,8 @@ class SinkConnector(Connector):
         if not self._wait_for_topics():
             return
         self._has_checked_start = False
-        self._sql, self._cancellation = sql_export(self.cluster, self.topics), Cancellation()
+        self._sql = sql_export(self.cluster, self.topics)
+        self._cancellation = Cancellation()
         self._prepare_export(self._sql)
         with closing(self._sink), ExitStack() as stack:
             if not self._sink.keeps_positions:
@@ -213,7 +214,8 @@ class SinkConnector(Connector):
 
     def _prepare_export(self, sql: SqlExport | None) -> None:
         """Start the queries that feed the topics, and check that the target can hold their tables."""
-        sink, is_transformed = self._sink, self._options.transform is not None
+        sink = self._sink
+        is_transformed = self._options.transform is not None
         if sql is not None:
             self._cancellation.run(sql.start_queries)
             if sink.omits_keys and sink.include_keys is None and not is_transformed:
@@ -232,7 +234,8 @@ class SinkConnector(Connector):
         """Return whether the topics exist, or `False` if stopped. Fail if the sources end without creating them."""
         polls = 0
         while self._awaited and not self.is_stopping:
-            have_sources_ended, existing = self.is_ending, list(self.cluster.topics)
+            have_sources_ended = self.is_ending
+            existing = list(self.cluster.topics)
             self._awaited = [topic for topic in self._awaited if topic not in existing]
             problem = f"no such topic: {', '.join(self._awaited)}; available topics: {', '.join(existing)}"
             if self._awaited and have_sources_ended:
@@ -253,7 +256,8 @@ class SinkConnector(Connector):
         self._has_new_members = False
 
     def _copy(self, consumer: Consumer, letters: Producer | None) -> None:
-        self._batch, missed = [], self.missed
+        self._batch = []
+        missed = self.missed
         records_max = self._options.max_poll_records or self._sink.records_max
         pacing = Pacing(consumer.config, records_max, has_fixed_cost=True)
         if self._options.max_poll_records is None or isinstance(self._sink, CustomSink):
@@ -326,12 +330,14 @@ class SinkConnector(Connector):
 
         A retry passes the same batch if possible, so that a receiver can recognize it as a duplicate.
         """
-        self._is_retryable, now_us = not self._sink.keeps_positions, self._runtime.clock.monotonic_us
+        self._is_retryable = not self._sink.keeps_positions
+        now_us = self._runtime.clock.monotonic_us
         while True:
             try:
                 started_us = now_us()
                 if not self._write(records, letters, may_wait):
-                    self._batch, self._held = records, len(records)
+                    self._batch = records
+                    self._held = len(records)
                     return
                 if self._sink.batch_limits is None:
                     pacing.observe(len(records), now_us() - started_us)
@@ -360,7 +366,9 @@ class SinkConnector(Connector):
         """Buffer `polled`. Return the whole buffer if it is ready for the sink, or an empty list if not."""
         now_ms = self._runtime.clock.monotonic_ms()
         if not self._batch:
-            self._batch_bytes, self._batch_since_ms, self._held = 0, now_ms, 0
+            self._batch_bytes = 0
+            self._batch_since_ms = now_ms
+            self._held = 0
         self._batch += polled
         limits = self._sink.batch_limits or BatchLimits(1, 1, 0)
         self._batch_bytes += sum([len(record.value or b"") for record in polled])
@@ -553,7 +561,8 @@ class _Finish:
     """Ends a finite run whose input never pauses, soon after it has read what there was."""
 
     def __init__(self, consumer: Consumer, now_ms: Callable[[], int]) -> None:
-        self._consumer, self._now_ms = consumer, now_ms
+        self._consumer = consumer
+        self._now_ms = now_ms
         self._ends: dict[TopicPartition, int] = {}
         self._reached_ms: int | None = None
 

@@ -52,7 +52,10 @@ class SinkConversion:
         refusals: Refusals,
         readings: SinkReadings,
     ) -> None:
-        self._cluster, self._sink, self._refusals, self._readings = cluster, sink, refusals, readings
+        self._cluster = cluster
+        self._sink = sink
+        self._refusals = refusals
+        self._readings = readings
         sink.stops_at_misfits = refusals.policy.stops(ValueError("a value does not fit its column"))
         self._key_layouts = KeyLayouts(cluster)
         self._described: dict[str, DescribedRecords] = {}
@@ -86,7 +89,8 @@ class SinkConversion:
         records = arguments = decoded
         if not self._refusals.is_passthrough:
             stored = dict(zip(map(id, decoded), originals, strict=True))
-            records, arguments = [], []
+            records = []
+            arguments = []
             for result, argument in self._refusals.changed(decoded, failed):
                 records.append(result)
                 arguments.append(argument)
@@ -144,7 +148,8 @@ def _each(
     convert: Callable[..., Record], originals: list[Record], refused: list[Refusal], *others: list[Record]
 ) -> tuple[list[Record], list[Record]]:
     """Like `map`, but add undecodable records to `refused`. Return the results and their originals."""
-    results, kept = [], []
+    results = []
+    kept = []
     for arguments in zip(originals, *others, strict=True):
         try:
             results.append(convert(*arguments))

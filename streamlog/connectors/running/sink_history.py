@@ -32,8 +32,10 @@ class SinkHistory:
         prepare: Callable[[list[Record]], list[Record]],
     ) -> None:
         """Create the history. `prepare` converts polled records to those that the sink receives."""
-        self._connector, self._cluster = connector, connector.cluster
-        self._stored_offset, self._prepare = stored_offset, prepare
+        self._connector = connector
+        self._cluster = connector.cluster
+        self._stored_offset = stored_offset
+        self._prepare = prepare
 
     def batches(
         self, only_written: bool = True, *, positions: Mapping[str, int] | None = None

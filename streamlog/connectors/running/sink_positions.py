@@ -98,7 +98,9 @@ def current_positions(stored: Mapping[str, int]) -> dict[str, Position]:
         for key, offset in stored.items()
         if (parts := _KEY.fullmatch(key))
     ]
-    return {position.place: position for position in sorted(positions, key=lambda one: one.generation)}
+    return {
+        position.place: position for position in sorted(positions, key=lambda position: position.generation)
+    }
 
 
 def resume_offset(
@@ -115,7 +117,8 @@ def resume_offset(
     """
     # Each of these is an offset up to which the topic and the target are known to have the same history.
     shared = [] if mark is None else [mark]
-    timelines, offsets = ["", *starts], list(starts.values())
+    timelines = ["", *starts]
+    offsets = list(starts.values())
     if stored.timeline in timelines[:-1]:  # the topic was restored after the position was stored
         shared.append(min(offsets[timelines.index(stored.timeline) :]))
     if not shared and stored.offset <= end:  # nothing suggests a restore
@@ -137,7 +140,10 @@ class SinkPositions:
     """Keeps the positions in one sink's target and the commits of its group consistent."""
 
     def __init__(self, cluster: Cluster, name: str, sink: Sink, timelines: Timelines) -> None:
-        self._cluster, self._name, self._sink, self._timelines = cluster, name, sink, timelines
+        self._cluster = cluster
+        self._name = name
+        self._sink = sink
+        self._timelines = timelines
         self._stored: dict[str, Position] = {}
         self._commits: dict[TopicPartition, _Commit] = {}
         self._unmarked: dict[TopicPartition, OffsetAndMetadata] = {}
@@ -181,14 +187,19 @@ class SinkPositions:
         """Seek to the loaded positions, after correcting them for resets and restores."""
         self._assignments += 1
         marks = self._marks(partitions, commits)
-        firsts, ends = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
-        resets, rewound, branches = {}, {}, {}
+        firsts = consumer.beginning_offsets(partitions)
+        ends = consumer.end_offsets(partitions)
+        resets = {}
+        rewound = {}
+        branches = {}
         for tp in partitions:
-            place, commit = self._place(tp), commits.get(tp)
+            place = self._place(tp)
+            commit = commits.get(tp)
             state, offset = self._recovery(tp, commit, marks.get(tp), firsts[tp], ends[tp])
             # The consumer starts before the commit if an unclean election has truncated the log since.
             if commit is not None and (start := consumer.position(tp)) < min(commit.offset, offset):
-                state, offset = Recovery.REWOUND if state is Recovery.INTACT else state, start
+                state = Recovery.REWOUND if state is Recovery.INTACT else state
+                offset = start
             self._unmarked.pop(tp, None)
             if state is Recovery.RESET:
                 resets[tp] = offset
@@ -220,7 +231,8 @@ class SinkPositions:
         """Return a partition's state, and the offset from which to deliver it."""
         if commit is not None and commit.metadata.startswith(RESET):
             return Recovery.RESET, self._reset_offset(tp, commit)
-        stored, committed = self._stored.get(self._place(tp)), first if commit is None else commit.offset
+        stored = self._stored.get(self._place(tp))
+        committed = first if commit is None else commit.offset
         if stored is None:
             return Recovery.NEW, min(committed, first)  # the consumer reports a gap before `first`
         if end < stored.offset:  # an open transaction or a new leader may hide records
@@ -240,11 +252,14 @@ class SinkPositions:
             CommitFailedError: The group has rebalanced, so the records may now belong to another member.
         """
         offsets = {tp: consumer.position(tp) for tp in partitions}
-        assignments, raised = self._assignments, {}
+        assignments = self._assignments
+        raised = {}
         for tp, end in offsets.items():
             place, offset, mark = self._commits[tp]
             if place != self._place(tp):  # the topic was recreated
-                place, offset, mark = self._place(tp), 0, 0
+                place = self._place(tp)
+                offset = 0
+                mark = 0
             raised[tp] = OffsetAndMetadata(offset)
             self._commits[tp] = _Commit(place, offset, max(mark, end))
         self._commit(consumer, raised)

@@ -78,7 +78,8 @@ class SourceConnector(Connector):
         super()._while_paused()
 
     def _copy(self, parts: list[SourcePart]) -> None:
-        clock, source = self._runtime.clock, as_source(self.subject)
+        clock = self._runtime.clock
+        source = as_source(self.subject)
         is_waiting = False
         while parts and self.should_continue():
             is_last_poll = self.is_ending  # read before polling, or newly arrived data could be missed

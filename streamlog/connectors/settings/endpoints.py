@@ -125,7 +125,8 @@ def with_topic(source: str | list[str], target: str) -> tuple[Any, str]:
     if topics_of(source) is not None or topic_of(target) is not None:
         return source, target
     names = [name.removeprefix(TOPIC) for name in ([source] if isinstance(source, str) else source)]
-    may_read, may_write = not any(map(_NOT_IN_TOPICS.search, names)), not _NOT_IN_TOPICS.search(target)
+    may_read = not any(map(_NOT_IN_TOPICS.search, names))
+    may_write = not _NOT_IN_TOPICS.search(target)
     if may_read and may_write:
         may_read = source != target and not any(map(os.path.isfile, names))
         may_write = os.path.isdir(target)
@@ -165,7 +166,8 @@ def name_in(cluster: Cluster, source: str, target: str) -> str:
         earlier := _name_in_target(cluster, source, target) or _name_of_spelling(cluster, source, target)
     ) is not None:
         return earlier
-    name, short = name_for(source, target), _short_name([_named(source), _named(target)])
+    name = name_for(source, target)
+    short = _short_name([_named(source), _named(target)])
     if name == short:
         return name
     topic = topic_of(target)
@@ -195,7 +197,8 @@ def name_in(cluster: Cluster, source: str, target: str) -> str:
 
 def _name_in_target(cluster: Cluster, source: str, target: str) -> str | None:
     """Return the generated name under which a local target stores its furthest position in the topic."""
-    topic, path = topic_of(source), os.path.expanduser(target.removeprefix(_SQLITE))
+    topic = topic_of(source)
+    path = os.path.expanduser(target.removeprefix(_SQLITE))
     if topic is None or not os.path.exists(path):
         return None
     suffix = r"sqlite-\S*-[0-9a-f]{8}" if target.startswith(_SQLITE) else r"\S+"
@@ -208,7 +211,7 @@ def _name_in_target(cluster: Cluster, source: str, target: str) -> str | None:
             if f"connect-{name}" in cluster.groups:
                 return None  # the connector retries, or reports the error
             raise ConnectorError(f"cannot write to {target}: {describe_error(error)}") from error
-    topics = {one for one in cluster.topics if f"{one}.".startswith(f"{topic}.")}  # as with --all-tables
+    topics = {name for name in cluster.topics if f"{name}.".startswith(f"{topic}.")}  # as with --all-tables
     progress: Counter[str] = Counter()
     for position in current_positions(stored).values():
         found = place.fullmatch(position.place)
@@ -237,7 +240,7 @@ def _name_of_spelling(cluster: Cluster, source: str, target: str) -> str | None:
         place.partition("/")[0] for place, topic in stored_positions(cluster) if topic == topic_of(target)
     }
     paths = path, relative, f"./{relative}", os.path.abspath(path)
-    return next((name for one in paths if (name := name_for(_SQLITE + one, target)) in known), None)
+    return next((name for path in paths if (name := name_for(_SQLITE + path, target)) in known), None)
 
 
 def _warn_of_moved_database(source: str, target: str, known: set[str]) -> None:
@@ -247,7 +250,8 @@ def _warn_of_moved_database(source: str, target: str, known: set[str]) -> None:
     """
     if not source.startswith(_SQLITE):
         return
-    file_name, topic = os.path.basename(_named(source)), _named(target)
+    file_name = os.path.basename(_named(source))
+    topic = _named(target)
     same_file = re.compile(rf"sqlite-(.*-)?{re.escape(_short_name([file_name, topic]))}(-[0-9a-f]{{8}})*")
     if earlier := min(filter(same_file.fullmatch, known), default=None):
         message = (
@@ -281,7 +285,8 @@ def shown(places: str | list[str]) -> str:
 
 def check(source: str | list[str], target: str) -> None:
     """Raise `ConfigError` unless one side is a topic and the other is a supported external endpoint."""
-    source_topics, target_topic = topics_of(source), topic_of(target)
+    source_topics = topics_of(source)
+    target_topic = topic_of(target)
     if (source_topics is None) == (target_topic is None):
         what = "both topics" if source_topics else "both external"
         hint = "Write a file in this directory as ./NAME, and a topic as topic:NAME"
@@ -329,7 +334,8 @@ def add(
         ConfigError: An endpoint or option is invalid.
     """
     check(source, target)
-    source_topics, target_topic = topics_of(source), topic_of(target)
+    source_topics = topics_of(source)
+    target_topic = topic_of(target)
     if target_topic is not None:
         factory = _factory(source if isinstance(source, str) else source[0], is_source=True)
         if factory is query and "tables" in options:

@@ -272,7 +272,8 @@ def assign_replicas(partitions: int, factor: int, brokers: Iterable[int], start:
     count = len(ordered)
     assignments = []
     for turn in range(start, start + partitions):
-        leader, shift = turn % count, turn // count
+        leader = turn % count
+        shift = turn // count
         # As in Kafka, the followers' distance from the leader grows with each round, so that a failed
         # broker's partitions do not all move to the same broker.
         distances = [1 + (shift + step) % (count - 1) for step in range(factor - 1)]

@@ -221,7 +221,8 @@ def fetched(
     fetch, it was caught up at the time of that fetch.
     """
     before = leadership.followers[follower]
-    caught_up_ms, target_offset = before.last_caught_up_ms, before.last_fetch_leader_end_offset
+    caught_up_ms = before.last_caught_up_ms
+    target_offset = before.last_fetch_leader_end_offset
     if fetch_offset >= leader_end_offset:
         caught_up_ms = now_ms if now_ms > caught_up_ms else caught_up_ms
     elif fetch_offset >= target_offset:

@@ -18,17 +18,13 @@ def timestamp_rejection_reason(timestamp: int, now_ms: int, config: TopicConfig)
         return None
     ahead_ms = timestamp - now_ms
     if ahead_ms > config.message_timestamp_after_max_ms:
-        option, most_ms, where = (
-            "after",
-            config.message_timestamp_after_max_ms,
-            f"{ahead_ms} ms in the future",
-        )
+        option = "after"
+        most_ms = config.message_timestamp_after_max_ms
+        where = f"{ahead_ms} ms in the future"
     elif -ahead_ms > config.message_timestamp_before_max_ms:
-        option, most_ms, where = (
-            "before",
-            config.message_timestamp_before_max_ms,
-            f"{-ahead_ms} ms in the past",
-        )
+        option = "before"
+        most_ms = config.message_timestamp_before_max_ms
+        where = f"{-ahead_ms} ms in the past"
     else:
         return None
     return f"timestamp {timestamp} is {where}; the limit is {most_ms} ms (message.timestamp.{option}.max.ms)"

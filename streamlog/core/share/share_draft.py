@@ -37,8 +37,13 @@ class ShareDraft:
     def __init__(
         self, group_id: str, state: ShareState, config: ShareGroupConfig, now_ms: int, wall_ms: int
     ) -> None:
-        self.group_id, self.config, self.now_ms, self.wall_ms = group_id, config, now_ms, wall_ms
-        self.settings, self.members, self.epoch = state.settings, state.members, state.epoch
+        self.group_id = group_id
+        self.config = config
+        self.now_ms = now_ms
+        self.wall_ms = wall_ms
+        self.settings = state.settings
+        self.members = state.members
+        self.epoch = state.epoch
         self.partitions = state.partitions.copy()
         self.deadline_ms = state.deadline_ms
         self.records: dict[tuple[int, str, str, int, int], Any] = {}
@@ -97,7 +102,8 @@ class ShareDraft:
 
     def follow_log(self, log: events.LogRange) -> bool:
         """Adapt to recreation, truncation, retention and gaps. Return False if the range is out of date."""
-        tp, epoch = log.partition, log.epochs[-1][0] if log.epochs else 0
+        tp = log.partition
+        epoch = log.epochs[-1][0] if log.epochs else 0
         partition = self.partitions.get(tp)
         if partition is None or partition.topic_id != log.topic_id:
             if partition is not None:
@@ -147,7 +153,8 @@ class ShareDraft:
 
     def accept_released(self, event: events.AcceptReleased) -> bool:
         """Finish a record that waits for a retry, and return whether it was waiting."""
-        tp, offset = event.partition, event.offset
+        tp = event.partition
+        offset = event.offset
         partition = self.partitions.get(tp)
         if partition is None or partition.topic_id != event.topic_id:
             return False
@@ -167,7 +174,10 @@ class ShareDraft:
     def place(self, tp: TopicPartition, spans: Iterable[Span], dead: int = 0, missed: int = 0) -> None:
         """Replace a partition's held spans. Those without a member go back to wait."""
         partition = self.partitions[tp]
-        start, held, waiting, dying = partition.log_start_offset, [], None, []
+        start = partition.log_start_offset
+        held = []
+        waiting = None
+        dying = []
         for span in spans:
             if span.member_id:
                 held.append(span)
@@ -195,7 +205,8 @@ class ShareDraft:
 
     def _settle(self, tp: TopicPartition, outcomes: list[tuple[Span, Span]]) -> None:
         """Replace the held spans, given each one before and after. Count those that have died."""
-        spans, dead = [], 0
+        spans = []
+        dead = 0
         for before, span in outcomes:
             if span.cause and not before.cause:
                 dead += len(span)
@@ -218,7 +229,8 @@ class ShareDraft:
 
     def acknowledge(self, request: events.ShareFetch, ranges: list[events.Acknowledgement]) -> bool:
         """Apply the acknowledgements of one partition. If an offset is not held, change nothing and return False."""
-        tp, member_id = ranges[0].partition, request.member_id
+        tp = ranges[0].partition
+        member_id = request.member_id
         partition = self.partitions.get(tp)
         if partition is None:
             return False

@@ -53,7 +53,8 @@ class ShareMachine(Machine):
 
     def __init__(self, group_id: str) -> None:
         self.group_id = group_id
-        self.state, self.config = ShareState(), ShareGroupConfig()
+        self.state = ShareState()
+        self.config = ShareGroupConfig()
         self._replayed: dict[bytes, bytes] = {}
         self._recovery: events.RecoverShareGroup | None = None
 
@@ -134,7 +135,8 @@ def _recover(draft: ShareDraft, event: events.RecoverShareGroup) -> None:
 
 
 def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchReply:
-    member_id, known = request.member_id, draft.members.get(request.member_id)
+    member_id = request.member_id
+    known = draft.members.get(request.member_id)
     if request.member is None:
         request = replace(request, sequence=1 + max([0, *_sequences(draft, member_id)]))
     elif known is not None and request.sequence <= known.sequence:
@@ -164,7 +166,9 @@ def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchRe
     acquire(draft, request, ranges)
     if request.member is not None and (draft.records or known is None):
         draft.set_member(member_id, replace(request.member, sequence=request.sequence, rejected=rejected))
-    acquired, next_due_ms, is_finished = _acquired(draft, request), None, False
+    acquired = _acquired(draft, request)
+    next_due_ms = None
+    is_finished = False
     if not acquired:
         ends = [(draft.partitions[log.partition], log.end) for log in ranges]
         times_ms = [partition.waiting[0].due_ms for partition, _ in ends if partition.waiting]

@@ -55,7 +55,8 @@ class _ThreadPoller(Poller):
     def __init__(self, thread: Any) -> None:
         super().__init__()
         # A thread does not keep its exception, and `threading.excepthook` belongs to the program.
-        self.source, self._report_error = thread, getattr(thread, "_invoke_excepthook", None)
+        self.source = thread
+        self._report_error = getattr(thread, "_invoke_excepthook", None)
         if type(thread).__name__ != "_MainThread":  # its hook is never called
             vars(thread)["_invoke_excepthook"] = self._on_error
 
@@ -141,9 +142,11 @@ def _poller_in_thread() -> Poller:
 
     An executor's thread outlives its jobs, and only its stack shows which one it is running.
     """
-    frame, is_direct = sys._getframe().f_back, True
+    frame = sys._getframe().f_back
+    is_direct = True
     while frame is not None:
-        module, function = frame.f_globals.get("__name__", ""), frame.f_code.co_name
+        module = frame.f_globals.get("__name__", "")
+        function = frame.f_code.co_name
         if module == "concurrent.futures.thread" and hasattr(frame.f_locals.get("self"), "future"):
             return _poller_of(frame.f_locals["self"].future)
         if module.startswith(_OTHER_EXECUTORS) and not is_main_thread():

@@ -88,12 +88,15 @@ class AvroSchema(Parsed, Codec):
             own: Named = {}
             resolved(loaded(_without_comments(other), f"referenced schema {name}"), own)
             self.named |= own
-        document, own = loaded(_without_comments(text), "Avro schema"), {}
-        self.root, self.text = resolved(document, own), dumped(document)
+        document = loaded(_without_comments(text), "Avro schema")
+        own = {}
+        self.root = resolved(document, own)
+        self.text = dumped(document)
         self.named |= own
         self._check_structure()
         nesting = Nesting(self.root, self.named, prefix="")
-        self._nested, self._bounds = nesting.schema, Bounds(self.root, self.named)
+        self._nested = nesting.schema
+        self._bounds = Bounds(self.root, self.named)
         self._ambiguous = frozenset(nesting.ambiguous)
         self.has_ambiguous_unions = bool(self._ambiguous)
         self.tagged_records = frozenset(nesting.interchangeable)
@@ -126,7 +129,8 @@ class AvroSchema(Parsed, Codec):
             definition_of(node, self.named)
 
     def _check_definition(self, definition: dict[str, Any]) -> None:
-        name, kind = definition["name"], definition["type"]
+        name = definition["name"]
+        kind = definition["type"]
         if kind == "fixed":
             if type(definition.get("size")) is not int or definition["size"] < 0:
                 raise invalid(f'fixed {name} needs a "size" in bytes')
@@ -344,7 +348,8 @@ class AvroSchema(Parsed, Codec):
         """Return a field's default as it would be decoded, or None if it has no valid one."""
         if field.get("default") is None:
             return None
-        node, buffer = field["type"], BytesIO()
+        node = field["type"]
+        buffer = BytesIO()
         try:
             value = self._checkers.of(node)(self._checkers.default(node, field["default"]))
             schemaless_writer(buffer, _parsed(Nesting(node, self.named, logical=False).schema), value)

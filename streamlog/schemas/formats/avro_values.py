@@ -157,7 +157,9 @@ def unscaled(value: Decimal | int | float, precision: int, scale: int) -> int:
 
 
 def _decimal(definition: dict[str, Any]) -> Convert:
-    precision, scale, size = definition["precision"], definition.get("scale", 0), definition.get("size")
+    precision = definition["precision"]
+    scale = definition.get("scale", 0)
+    size = definition.get("size")
 
     def convert(value: Decimal | int | float) -> bytes:
         number = unscaled(value, precision, scale)
@@ -182,7 +184,8 @@ _LOGICAL: Final[dict[tuple[str, str], tuple[str, Any, Convert]]] = {
 
 def has_valid_digits(definition: dict[str, Any]) -> bool:
     """Return whether the specification allows a decimal's precision and scale."""
-    precision, scale = definition.get("precision"), definition.get("scale", 0)
+    precision = definition.get("precision")
+    scale = definition.get("scale", 0)
     if type(precision) is not int or type(scale) is not int or not 0 <= scale <= precision or not precision:
         return False
     return bool(definition["type"] != "fixed" or precision <= log10(2) * (8 * definition["size"] - 1))
@@ -212,7 +215,8 @@ def scalar_shape(definition: dict[str, Any]) -> TypeShape:
     """Return the shape of a type other than a record, array, map or union."""
     if is_decimal(definition):
         return TypeShape("decimal", precision=definition["precision"], scale=definition.get("scale", 0))
-    kind, logical = definition["type"], str(definition.get("logicalType"))
+    kind = definition["type"]
+    logical = str(definition.get("logicalType"))
     per_second = _UNITS.get(logical.rpartition("-")[2]) if (kind, logical) in _LOGICAL else None
     return TypeShape(_LOGICAL_KINDS.get((kind, logical)) or _KINDS.get(kind, kind), per_second=per_second)
 
@@ -416,13 +420,15 @@ class JsonCheckers(Checkers):
     """Creates checkers for decoded JSON. An integer for a date or time is the number that Avro stores."""
 
     def _scalar(self, definition: dict[str, Any]) -> Convert:
-        check, convert = super()._scalar(definition), from_json(scalar_shape(definition))
+        check = super()._scalar(definition)
+        convert = from_json(scalar_shape(definition))
         if convert is None:
             return check
         return lambda value: check(value if type(value) is int else convert(value))
 
     def _union(self, nodes: list[Any]) -> Convert:
-        check, names = super()._union(nodes), set(map(branch_name, nodes))
+        check = super()._union(nodes)
+        names = set(map(branch_name, nodes))
         definitions = [definition_of(node, self._named) for node in nodes]
         has_text = any(
             definition["type"] == "string" and "logicalType" not in definition for definition in definitions

@@ -250,7 +250,8 @@ class JsonSchema(Parsed, Codec):
         return TypeShape("record", fields=tuple(fields))
 
     def _field(self, name: str, node: Any, shape: TypeShape) -> Field:
-        default, convert = node.get("default") if isinstance(node, dict) else None, from_json(shape)
+        default = node.get("default") if isinstance(node, dict) else None
+        convert = from_json(shape)
         if default is not None and convert is not None:
             try:
                 default = convert(decode_exactly(_encode(default)))
@@ -276,7 +277,8 @@ def _both(first: dict[str, Any], other: dict[str, Any]) -> dict[str, Any] | None
     if len(types) > 1 and types != {"integer", "number"}:
         return None
     merged = {**other, **first, **({"type": min(types, key=str)} if types else {})}
-    own, more = first.get("properties"), other.get("properties")
+    own = first.get("properties")
+    more = other.get("properties")
     if own and more:
         typed = {name: schema for name, schema in more.items() if not _has_type(own.get(name))}
         merged["properties"] = {**own, **typed}

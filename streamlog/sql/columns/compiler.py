@@ -182,7 +182,8 @@ class Compiler:
         if node.number >= len(self.scope.parameters):
             message = f"there is no value for this ?; {len(self.scope.parameters)} were passed"
             raise self.scope.error(node, message)
-        name, value = f"p{node.number}", self.scope.parameters[node.number]
+        name = f"p{node.number}"
+        value = self.scope.parameters[node.number]
         self.names[name] = value
         type = type_of_parameter(value) if node.semantics.scaled_decimal_parameters else type_of_value(value)
         if type == UNKNOWN and value is not None:
@@ -224,7 +225,9 @@ class Compiler:
             chain.append(left)
         if len(chain) <= _NESTED_MAX:
             return self._operation(node, node.left)
-        name, steps, result = self.temporary(), list[str](), self.compile(chain.pop())
+        name = self.temporary()
+        steps = list[str]()
+        result = self.compile(chain.pop())
         for link in reversed(chain):
             steps.append(f"({name} := {result.source}), ")
             result = self._operation(
@@ -236,7 +239,8 @@ class Compiler:
 
     def _operation(self, node: syntax.Binary, first: Any) -> CompiledExpression:
         """Compile one operator. `first` is its left operand, which may be compiled already."""
-        sign, nodes = node.operator, (first, node.right)
+        sign = node.operator
+        nodes = (first, node.right)
         both = (
             self.coercion.compared(nodes, node.semantics) if sign in _SIGNS else self.coercion.together(nodes)
         )
@@ -306,8 +310,10 @@ class Compiler:
         variable = [index for index, node in enumerate(nodes) if not isinstance(node, syntax.Literal)]
         if len(variable) != 1:
             return None
-        (index,), values = variable, [getattr(node, "value", None) for node in nodes]
-        before, after = values[:index], values[index + 1 :]
+        (index,) = variable
+        values = [getattr(node, "value", None) for node in nodes]
+        before = values[:index]
+        after = values[index + 1 :]
 
         def call(value: Any) -> Any:
             return function(*before, value, *after) if sees_null or value is not None else None
@@ -340,7 +346,8 @@ class Compiler:
 
         `result` must use each source once.
         """
-        checks, sources = [], []
+        checks = []
+        sources = []
         for part in parts:
             name = self.temporary() if part.has_null else part.source
             sources.append(name)
@@ -418,14 +425,16 @@ class Compiler:
         )
 
     def like(self, node: syntax.Like) -> CompiledExpression:
-        operand, pattern = self.coercion.as_string(self.compile(node.operand)), self.compile(node.pattern)
+        operand = self.coercion.as_string(self.compile(node.operand))
+        pattern = self.compile(node.pattern)
         self._check(node.operand, operand, "STRING")
         self._check(node.pattern, pattern, "STRING")
         escape = "None" if node.escape is None else self.compile(node.escape).source
         if ANY in (operand.type.name, pattern.type.name):
             sources = f"{operand.source}, {pattern.source}, {escape}, {node.ignores_case}, {node.is_not}"
             return CompiledExpression(f"{self.value(like)}({sources})", BOOLEAN)
-        name, match = self.temporary(), self.temporary()
+        name = self.temporary()
+        match = self.temporary()
         made = f"{self.value(like_pattern)}({pattern.source}, {escape}, {node.ignores_case})"
         function = f"{match}.fullmatch({name}) is {'None' if node.is_not else 'not None'}"
         nothing = f"({name} := {operand.source}) is None or ({match} := {made}) is None"
@@ -452,7 +461,8 @@ class Compiler:
         conditions = [condition for condition, _ in node.branches]
         if node.subject is None:
             return [self.compile(condition).source for condition in conditions]
-        name, subject = self.temporary(), self.compile(node.subject)
+        name = self.temporary()
+        subject = self.compile(node.subject)
         if (
             subject.type.contains("DOUBLE")
             and not self.coercion.is_exact
@@ -508,7 +518,8 @@ class Compiler:
         return self._conversions[-1], "".join(f", {known.source}" for known in columns)
 
     def item(self, node: syntax.Item) -> CompiledExpression:
-        operand, index = self.compile(node.operand), self.compile(node.index)
+        operand = self.compile(node.operand)
+        index = self.compile(node.index)
         source = f"{self.value(item)}({operand.source}, {index.source})"
         return CompiledExpression(source, operand.type.element or UNKNOWN)
 

@@ -37,7 +37,8 @@ class SetCompiler(Compiler):
         if isinstance(expression, Lookup):
             return self._correlated(expression)
         if isinstance(expression, InSet):
-            at, width = expression.at, expression.width
+            at = expression.at
+            width = expression.width
             examples = tuple(
                 syntax.Literal(value, at=at, width=width) for value in expression.members.examples
             )
@@ -46,11 +47,13 @@ class SetCompiler(Compiler):
         return super().compile(expression)
 
     def _correlated(self, node: Lookup) -> CompiledExpression:
-        arguments, type = [self.compile(key) for key in node.keys], node.returns
+        arguments = [self.compile(key) for key in node.keys]
+        type = node.returns
         if node.operand is not None:
             member = syntax.Literal(None, type=type, at=node.at, width=node.width)
             super().compile(syntax.In(node.operand, (member,), False, at=node.at, width=node.width))
-            arguments, type = [self.compile(node.operand), *arguments], BOOLEAN
+            arguments = [self.compile(node.operand), *arguments]
+            type = BOOLEAN
         sources = ", ".join(argument.source for argument in arguments)
         return CompiledExpression(f"{self.value(node.find)}({sources})", type)
 

@@ -109,7 +109,9 @@ class ExpressionEvaluator:
             source: The name that can qualify a column.
             named: The source and name of each column, if there are several sources.
         """
-        self._text, self._columns, self._parameters = text, columns, parameters
+        self._text = text
+        self._columns = columns
+        self._parameters = parameters
         self.named = named or {name: (source, name) for name in columns}
         self._scope: Scope | None = None
         self._loops: dict[Any, Callable[..., list[Any]]] = {}
@@ -177,7 +179,8 @@ class ExpressionEvaluator:
 
     def bind(self, parameters: Parameters) -> None:
         """Bind new values to the `?` placeholders. They must have the same types as the previous values."""
-        self._parameters, self._scope = parameters, None
+        self._parameters = parameters
+        self._scope = None
         values = {f"p{number}": value for number, value in enumerate(parameters)}
         for loop in self._loops.values():
             loop.__globals__.update(values)
@@ -189,7 +192,8 @@ class ExpressionEvaluator:
         names = self.used_by(expression)
         if isinstance(expression, syntax.Name) and names:
             return block[names[0]]
-        types, mixed = {}, []
+        types = {}
+        mixed = []
         for name in names:
             expected = self._columns[name]
             by_kind = {kind: actual_type(kind, expected) for kind in _kinds(block[name], expected)}
@@ -210,7 +214,8 @@ class ExpressionEvaluator:
         try:
             return loop(*(block[name] for name in names)) if names else loop(range(count))
         except (TypeError, OverflowError, RecursionError) as error:
-            at, width = expression.at, expression.width
+            at = expression.at
+            width = expression.width
             raise error_at(self._text, at, width, f"cannot evaluate this expression: {error}") from error
 
     def _by_type(
@@ -291,7 +296,8 @@ class Plan:
                 note_outdated("columns whose names differ only in case can be confused")
             self._case_sensitive = set()
         query = changed(query, self._marked) if self._case_sensitive else query
-        self.text, self.query = text, query
+        self.text = text
+        self.query = query
         self._check_functions()
         self.selected = self._selected(query, table)
         self.names = unique_names(self.selected, not query.semantics.names_keep_case)
@@ -302,7 +308,8 @@ class Plan:
         self.groups = self._groups()
         self.order = [self._sort_key(item.expression) for item in query.order_by]
         self.distinct_on = list(map(self._sort_key, query.distinct_on))
-        self.having, self.qualify = self._condition(query.having), self._condition(query.qualify)
+        self.having = self._condition(query.having)
+        self.qualify = self._condition(query.qualify)
         self.calls: list[AggregateCall] = []
         results = self._outputs
         has_group_window = query.window is not None and query.window.time is not None
@@ -389,7 +396,8 @@ class Plan:
 
     def _groups(self) -> list[syntax.Expression]:
         """Return the grouping expressions of GROUP BY, GROUP BY ALL or DISTINCT."""
-        group_by, selected = self.query.group_by, [column.expression for column in self.selected]
+        group_by = self.query.group_by
+        selected = [column.expression for column in self.selected]
         if self.query.is_distinct:
             return selected
         if fingerprint(group_by) == fingerprint((syntax.Name("ALL"),)) and "ALL" not in self._input_names:
@@ -491,7 +499,8 @@ class Plan:
         given = node.arguments
         if node.name == "COUNT" and (not given or isinstance(given[0], syntax.Star)):
             return AggregateCall(COUNT_ROWS, COUNT_ROWS.make(None), (), self._type(COUNT_ROWS, []))
-        columns, constants = given[: about.columns], given[about.columns :]
+        columns = given[: about.columns]
+        constants = given[about.columns :]
         if message := about.mistake(node.name, len(given)):
             raise error_at(self.text, node.at, node.width, message)
         values = []
@@ -671,7 +680,8 @@ def unique_names(columns: Sequence[ResultColumn], ignores_case: bool) -> list[st
         return ignores_case or (None not in (first := sources[name.upper()], source) and first != source)
 
     for column in columns:
-        number, unique = 1, column.name
+        number = 1
+        unique = column.name
         while is_taken(unique, column.source):
             number += 1
             unique = f"{column.name}_{number}"

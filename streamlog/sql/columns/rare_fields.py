@@ -79,7 +79,8 @@ def find_unknown_column(
     if name is None:
         return False
     is_quoted = _is_quoted(text, name)
-    is_found, unsearched = False, None
+    is_found = False
+    unsearched = None
     for topic in topics:
         if not topic.is_sample or _has_column(topic, name):
             continue
@@ -116,11 +117,14 @@ def is_misspelling(name: str, columns: Iterable[str]) -> bool:
     Digits do not count, because `sensor2` is rarely a misspelling of `sensor1`.
     """
     for column in columns:
-        left, right = name.upper(), column.upper()
+        left = name.upper()
+        right = column.upper()
         while left and left[:1] == right[:1]:
-            left, right = left[1:], right[1:]
+            left = left[1:]
+            right = right[1:]
         while left and left[-1:] == right[-1:]:
-            left, right = left[:-1], right[:-1]
+            left = left[:-1]
+            right = right[:-1]
         is_one_edit = max(len(left), len(right)) == 1 or (len(left) == 2 and left == right[::-1])
         if is_one_edit and min(len(name), len(column)) > 1 and not any(map(str.isdigit, left + right)):
             return True
@@ -131,7 +135,8 @@ def _is_absent_from_spot_checks(topic: TopicSource, name: str) -> bool:
     """Return whether a topic is large and has no such field at several evenly spaced offsets, including its end."""
     with topic.consumer() as consumer:
         partitions = _partitions(topic)
-        starts, ends = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
+        starts = consumer.beginning_offsets(partitions)
+        ends = consumer.end_offsets(partitions)
     if sum(ends.values()) - sum(starts.values()) <= SEARCHED_MAX:
         return False
     size = max(1, _SPOT_RECORDS // len(partitions))

@@ -75,7 +75,9 @@ class Scan:
             and is_mixed
             and all(name in topic.columns and name not in topic.shown for name in _ORDERING)
         )
-        self.topic, self._history, self._new_fields = topic, history, new_fields
+        self.topic = topic
+        self._history = history
+        self._new_fields = new_fields
         self._ranges = dict.fromkeys(("partition", "offset", "timestamp"), EVERYTHING)
         self._condition: tuple[Sequence[str], Select] | None = None
         self.lookup: KeyLookup | None = None
@@ -130,7 +132,8 @@ class Scan:
         return self.topic.blocks(names, read=read)
 
     def _with_order(self, names: Sequence[str]) -> Iterator[tuple[int, Block]]:
-        partitions, newest_ms = self.topic.partitions, [-1] * self.topic.partitions
+        partitions = self.topic.partitions
+        newest_ms = [-1] * self.topic.partitions
         others = [name for name in dict.fromkeys([*names, *_ORDERING]) if name != ROW_ORDER]
         for count, block in self.blocks(others):
             if count:
@@ -144,7 +147,8 @@ class Scan:
         self, fields: set[str], names: Sequence[str], new_fields: NewFields | None
     ) -> Iterable[Columns]:
         """Return the records that the condition can match, by key if possible."""
-        topic, lookup = self.topic, self.lookup
+        topic = self.topic
+        lookup = self.lookup
         parts = self._parts(fields)
         if lookup is not None and (keys := lookup.keys()) is not None:
             # A replica omits most headers, and `*` has a column for the fields of every row of a table.
@@ -170,7 +174,8 @@ class Scan:
         seen = kept = 0
         for part in parts:
             matches = selected(part, select(self.topic.block(part, names), len(part)))
-            seen, kept = seen + len(part), kept + len(matches)
+            seen = seen + len(part)
+            kept = kept + len(matches)
             if len(matches):
                 yield matches
             if kept > _SELECTIVE * (seen + BLOCK_RECORDS):
@@ -178,7 +183,8 @@ class Scan:
         yield from parts
 
     def _parts(self, fields: set[str]) -> Iterator[Columns]:
-        topic, times = self.topic, self._ranges["timestamp"]
+        topic = self.topic
+        times = self._ranges["timestamp"]
         if topic.current_rows is not None:
             yield from topic.current_rows
             return
@@ -207,7 +213,8 @@ class Scan:
 
     def _offsets(self, consumer: Consumer, partitions: list[TopicPartition]) -> dict[TopicPartition, Ranges]:
         """Return the ranges of offsets to read in each partition."""
-        offsets, since_ms = self._ranges["offset"], self._ranges["timestamp"][0][0]
+        offsets = self._ranges["offset"]
+        since_ms = self._ranges["timestamp"][0][0]
         offsets = [(offsets[0][0], END)] if self.topic.is_table else union(offsets, _SEEK_GAP)
         if since_ms <= 0:
             return dict.fromkeys(partitions, offsets)
@@ -239,11 +246,13 @@ def read_ranges(
     while not consumer.at_end:
         check_cancelled()
         for part in consumer.poll_columns(fields=fields):
-            queue, offsets = remaining[part.partition], part.offsets
+            queue = remaining[part.partition]
+            offsets = part.offsets
             for start, end in queue:
                 if start > offsets[-1]:
                     break
-                low, high = bisect_left(offsets, start), bisect_right(offsets, end - 1)
+                low = bisect_left(offsets, start)
+                high = bisect_right(offsets, end - 1)
                 for first in range(low, high, BLOCK_RECORDS):
                     yield part.between(first, min(high, first + BLOCK_RECORDS))
             _advance(consumer, TopicPartition(part.topic, part.partition), queue, offsets[-1] + 1)
@@ -266,7 +275,8 @@ def _advance(
 def _between_times(part: Columns, start_ms: int, end_ms: int) -> Columns:
     """Return the records whose timestamps are at least `start_ms` and less than `end_ms`."""
     times = part.timestamps or ()
-    lowest, highest = min(times), max(times)
+    lowest = min(times)
+    highest = max(times)
     if start_ms <= lowest and highest < end_ms:
         return part
     if highest < start_ms or lowest >= end_ms:

@@ -158,10 +158,13 @@ class TopicSource:
         """The layout that decodes the pseudo-column `key`, if the description gives it one."""
         self.current_rows: list[Columns] | None = None
         """The rows of a described table, if they were read to infer its columns."""
-        self.name, self.partitions, self.event_time = topic, partitions, event_time
+        self.name = topic
+        self.partitions = partitions
+        self.event_time = event_time
         self.cluster = cluster
         self.semantics = SEMANTICS if semantics is None else semantics
-        self._make_consumer, self._nonce = make_consumer, nonce
+        self._make_consumer = make_consumer
+        self._nonce = nonce
         self.is_declared = layout is not None
         """Whether the column types were declared rather than inferred."""
         self._has_rows = layout.is_table if layout is not None else reading is not None and reading.is_table
@@ -240,7 +243,8 @@ class TopicSource:
 
     def has_text(self, column: str) -> bool:
         """Return whether a column was inferred from CSV cells, whose text `text_column` can provide."""
-        type, values = self.columns[column], self._layout.values
+        type = self.columns[column]
+        values = self._layout.values
         is_csv = not self.is_declared and isinstance(values, JsonValues) and values.has_cell_types
         return column not in self._pseudo and (type.is_from_text or (is_csv and type.name == "BOOLEAN"))
 
@@ -407,7 +411,8 @@ class TopicSource:
         return values.columns if isinstance(values, JsonValues) and not self.is_declared else {}
 
     def _sample(self) -> None:
-        seen, fields = 0, {"key", "value", "headers"}
+        seen = 0
+        fields = {"key", "value", "headers"}
         if (
             self.reading is not None
             and self.reading.is_table

@@ -31,7 +31,8 @@ def check_untyped_fields(source: TopicSource, alias: str, query: syntax.Query) -
     computed = {(part.alias or "").upper() for part in parts if isinstance(part, syntax.Selected)}
     has_subquery = sum(isinstance(part, syntax.Query) for part in parts) > 1
     for part in parts:
-        operands, is_sort = _ordered(part), isinstance(part, syntax.Order)
+        operands = _ordered(part)
+        is_sort = isinstance(part, syntax.Order)
         paths = [_path(operand, alias) for operand in operands]
         for path in filter(None, paths):
             if (is_sort or has_subquery) and path[0].upper() in computed:

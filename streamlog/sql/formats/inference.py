@@ -72,7 +72,8 @@ class Inference:
         """The disputed fields that get their other type; see `columns.file_types`."""
         self._is_described = is_described
         self._integer_booleans: set[str] = set()
-        self._remembered, self._semantics = remembered, semantics
+        self._remembered = remembered
+        self._semantics = semantics
         self.has_keys = False
         self._has_cell_types = False
         self._fields: dict[str, set[str]] = {}
@@ -108,7 +109,8 @@ class Inference:
         if self._has_cell_types:
             self._counts.update((name, type(value)) for row in objects for name, value in row.items())
         present = [value for value in part.values or () if value is not None]
-        self._values, self._objects = self._values + len(present), self._objects + len(objects)
+        self._values = self._values + len(present)
+        self._objects = self._objects + len(objects)
         self._lines += present[: SAMPLE_RECORDS - len(self._lines)]
 
     def _convert(self, row: dict[str, object], types: ColumnTypes) -> None:

@@ -139,7 +139,8 @@ class JsonValues(ValueDecoder):
             has_cell_types: Whether to apply the column types in the headers of records read from CSV.
         """
         super().__init__(columns)
-        self._is_declared, self.has_cell_types = is_declared, has_cell_types
+        self._is_declared = is_declared
+        self.has_cell_types = has_cell_types
 
     def fields(self, name: str) -> set[str]:
         return {"value", "headers"} if self.uses_cell_types(name) else {"value"}
@@ -243,7 +244,8 @@ def _fields_in_python(
     specs = tuple((name, Any, None) for name in names)
     decoder: Any = struct_decoder(specs, Decimal if is_exact else None, is_closed=False)
     rows: list[Any] = []
-    failed, remaining = [], iter(values)
+    failed = []
+    remaining = iter(values)
     while True:
         try:
             rows.extend(map(decoder.decode, remaining))
@@ -297,7 +299,8 @@ class UnwrappedValues(ValueDecoder):
     """A decoder for a single column that is the entire JSON value, such as an array."""
 
     def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
-        (name,), values = self.columns, part.values or []
+        (name,) = self.columns
+        values = part.values or []
         decoded = _valid(values, json_values(values, self.columns[name].contains("DECIMAL")), report)
         return [self._converted(name, decoded, from_json, report)] * len(names)
 

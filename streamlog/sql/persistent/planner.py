@@ -86,7 +86,8 @@ class Planner:
     """Resolves names and plans queries using a cluster's topics and its catalogue."""
 
     def __init__(self, cluster: Cluster, catalogue: Catalogue) -> None:
-        self._cluster, self._catalogue = cluster, catalogue
+        self._cluster = cluster
+        self._catalogue = catalogue
 
     @property
     def topics(self) -> list[str]:
@@ -164,14 +165,17 @@ class Planner:
     def _resolve(
         self, text: str, source: syntax.TableReference, use: _Use
     ) -> tuple[Declaration | None, TopicSource]:
-        known, statements, before = None, text, use.before
+        known = None
+        statements = text
+        before = use.before
         if source.is_topic:
             if source.name not in self._cluster.topics:
                 raise error_at(text, source.at, source.width, f"there is no topic {source.name!r}")
             topic = self.topic(source.name, reading=self._reading(source.name, use, may_be_table=False))
         elif (entry := self._catalogue.find(source.name)) is not None and entry.create is not None:
             entry.check_version()
-            known, statements = entry.declared.bound(self._cluster), text + entry.create
+            known = entry.declared.bound(self._cluster)
+            statements = text + entry.create
             reading = self._reading(known.topic, use, may_be_table=False) if known.columns is None else None
             topic = self.topic(known.topic, known, before, reading)
         elif (name := spelled(source.name, self._cluster.topics)) is not None:
@@ -365,10 +369,8 @@ class Planner:
     def _side(
         self, text: str, node: syntax.TableReference, query: syntax.Query, use: _Use, kind: str | None
     ) -> QuerySource:
-        side, entry = (
-            side_of(node, *self._resolve(text, node, use), query),
-            self._catalogue.find(node.name),
-        )
+        side = side_of(node, *self._resolve(text, node, use), query)
+        entry = self._catalogue.find(node.name)
         if kind == "TABLE" and side.is_table and self._is_aggregated(node.name):
             side.aggregated_view = node.name
         return side if entry is None else replace(side, grace_ms=entry.grace_ms)

@@ -52,7 +52,8 @@ class Correlation(msgspec.Struct):
         Without GROUP BY, a key that fails HAVING differs from one that has no rows, so the condition becomes a
         column. `own` has the columns of the query's sources.
         """
-        query, keys = self.query, tuple(self.inner_keys)
+        query = self.query
+        keys = tuple(self.inner_keys)
 
         def partitioned(node: syntax.Node) -> syntax.Node | None:
             if isinstance(node, syntax.Over):
@@ -71,7 +72,8 @@ class Correlation(msgspec.Struct):
                 is_alias = isinstance(node, syntax.Name) and not own.has(node)
                 return aliases.get(getattr(node, "name", "").upper()) if is_alias else None
 
-            added, having = [*added, syntax.Selected(changed(having, resolved), _IS_KEPT)], None
+            added = [*added, syntax.Selected(changed(having, resolved), _IS_KEPT)]
+            having = None
         return replace(
             query,
             select=(*changed(query.select, partitioned), *added),
@@ -90,7 +92,9 @@ class OuterReferences:
 
     def __init__(self, text: str, own: ExpressionEvaluator, outer: Sequence[ExpressionEvaluator]) -> None:
         """Take the columns of the query itself, and those of each enclosing query, innermost last."""
-        self._text, self._own, self._outer = text, own, outer
+        self._text = text
+        self._own = own
+        self._outer = outer
 
     def _is_outer(self, name: syntax.Node) -> bool:
         if not isinstance(name, syntax.Name) or self._own.scope().has(name):
@@ -155,7 +159,8 @@ class OuterReferences:
         self, inner: syntax.Expression, outer: syntax.Expression, condition: syntax.Node
     ) -> tuple[syntax.Expression, syntax.Expression]:
         """Check the types of two keys. If only one is a date or timestamp, convert both to timestamps."""
-        at, width = condition.at, condition.width
+        at = condition.at
+        width = condition.width
         types = {"inner": self._own.check(inner).type, "outer": UNKNOWN}
         for rows in self._outer:
             with suppress(SqlError):  # The key belongs to another query, or is checked as part of its own.
@@ -179,7 +184,9 @@ class KeyedResult:
         self, text: str, node: syntax.Subquery, keyed: PullQuery, key_count: int, unmatched: Column
     ) -> None:
         """Execute the query of `Correlation.for_all_keys`. `unmatched` is the result for any other key."""
-        self._text, self._node, self._unmatched = text, node, unmatched
+        self._text = text
+        self._node = node
+        self._unmatched = unmatched
         names = [*(f"key {number}" for number in range(key_count)), _IS_KEPT]
         positions = [0, *(keyed.names.index(name) for name in names if name in keyed.names)]
         count, (self._values, *added) = concatenated(keyed.chunks(positions), len(positions))
@@ -187,7 +194,8 @@ class KeyedResult:
         self._dropped = {
             row for column in added[key_count:] for row in range(count) if column[row] is not True
         }
-        offset, limit = node.query.offset, node.query.limit
+        offset = node.query.offset
+        limit = node.query.limit
         self._wanted = slice(offset, None if limit is None else offset + limit)
         self._members: dict[int | None, InValues] = {}
         self.type = keyed.types[0]

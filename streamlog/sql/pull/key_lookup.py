@@ -95,8 +95,12 @@ class KeyLookup:
         parameters: Parameters,
     ) -> None:
         assert topic.cluster is not None
-        self.parameters, self.has_list = parameters, any(len(values) > 1 for values in listed)
-        self._topic, self._cluster, self._listed, self._rows = topic, topic.cluster, listed, rows
+        self.parameters = parameters
+        self.has_list = any(len(values) > 1 for values in listed)
+        self._topic = topic
+        self._cluster = topic.cluster
+        self._listed = listed
+        self._rows = rows
         layout = topic.key_layout or _TEXT
         self._types = [type for _, type in layout.columns]
         # Writing a key with a registered schema could register that schema.
@@ -121,10 +125,8 @@ class KeyLookup:
         if self.spelling is AS_STORED and any(
             type(value) is bytes and strings([value]) != [value] for value in columns[0]
         ):
-            name, message = (
-                self._topic.name,
-                "SQL reads a key that is valid UTF-8 as a string, which equals no bytes",
-            )
+            name = self._topic.name
+            message = "SQL reads a key that is valid UTF-8 as a string, which equals no bytes"
             warn_by_name("key-never-matches", f"topic {name!r}", message, name, "Pass key.decode() instead")
         if prod(map(len, columns)) > KEYS_MAX or any(
             is_time_string(value) for some in columns for value in some
@@ -152,7 +154,8 @@ class KeyLookup:
 
     def _events(self, keys: set[bytes | None]) -> list[Record]:
         """Read the index of every partition, because producers can put a key in any of them."""
-        cluster, name = self._cluster, self._topic.name
+        cluster = self._cluster
+        name = self._topic.name
         if self.spelling is AS_STORED:
             views = LogFollower(cluster, name).views()[1]
             stored = [(number, key) for number in range(len(views)) for key in keys if key is not None]

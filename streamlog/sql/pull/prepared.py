@@ -106,7 +106,8 @@ class PreparedQueries:
 
     def _made_ready(self, text: str, query: syntax.Query, parameters: ParameterValues) -> _Ready | None:
         """Compile a query for reuse, or return None if it cannot be cached."""
-        context, name = self._context, query.source.name
+        context = self._context
+        name = query.source.name
         source = query.source
         table = context.stores.table(name)
         if table is None:

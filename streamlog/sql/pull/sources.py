@@ -118,7 +118,8 @@ class _NoRows:
     """An empty table with the columns of another. The `untyped` ones can have any type."""
 
     def __init__(self, table: QueryInput, untyped: Container[str] = ()) -> None:
-        self.named, self.shown = table.named, table.shown
+        self.named = table.named
+        self.shown = table.shown
         self.columns = {name: UNKNOWN if name in untyped else type for name, type in table.columns.items()}
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
@@ -139,7 +140,10 @@ class Statement:
     """The planner of one statement. All its queries share the inferred columns and the current time."""
 
     def __init__(self, context: Context, text: str, query: syntax.Query, parameters: Parameters) -> None:
-        self._context, self._text, self._query, self._parameters = context, text, query, parameters
+        self._context = context
+        self._text = text
+        self._query = query
+        self._parameters = parameters
         self._sources: dict[tuple[str, bool], tuple[TopicSource | MaterializedTable, bool]] = {}
         self._new_fields: list[NewFields] = []
         self._outer: list[ExpressionEvaluator] = []
@@ -159,7 +163,8 @@ class Statement:
                     raise
 
     def _new_plan(self) -> PullQuery:
-        self._new_fields, self._shared = [], {}
+        self._new_fields = []
+        self._shared = {}
         return self._planned_statement()
 
     def _topics(self) -> list[TopicSource]:
@@ -178,7 +183,8 @@ class Statement:
 
     def _infer_more(self) -> bool:
         """Read the records that could make the statement valid, and return whether to plan again."""
-        self._is_dry_run, self._shared = True, {}
+        self._is_dry_run = True
+        self._shared = {}
         try:
             self._planned_statement()
         except SqlError as remaining:
@@ -217,7 +223,8 @@ class Statement:
 
     def _windowed(self, sources: _Sources) -> list[tuple[QueryInput, bool]]:
         """Apply the window table functions to the tables of the sources."""
-        text, parameters = self._text, self._parameters
+        text = self._text
+        parameters = self._parameters
         return [
             (
                 table if source.windows is None else WindowTable(text, table, source.windows, parameters),
@@ -228,17 +235,22 @@ class Statement:
 
     def _columns_of(self, sources: _Sources) -> ExpressionEvaluator:
         """Return an evaluator that resolves names among the columns of all the sources."""
-        types, named = {}, {}
+        types = {}
+        named = {}
         for number, (source, (table, _)) in enumerate(
             zip(sources.names, self._windowed(sources), strict=True)
         ):
             for name, type in table.columns.items():
-                types[f"{number}.{name}"], named[f"{number}.{name}"] = type, (source, name)
+                types[f"{number}.{name}"] = type
+                named[f"{number}.{name}"] = (source, name)
         return ExpressionEvaluator(self._text, types, self._parameters, named=named)
 
     def _over(self, query: syntax.Query, sources: _Sources, is_empty: bool = False) -> PullQuery:
         """Plan a query whose subqueries have been evaluated. If `is_empty` is true, it reads no rows."""
-        text, parameters, names, topics = self._text, self._parameters, sources.names, sources.topics
+        text = self._text
+        parameters = self._parameters
+        names = sources.names
+        topics = sources.topics
         if self._outer:
             OuterReferences(text, self._columns_of(sources), self._outer).reject(query)
         query = with_cell_text(query, topics, parameters)
@@ -274,7 +286,8 @@ class Statement:
 
     def _named(self, source: syntax.TableReference) -> tuple[TopicSource | MaterializedTable, bool]:
         """Resolve the name of a source once for the whole statement, and also return whether it is a table."""
-        key, context = (source.name, source.is_topic), self._context
+        key = (source.name, source.is_topic)
+        context = self._context
         if key not in self._sources:
             stored = None
             if not source.is_topic:
@@ -356,11 +369,14 @@ class Statement:
 
         def change(node: syntax.Node) -> syntax.Node | None:
             if isinstance(node, syntax.In) and node.values and isinstance(node.values[0], syntax.Subquery):
-                kind, subquery = "IN", node.values[0]
+                kind = "IN"
+                subquery = node.values[0]
             elif isinstance(node, syntax.Exists):
-                kind, subquery = "EXISTS", node.subquery
+                kind = "EXISTS"
+                subquery = node.subquery
             elif isinstance(node, syntax.Subquery):
-                kind, subquery = "value", node
+                kind = "value"
+                subquery = node
             else:
                 return self._current_time(node)
             key = kind, fingerprint(changed(subquery, with_case))
@@ -369,7 +385,9 @@ class Statement:
             cached = known[key]
             if not isinstance(node, syntax.In):
                 return cached  # type: ignore[no-any-return]
-            operand, at, width = changed(node.operand, change), node.at, node.width
+            operand = changed(node.operand, change)
+            at = node.at
+            width = node.width
             if isinstance(cached, InValues):
                 return InSet(operand, cached, node.is_not, at=at, width=width)
             cached = replace(cached, operand=operand)

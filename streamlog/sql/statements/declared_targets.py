@@ -32,11 +32,15 @@ class DeclaredTarget:
     """A declared topic as the target of one statement."""
 
     def __init__(self, text: str, node: syntax.Node, topic: str, declarations: Sequence[Description]) -> None:
-        self._text, self._node, self.topic = text, node, topic
+        self._text = text
+        self._node = node
+        self.topic = topic
         description = merged(declarations)
         assert description.key is not None and description.value is not None
-        self.key, self.value, self.is_table = description.key, description.value, description.kind == TABLE
-        self._fitter = RowFitter(topic, [one.value for one in declarations], is_sql=True)
+        self.key = description.key
+        self.value = description.value
+        self.is_table = description.kind == TABLE
+        self._fitter = RowFitter(topic, [declaration.value for declaration in declarations], is_sql=True)
         self._is_raw = self.value.format in ("text", "bytes")
         self._is_scalar = self._is_raw or self.value.shape.kind not in ("record", "map", "any")
         self._fields = ["value"] if self._is_scalar else [field.name for field in description.columns]
@@ -203,7 +207,8 @@ def implicit_target(
     context: Context, text: str, statement: syntax.InsertValues | syntax.InsertQuery
 ) -> DeclaredTarget | None:
     """Return the target of an INSERT if its columns are those of a declared topic, because no CREATE lists any."""
-    entry, topic = context.catalogue.find(statement.name), spelled(statement.name, context.cluster.topics)
+    entry = context.catalogue.find(statement.name)
+    topic = spelled(statement.name, context.cluster.topics)
     if entry is not None and entry.create is not None:
         topic = (
             entry.declared.topic if entry.declared.columns is None and not entry.declared.is_source else None

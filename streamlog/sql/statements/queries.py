@@ -67,7 +67,8 @@ def control(context: Context, text: str, part: ScriptStatement, parameters: Para
                 notes.append(f"the records that {entry.name} has written stay as they are")
         else:
             context.end(entry)
-            entry.query, entry.parameters = None, []
+            entry.query = None
+            entry.parameters = []
             context.catalogue.put(entry.name, entry if entry.create else None)
     names = ", ".join(entry.name for entry in chosen) or "nothing: there are no queries"
     outcome = [f"{_DONE[statement.what]} {names}"] if chosen or not notes else []
@@ -111,7 +112,8 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
         message = f"invalid {INCLUDE_LATE}={include_late!r:.80}: expected true or false"
         raise error_at(text, statement.at, statement.width, message)
     decision, _ = split_decision(text, statement, statement.options)
-    state, problem = StoredState(context, entry), None
+    state = StoredState(context, entry)
+    problem = None
     if statement.what == "ACCEPT":
         refusals = state.refusals()
         if any(ACCEPT not in finding.remedies for finding in refusals):
@@ -192,7 +194,8 @@ def explain(context: Context, text: str, part: ScriptStatement, parameters: Para
     assert isinstance(statement, syntax.Explain)
     if statement.query is None:
         entry = find_query(context, text, statement, statement.name or "")
-        persistent, app = context.planner.query(entry), context.planner.application(entry)
+        persistent = context.planner.query(entry)
+        app = context.planner.application(entry)
     else:
         rules, _ = split_rules(text, statement, statement.options)
         persistent = context.planner.persistent_query(

@@ -93,7 +93,8 @@ def compare_store(
 def _compare_definitions(
     parts: Parts, name: str, was: str, before: StorePart, renames: Mapping[str, str]
 ) -> StoreChange:
-    store, names = parts.stores[name], {*renames, *renames.values(), *({name, was} if name != was else ())}
+    store = parts.stores[name]
+    names = {*renames, *renames.values(), *({name, was} if name != was else ())}
     can_read = before.layout in ("", store.layout)
     old_last, new_last = (
         _AGGREGATION.fullmatch(part.signature.rpartition(THEN)[2]) for part in (before, store)
@@ -138,7 +139,8 @@ def _compare_aggregates(
 ) -> StoreChange:
     """Find each aggregate's earlier state. Arguments that are not known count as unchanged."""
     old = _parsed(old_calls, current[1] if old_arguments is None else "".join(old_arguments))
-    new, refused = _parsed(*current), StoreChange(name, False, False, False)
+    new = _parsed(*current)
+    refused = StoreChange(name, False, False, False)
     if len(new) != parts.widths[name]:  # the calls have unbalanced quotes or parentheses
         is_same = old_calls == current[0]
         return StoreChange(name, is_same and "".join(old_arguments or ()) == current[1], is_same, is_same)
@@ -161,7 +163,7 @@ def _compare_aggregates(
     pair("call", "arguments")
     added, removed = unpaired()
     is_unnamed = parts.is_sql or not (old[0].name and new[0].name)
-    is_edited = any(is_unnamed or one.name == other.name for one in added for other in removed)
+    is_edited = any(is_unnamed or part.name == other.name for part in added for other in removed)
     if is_edited:
         pair(*([] if is_unnamed else ["name"]), "function")
         added, removed = unpaired()
@@ -191,7 +193,8 @@ def _parsed(calls: str, arguments: str) -> list[_Aggregate]:
 
 def _split(text: str) -> list[str]:
     """Split at the commas outside of strings and brackets."""
-    items, depth = [""], 0
+    items = [""]
+    depth = 0
     for token in _TOKEN.findall(text):
         depth += (token in "([{") - (token in ")]}")
         if token == "," and not depth:
@@ -250,7 +253,8 @@ def _keeps_as_long(before: StorePart, store: StorePart) -> bool:
     """Return whether no retention has become shorter, except as a result of a shorter grace period."""
     graces = zip(_graces(before.signature), _graces(store.signature), strict=False)
     allowance_ms = max([0, *(old - new for old, new in graces)])
-    old_keeps, new_keeps = _keeps(before.arguments), _keeps(store.arguments)
+    old_keeps = _keeps(before.arguments)
+    new_keeps = _keeps(store.arguments)
     return len(old_keeps) == len(new_keeps) and all(
         new >= old - allowance_ms for old, new in zip(old_keeps, new_keeps, strict=True)
     )
@@ -258,12 +262,14 @@ def _keeps_as_long(before: StorePart, store: StorePart) -> bool:
 
 def shortened_retention(before: StorePart, store: StorePart, size_ms: int) -> str | None:
     """Describe a retention that has become too short to keep the state, if there is one."""
-    old_keeps, new_keeps = _keeps(before.arguments), _keeps(store.arguments)
+    old_keeps = _keeps(before.arguments)
+    new_keeps = _keeps(store.arguments)
     if len(old_keeps) != len(new_keeps) or _keeps_as_long(before, store):
         return None
     old, new = next(pair for pair in zip(old_keeps, new_keeps, strict=True) if pair[1] < pair[0])
     if new >= size_ms:  # the recorded retention includes the window itself
-        old, new = old - size_ms, new - size_ms
+        old = old - size_ms
+        new = new - size_ms
     return (
         f"its retention was lowered from {format_duration(old)} to {format_duration(new)}, "
         "which deletes the older state"

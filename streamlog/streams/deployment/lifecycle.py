@@ -59,7 +59,9 @@ class Deployment:
     """One program and what the cluster holds for it, as of the creation of this object."""
 
     def __init__(self, program: Program, cluster: Cluster, plans: list[Subtopology]) -> None:
-        self._program, self._cluster, self._name = program, cluster, program.name
+        self._program = program
+        self._cluster = cluster
+        self._name = program.name
         self.parts: Parts = parts_of(program, plans)
         self.facts: Facts = survey(cluster, program.name, self.parts)
         self._history = OffsetHistory(cluster, program.name)
@@ -143,7 +145,8 @@ class Deployment:
                 note_outdated(self._program, self._cluster, [finding.name])
             if finding.kind is Kind.RESTORED:
                 self.restore_offsets()
-                subject, advice = self._program.subject, self._program.hooks.reset_advice
+                subject = self._program.subject
+                advice = self._program.hooks.reset_advice
                 pitfalls.warn(
                     "application-offsets-restored", subject, finding.problem, count=0, remedy=advice
                 )
@@ -160,7 +163,8 @@ class Deployment:
 
     def grown_inputs(self) -> list[str]:
         """Return the key in the stores topic of each input that has gained partitions since the last run."""
-        manifest, topics = self.facts.recorded.manifest, self.facts.topics
+        manifest = self.facts.recorded.manifest
+        topics = self.facts.topics
         return [
             GROWN + before.topic_id
             for topic, before in (manifest.inputs if manifest else {}).items()
@@ -171,7 +175,8 @@ class Deployment:
 
     def record(self, plans: list[Subtopology]) -> None:
         """Store the manifest and the signatures, once the final plans are known and their topics exist."""
-        self.parts, recorded = parts_of(self._program, plans), self.facts.recorded
+        self.parts = parts_of(self._program, plans)
+        recorded = self.facts.recorded
         if not self.parts.has_state and recorded.manifest is None and not recorded.signatures:
             return
         delete_stale_rows(self._program, self._cluster)

@@ -55,7 +55,8 @@ class Obstacle(NamedTuple):
 
 def rebuilt_together(parts: Parts, store: str) -> list[str]:
     """Return a store, the stores after it, and the tables that they follow, transitively."""
-    names, left = {store}, [store]
+    names = {store}
+    left = [store]
     while left:
         name = left.pop()
         later = [other for other, part in parts.stores.items() if name in part.upstream]
@@ -83,7 +84,8 @@ def missing_input(
     inputs = known_manifest(parts, facts).inputs
     for source in (node for node in program.topology.nodes if node in nodes and node.topic is not None):
         topic = str(source.topic)
-        known, firsts = inputs.get(topic), facts.topics[topic].first_offsets
+        known = inputs.get(topic)
+        firsts = facts.topics[topic].first_offsets
         if known is None or (known.is_complete and not facts.offsets_of((topic,))):
             continue
         if not known.is_complete or known.topic_id != facts.topics[topic].topic_id:
@@ -106,7 +108,8 @@ def missing_input(
 
 def warn_of_compacted_streams(program: Program, cluster: Cluster, facts: Facts) -> None:
     """Warn if compaction has removed records of a stream since the application last ran."""
-    nodes, manifest = program.topology.nodes, facts.recorded.manifest
+    nodes = program.topology.nodes
+    manifest = facts.recorded.manifest
     children = children_of(nodes)
     streams = {node.topic for node in nodes if node.topic and not _only_tables(node, children)}
     accepted = {

@@ -288,7 +288,8 @@ def read_changelog(cluster: Cluster, topic: str) -> dict[int, tuple[Entries, Lar
 def rearranged(program: Program, name: str, entries: Entries, rearrange: Rearrangement) -> Entries:
     """Convert the entries of an aggregation. Those that are no longer needed get the value None."""
     spec, _ = program.topology.stores[name]
-    format, has_boxes = spec.format.exact, isinstance(spec.windows, KeyWindows)
+    format = spec.format.exact
+    has_boxes = isinstance(spec.windows, KeyWindows)
 
     def converted(data: bytes) -> bytes | None:
         return format.encode_one(rearrange(format.decode_one(data) if data else None))

@@ -61,7 +61,8 @@ def declared_key_converter(
     """Return the function that writes a stream's keys as a declared topic has them, or None if they already are."""
     if codec is serde.BYTES or read.name == "bytes" or (read.name == codec.name and not read.is_computed):
         return None
-    encode, parse = codec.serialize_key or codec.serialize, key_parser(codec)
+    encode = codec.serialize_key or codec.serialize
+    parse = key_parser(codec)
     is_integer = encoding_of(codec).shape.kind == "long"
 
     def plain(value: object) -> bytes:

@@ -58,11 +58,13 @@ class Faults:
     def __init__(
         self, cluster: Cluster, application: str, on_error: OnError, dead_letters: str | None
     ) -> None:
-        self._cluster, self.application = cluster, application
+        self._cluster = cluster
+        self.application = application
         self.subject = f"application {application!r}"
         self.log = LimitedLog("streamlog.streams", self.subject, runtime_of(cluster).clock)
         self._policy = ErrorPolicy(on_error, dead_letters=dead_letters)
-        self.dead_letters, self.limits = dead_letters, OutputLimits(cluster, self._stops)
+        self.dead_letters = dead_letters
+        self.limits = OutputLimits(cluster, self._stops)
         self._letter_topic = (
             None if dead_letters is None else LetterTopic(cluster, dead_letters, STREAMS_PREFIX)
         )
@@ -83,7 +85,8 @@ class Faults:
 
     def start_batch(self) -> None:
         """Discard the dead letters and late records of the previous batch, which was committed or abandoned."""
-        self.letters, self._dropped_late = [], {}
+        self.letters = []
+        self._dropped_late = {}
 
     def finish_batch(self) -> None:
         """Note that the current batch has been committed."""

@@ -132,9 +132,12 @@ class Expression:
         """Combine this expression with another expression or a constant."""
         if isinstance(other, Expression):
             template = _renumbered(other._template, len(self._fields), len(self._constants))
-            fields, constants = other._fields, other._constants
+            fields = other._fields
+            constants = other._constants
         else:
-            template, fields, constants = f"{{c{len(self._constants)}}}", (), (other,)
+            template = f"{{c{len(self._constants)}}}"
+            fields = ()
+            constants = (other,)
         sides = (template, self._template) if swap else (self._template, template)
         return Expression(
             "(" + pattern.format(*sides) + ")", self._fields + fields, self._constants + constants, text
@@ -190,12 +193,13 @@ def paired(first: Selector, second: Selector, what: str) -> Selector:
     """Return a selector of the list of two selectors' results."""
     if isinstance(first, Expression) and isinstance(second, Expression):
         return first._joined(second, "[{0}, {1}]", f"{first}, {second}")
-    one, other = ColumnFunction(first, what), ColumnFunction(second, what)
+    left = ColumnFunction(first, what)
+    right = ColumnFunction(second, what)
 
     def pair(value: Value) -> list[Value]:
-        return one.of([value]) + other.of([value])
+        return left.of([value]) + right.of([value])
 
-    pair.__name__ = f"{one}, {other}"
+    pair.__name__ = f"{left}, {right}"
     return pair
 
 
@@ -281,7 +285,8 @@ class ColumnFunction:
         """Whether it may change the values that it is applied to."""
         self.sorted_by: ColumnFunction | None = None
         """For a top-N, what the values are sorted by later, when their headers are gone."""
-        self._copies, self._is_condition = False, what in ("filter", "split")
+        self._copies = False
+        self._is_condition = what in ("filter", "split")
         self.may_defer = False
         """Whether `fill` may append awaitables. One check per column is cheaper than one per call."""
         self._function: Function = self._one if self._expression is not None else given
@@ -289,7 +294,8 @@ class ColumnFunction:
         if self._expression is None and is_async(given):
             self._function = self._unchecked = resolving(given)
         elif self._expression is None and may_return_awaitable(given):
-            self._function, self.may_defer = resolving(given), True
+            self._function = resolving(given)
+            self.may_defer = True
         self._loops: dict[bool, ComputeColumn] = {}
 
     def __repr__(self) -> str:

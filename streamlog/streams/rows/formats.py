@@ -116,7 +116,8 @@ class Format:
     """Increases whenever the earlier results of `key_encoder` become invalid."""
 
     def __init__(self, name: str, codec: serde.Serde[Value]) -> None:
-        self.name, self.codec = name, codec
+        self.name = name
+        self.codec = codec
         self.base: Format = self
         """The format that the application gave, if this one reads computed keys in its place."""
         self.partners: list[Format] = []
@@ -145,7 +146,8 @@ class Format:
 
     def self_contained(self, columns: Columns) -> Columns:
         """Return records whose values can be decoded without their headers."""
-        values, headers = columns.values, columns.headers
+        values = columns.values
+        headers = columns.headers
         if not (isinstance(self.codec, serde.DeclaredSerde) and values and headers and any(headers)):
             return columns
         values, headers = map(list, zip(*map(self.codec.imported.converted, values, headers), strict=True))
@@ -233,7 +235,8 @@ class _Json(Format):
         codec = declared or serde.json(of_type)
         super().__init__(codec.name, codec)
         self.is_typed = of_type is not None
-        self._type, self._nonce = of_type, nonce
+        self._type = of_type
+        self._nonce = nonce
         self._separator = b',"' + nonce.encode() + b'",'
         self._adapter = pydantic_adapter(of_type) if is_pydantic(of_type) else None
         self._is_tagged = bool(tags_of(union_members(of_type)))
@@ -302,7 +305,8 @@ class ComputedKeys(Format):
 
     def __init__(self, base: Format) -> None:
         super().__init__(base.name, serde.Serde(written_key, self._decode_one))
-        self.base, self.is_binary = base, False
+        self.base = base
+        self.is_binary = False
 
     def decodable(self, rows: RowBatch) -> Bytes:
         return self.base.decodable(rows)
@@ -329,7 +333,8 @@ def computed_keys(format: Format) -> Format:
         and isinstance(of_type, type)
         and issubclass(of_type, (Enum, UUID, date, Decimal))
     ):
-        format.decode_one, format.reads_text = partial(_with_or_without_quotes, format.decode_one), True
+        format.decode_one = partial(_with_or_without_quotes, format.decode_one)
+        format.reads_text = True
     is_plain = isinstance(format, ComputedKeys) or not (format.is_binary or format.name == "json")
     return format if is_plain else ComputedKeys(format)
 
@@ -390,7 +395,8 @@ class _Exact(Format):
     def __init__(self, base: Format, declared: object = None) -> None:
         super().__init__(base.name, serde.Serde(self._encode_one, self._decode_one))
         self.is_typed = base.is_typed
-        self._base, self._tagger = base, Tagger(declared)
+        self._base = base
+        self._tagger = Tagger(declared)
 
     def self_contained(self, columns: Columns) -> Columns:
         return (

@@ -120,13 +120,16 @@ class Node:
         arguments: str = "",
         functions: Sequence[object] = (),
     ) -> None:
-        self.kind, self.parents, self.open = kind, tuple(parents), open
+        self.kind = kind
+        self.parents = tuple(parents)
+        self.open = open
         self.detail = _ADDRESS.sub("", str(detail))
         self.functions = functions or [detail]
         """The functions that `detail` names, in order, or wrappers that have them as `given`. Only reports use this."""
         self.arguments = _ADDRESS.sub("", arguments)
         """The arguments that affect its results or state and that `detail` leaves out, except for functions."""
-        self.asks, self.passes = frozenset(asks), frozenset(passes)
+        self.asks = frozenset(asks)
+        self.passes = frozenset(passes)
         self.store = store
         self.topic = topic
         """For a source, the topic that it reads."""
@@ -216,7 +219,8 @@ class RepartitionNode(Node):
         """The name of its topic. It differs from the name in `meaning` if an earlier step has that one."""
         self.namesakes: list[RepartitionNode] = []
         """The later steps that asked for the same name. Earlier releases gave them all one topic."""
-        self.send, self.receive = send, receive
+        self.send = send
+        self.receive = receive
         self.asked_partitions = partitions
         """The partition count that the program specifies, if any."""
         self.known_partitions: int | None = None
@@ -312,7 +316,8 @@ class Topology:
                 value=repr(parent),
                 allowed="another store",
             )
-        timer.store, timer.parents = None, (parent,)
+        timer.store = None
+        timer.parents = (parent,)
         self.nodes.sort(key=downstream.__contains__)
 
     @property

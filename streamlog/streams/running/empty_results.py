@@ -37,7 +37,8 @@ def explain_empty_results(subject: str, tasks: Collection[Task], is_rebuild: boo
 
 
 def _check_lookups(subject: str, node: Node, samples: list[LookupSample]) -> None:
-    lookups, misses = sum(sample.lookups for sample in samples), sum(sample.misses for sample in samples)
+    lookups = sum(sample.lookups for sample in samples)
+    misses = sum(sample.misses for sample in samples)
     are_many = misses >= MANY_MISSES and MANY_MISSES * misses >= lookups
     is_suspect = are_many or 2 * misses > lookups
     keys = sum(len(sample.missed_keys) for sample in samples)
@@ -61,11 +62,14 @@ def _check_lookups(subject: str, node: Node, samples: list[LookupSample]) -> Non
 
 def _check_grace(subject: str, node: Node, tasks: list[Task]) -> None:
     """Warn if a window has ended, and the input so far spans less than the grace period."""
-    grace_ms, size_ms = node.delay_ms - node.reach_ms, node.reach_ms
+    grace_ms = node.delay_ms - node.reach_ms
+    size_ms = node.reach_ms
     if node.kind == "final" and (store := node.parents[0].store) is not None and store.windows is not None:
-        grace_ms, size_ms = store.windows.grace_ms, store.windows.size_ms
+        grace_ms = store.windows.grace_ms
+        size_ms = store.windows.size_ms
     first_ms = min(task.first_ms or 0 for task in tasks)
-    newest_ms, size_ms = max(task.stream_ms for task in tasks), max(1, size_ms)
+    newest_ms = max(task.stream_ms for task in tasks)
+    size_ms = max(1, size_ms)
     if grace_ms < max(LONG_GRACE_MS, 2 * size_ms) or first_ms < 0:
         return
     if first_ms // size_ms < newest_ms // size_ms and newest_ms - first_ms < grace_ms:

@@ -131,8 +131,10 @@ class Engine:
         A rebuild passes `until`, where the inputs end, and the `copartitioning` of its application. It
         uses no checkpoints.
         """
-        options, run = program.options, program.run
-        self.program, self.cluster = program, cluster
+        options = program.options
+        run = program.run
+        self.program = program
+        self.cluster = cluster
         self.process_id = os.getpid()
         self._until = until
         self.clock = runtime_of(cluster).clock
@@ -188,7 +190,9 @@ class Engine:
 
     def _use(self, plans: list[Subtopology]) -> None:
         """Create the topics that plans need, and record them in the manifest."""
-        program, cluster, self.plans = self.program, self.cluster, plans
+        program = self.program
+        cluster = self.cluster
+        self.plans = plans
         self._timing = timing = self._new_timing()
         for name, topic, message in timing.warnings():
             pitfalls.warn(name, f"{program.subject}, topic {topic!r}", message, count=0)
@@ -201,13 +205,15 @@ class Engine:
             self._deployment.record(plans)
 
     def _new_timing(self) -> Timing:
-        topology, links = self.program.topology, self.program.hooks.links()
+        topology = self.program.topology
+        links = self.program.hooks.links()
         topology.write_each_change(links.is_looked_up)
         skips_idle = bool(self.program.options.skip_idle_partitions)
         return Timing(topology.nodes, self.plans, links, self._sorted_topics, skips_idle)
 
     def _open(self) -> None:
-        program, cluster = self.program, self.cluster
+        program = self.program
+        cluster = self.cluster
         self._committed: dict[TopicPartition, int] = {}
         self._positions: dict[TopicPartition, tuple[int, TimeProgress]] = {}
         """The offsets and progress of the tracked partitions, as of the last call to `step`."""
@@ -323,7 +329,8 @@ class Engine:
                 self._traffic = EngineMetrics(self)
                 self.program.run.profile = self._traffic.profile
                 self._move_names = self.program.topology.move_names
-            self._recovery, self._timers_due = Recovery.RESTORE, {}
+            self._recovery = Recovery.RESTORE
+            self._timers_due = {}
         self._open()
 
     def pause(self, ms: int) -> None:
@@ -385,9 +392,11 @@ class Engine:
         others = (ends.keys() | moves) - self._reader.buffers.keys()
         if not others:
             return True
-        now_ms, stored = self.clock.monotonic_ms(), self.cluster.consumer_group(self.program.name).offsets()
+        now_ms = self.clock.monotonic_ms()
+        stored = self.cluster.consumer_group(self.program.name).offsets()
         if stored != self._seen_offsets:
-            self._seen_offsets, self._seen_ms = stored, now_ms
+            self._seen_offsets = stored
+            self._seen_ms = now_ms
         ends = {**self._reader.end_offsets(moves & others), **ends}
         firsts = self._consumer.beginning_offsets(others - stored.keys())
         return now_ms - self._seen_ms > self.program.options.session_timeout_ms or all(
@@ -397,7 +406,8 @@ class Engine:
     def lag(self, ends: dict[TopicPartition, int]) -> int:
         """Return the number of offsets that the application has not committed, up to `ends` and in repartitions."""
         ends = {**self._reader.end_offsets(all_partitions(self.cluster, self._timing.moves)), **ends}
-        firsts, committed = self._consumer.beginning_offsets(ends), self._reader.committed(ends)
+        firsts = self._consumer.beginning_offsets(ends)
+        committed = self._reader.committed(ends)
         return sum(max(0, end - max(firsts[tp], committed[tp][0])) for tp, end in ends.items())
 
     def commit_positions(self) -> None:
@@ -443,7 +453,8 @@ class Engine:
         wall_ms = self.wall_ms()
         taken = self._scheduler.take(self.tasks, limit, wall_ms, self._idle)
         if self.has_new_links:  # checked last, because `taken` may be from a new writer
-            self._timing, taken = self._new_timing(), None
+            self._timing = self._new_timing()
+            taken = None
             self.reopen()
         if taken is None:
             self._recovery = Recovery.NONE
@@ -507,7 +518,8 @@ class Engine:
         """Return whether a tracked partition's offset or progress has changed since the last call."""
         if not self._timing.needs_polling:
             return False
-        before, progress = self._positions, self._scheduler.progress(self.tasks)
+        before = self._positions
+        progress = self._scheduler.progress(self.tasks)
         self._positions = {tp: (self._reader.offset(tp), position) for tp, position in progress.items()}
         return self._positions != before
 
@@ -551,7 +563,8 @@ class Engine:
             raise _TopicsChanged
         self._has_been_assigned = True
         assign_lookups(self._lookups.values(), self.program, self.cluster, self._reader)
-        readers, disks = self._timing.readers, self.program.run.disks
+        readers = self._timing.readers
+        disks = self.program.run.disks
         wanted = {(readers[tp.topic].number, tp.partition) for tp in self._reader.buffers}
         for gone in self.tasks.keys() - wanted:
             for fold in self.tasks.pop(gone).folds.values():
@@ -621,7 +634,8 @@ class Engine:
 
     def _commit(self) -> None:
         """Commit the tasks' output, the changes to their stores, and the offsets."""
-        reader, timing = self._reader, self._timing
+        reader = self._reader
+        timing = self._timing
         offsets = {
             tp: reader.offset(tp)
             for tp, buffer in reader.buffers.items()
@@ -670,7 +684,8 @@ class Engine:
         if new := {send.topic for task in self.tasks.values() for send in task.sends} - self._known_topics:
             make_computed_outputs(self.program, self.cluster, self.plans, new)
             self._known_topics |= new
-        timing, tasks = self._timing, self.tasks.values()
+        timing = self._timing
+        tasks = self.tasks.values()
         sends = [send for task in tasks if task.plan not in timing.rekeying for send in task.sends]
         if timing.rekeying:  # the readers of repartition topics do their own sorting
             sends += merged_by_time(

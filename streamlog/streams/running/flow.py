@@ -17,7 +17,8 @@ DETAIL_CHARS_MAX: Final = 200
 
 def publish_flow(program: Program, plans: list[Subtopology]) -> None:
     """Store the description of an application that is starting."""
-    nodes, stores = program.topology.nodes, program.topology.stores
+    nodes = program.topology.nodes
+    stores = program.topology.stores
     indexes = {node: index for index, node in enumerate(nodes)}
     steps = [
         FlowStep(

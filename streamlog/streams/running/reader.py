@@ -78,11 +78,18 @@ class InputReader:
             failures: Receives the failure of each resent dead letter that is read.
             until: Offsets at which to stop reading the input topics.
         """
-        self._program, self._cluster, self._timing = program, cluster, timing
-        self._on_assigned, self._on_read, self._extract = on_assigned, on_read, extract
-        self._wall_ms, self._failures, self._until = wall_ms, failures, until
+        self._program = program
+        self._cluster = cluster
+        self._timing = timing
+        self._on_assigned = on_assigned
+        self._on_read = on_read
+        self._extract = extract
+        self._wall_ms = wall_ms
+        self._failures = failures
+        self._until = until
         self._clock = runtime_of(cluster).clock
-        self._ages, self._checks = AgeWatch(program, cluster), InputChecks(program)
+        self._ages = AgeWatch(program, cluster)
+        self._checks = InputChecks(program)
         self.first_written_ms: int | None = None
         self._fields: tuple[str, ...] = ("key", "value", "timestamp", "headers")
         if not reads_values(program.topology.nodes):
@@ -164,7 +171,8 @@ class InputReader:
         self, partitions: Iterable[TopicPartition]
     ) -> dict[TopicPartition, tuple[int, TimeProgress]]:
         """Return the committed offset and progress of partitions, which need not be assigned."""
-        wanted, timing = list(partitions), self._timing
+        wanted = list(partitions)
+        timing = self._timing
         found = committed_with_metadata(self._group, wanted) if wanted else {}
         result = dict.fromkeys(wanted, (0, TimeProgress()))
         for tp, committed in found.items():
@@ -191,7 +199,10 @@ class InputReader:
         Repartition topics that are sorted are read up to `ends`. Return early after a rebalance, or if the
         records do not arrive promptly.
         """
-        timing, buffers, generation, empty_polls = self._timing, self.buffers, self.generation, 0
+        timing = self._timing
+        buffers = self.buffers
+        generation = self.generation
+        empty_polls = 0
         share = max(1, min(self._program.options.commit_records, self._ahead.records) // len(buffers))
         while generation == self.generation:
             hungry = [
@@ -211,7 +222,8 @@ class InputReader:
 
         Pausing discards what has been prefetched, so it must not happen for every batch.
         """
-        buffers, paused = self.buffers, self.consumer.paused()
+        buffers = self.buffers
+        paused = self.consumer.paused()
         if drained := [tp for tp in paused if tp in buffers and len(buffers[tp]) < share]:
             self.consumer.resume(*drained)
         if full := [
@@ -264,7 +276,9 @@ class InputReader:
 
     def _without_revoked(self, polled: Sequence[Columns]) -> list[Columns]:
         """Drop the records of revoked partitions, which may have been fetched before the rebalance."""
-        consumer, kept, rewound = self.consumer, [], set()
+        consumer = self.consumer
+        kept = []
+        rewound = set()
         for columns in polled:
             tp = TopicPartition(columns.topic, columns.partition)
             if tp in consumer.assignment and tp in self._revoked:
@@ -282,7 +296,8 @@ class InputReader:
             columns = columns.between(0, bisect_left(columns.offsets, self._until.get(tp, 0)))
             if not len(columns):
                 return
-        buffer, rule = self.buffers[tp], self._timing.rules.get(tp.topic)
+        buffer = self.buffers[tp]
+        rule = self._timing.rules.get(tp.topic)
         if not buffer.has_records and columns.timestamps:
             self._ages.look(tp, columns.timestamps[0], self._clock.wall_ms())
             if rule is not None and (
@@ -297,7 +312,8 @@ class InputReader:
         buffer.add(columns, None if rule is None else self._extract(rule, columns, self._wall_ms()))
 
     def _reassign(self, polled: Iterable[Columns]) -> None:
-        assignment, timing = self.consumer.assignment, self._timing
+        assignment = self.consumer.assignment
+        timing = self._timing
         self._is_assigning = True  # first, for `is_settled`
         self.generation += 1
         for tp in self.buffers.keys() & (self._revoked | (self.buffers.keys() - assignment)):

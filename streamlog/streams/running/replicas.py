@@ -66,7 +66,9 @@ class Replicas:
 
     def __init__(self, program: Program, cluster: Cluster, spec: StoreSpec, is_global: bool) -> None:
         self.cluster = cluster
-        self._program, self._spec, self._is_global = program, spec, is_global
+        self._program = program
+        self._spec = spec
+        self._is_global = is_global
         self._runtime = runtime_of(cluster)
         if program.run.engine is None:
             program.topology.choose_table_logs()
@@ -177,7 +179,8 @@ class Replicas:
         consumer = self._follower.consumer
         tombstone_ms = self._limits.current().tombstone_ms
         with backend_of(self.cluster).together():
-            firsts, stable = consumer.beginning_offsets(ends), consumer.end_offsets(ends)
+            firsts = consumer.beginning_offsets(ends)
+            stable = consumer.end_offsets(ends)
         evicted = cache(self._evicted_starts)
         for tp, end in ends.items():
             replica = self._replicas.get(tp.partition)
@@ -217,7 +220,8 @@ class Replicas:
 
     def _evicted_starts(self) -> dict[int, int] | None:
         """Return the store's evictions, even if no run has recorded yet that its retention has grown."""
-        program, name = self._program, self._spec.name
+        program = self._program
+        name = self._spec.name
         manifest = read_recorded(self.cluster, program.name).manifest
         kept_ms = longest_retention_ms(manifest.stores[name]) if manifest and name in manifest.stores else 0
         starts = evicted_starts(program, self.cluster, name, name, kept_ms)

@@ -221,16 +221,20 @@ def rebuild(
         is_alone: Whether the stores after the named ones are known to stay right.
         include_late: Whether to count all late records or none. By default, those of earlier backfills count.
     """
-    cluster, subject = program.cluster, f"store {stores[0]!r}" if stores else program.subject
+    cluster = program.cluster
+    subject = f"store {stores[0]!r}" if stores else program.subject
     deployment = _prepare_rebuild(program, cluster)
-    parts, facts = deployment.parts, deployment.facts
-    committed, manifest = facts.committed, known_manifest(parts, facts)
+    parts = deployment.parts
+    facts = deployment.facts
+    committed = facts.committed
+    manifest = known_manifest(parts, facts)
     names, joined = _rebuilt_with_new_inputs(program, deployment, manifest, stores)
     names = sorted(stores) if is_alone else names
     ends = end_offsets(cluster, joined)
     lasts = [program.topology.stores[name][1] for name in names]
     publication = Publication(program, names, publish)
-    sinks, changes = publication.sinks, rebuild_changes(parts, facts)
+    sinks = publication.sinks
+    changes = rebuild_changes(parts, facts)
     _check_input(program, deployment, subject, stores, [*lasts, *sinks])
     copartitioning = Copartitioning(program, cluster)  # first, because it can add steps
     part = PartialTopology(program, cluster, [*lasts, *sinks])
@@ -239,12 +243,7 @@ def rebuild(
     skipped = _pending_repartitioned(program, cluster, part, lasts, committed)
     for tp, end in ends.items():
         skipped.setdefault(tp.topic, {})[tp.partition] = end
-    # The new version continues where the old one has emitted, unless what a shorter grace closes is published now.
-    graces = {
-        name: change
-        for name, change in store_changes(parts, facts).items()
-        if name in names and (change.grace_ms > 0 or not sinks)
-    }
+    graces = _continued_graces(deployment, names, publishes=bool(sinks))
     _delete(again, cluster, part.stores)  # left over from an interrupted reset
     until = {**committed, **ends}
     backfills = Backfills(cluster, program.name, parts, until)
@@ -281,6 +280,20 @@ def rebuild(
         delete_unused_files(program, cluster)
     _delete(again, cluster, part.stores)
     return not cutoffs
+
+
+def _continued_graces(
+    deployment: Deployment, names: Sequence[str], publishes: bool
+) -> dict[str, StoreChange]:
+    """Return the changes of the stores that continue where the old version has emitted.
+
+    A store does not if the windows that its shorter grace period closes are published now.
+    """
+    return {
+        name: change
+        for name, change in store_changes(deployment.parts, deployment.facts).items()
+        if name in names and (change.grace_ms > 0 or not publishes)
+    }
 
 
 def _replaying(program: Program, part: PartialTopology) -> Program:
@@ -335,7 +348,8 @@ def _check_input(
     program: Program, deployment: Deployment, subject: str, stores: Sequence[str], lasts: list[Node]
 ) -> None:
     """Raise TopologyChangedError if the steps that lead to some nodes would not give the same results again."""
-    parts, facts = deployment.parts, deployment.facts
+    parts = deployment.parts
+    facts = deployment.facts
     if obstacle := find_obstacle(program, program.cluster, parts, facts, upstream_of(lasts)):
         sentences = [
             f"cannot rebuild {subject}, because {obstacle.reason}",
@@ -414,7 +428,8 @@ def _rebuilt_with_new_inputs(
 
     Those inputs are read to their ends, so all other stores that read them are rebuilt too.
     """
-    parts, stores = deployment.parts, program.topology.stores
+    parts = deployment.parts
+    stores = program.topology.stores
     new = parts.inputs - manifest.inputs.keys() if deployment.facts.committed else set()
     names = set(first_names)
     while True:
@@ -429,7 +444,8 @@ def _rebuilt_with_new_inputs(
 
 def _with_rebuilt(manifest: Manifest, deployment: Deployment, names: list[str]) -> Manifest:
     """Return the manifest after a rebuild. Stores of other versions that follow a rebuilt one cannot resume."""
-    parts, facts = deployment.parts, deployment.facts
+    parts = deployment.parts
+    facts = deployment.facts
     stores = {
         name: retire(store, None) if name not in parts.stores and set(store.upstream) & set(names) else store
         for name, store in manifest.stores.items()

@@ -46,7 +46,9 @@ class Scheduler:
     """
 
     def __init__(self, timing: Timing, reader: InputReader, program: Program, cluster: Cluster) -> None:
-        self._timing, self._reader, self._cluster = timing, reader, cluster
+        self._timing = timing
+        self._reader = reader
+        self._cluster = cluster
         self._writers = Writers(cluster, program.name, timing.links)
         self._senders = {topic: lineage for topic, (lineage, _) in timing.senders.items()}
         self._routes = self._published_routes()
@@ -91,7 +93,8 @@ class Scheduler:
 
         Return None if a rebalance interrupted this, in which case the caller should try again.
         """
-        timing, buffers = self._timing, self._reader.buffers
+        timing = self._timing
+        buffers = self._reader.buffers
         if self._reader.is_rebalancing:
             return None
         if not buffers:
@@ -170,7 +173,8 @@ class Scheduler:
         # Out of order, the timestamps in a repartition topic say nothing about the records that follow.
         is_unsorted = tp.topic in self._timing.moves and tp.topic not in self._timing.ordered
         bound_ms = -1 if is_unsorted else buffer.bound_ms
-        done, passed = buffer.done, 0
+        done = buffer.done
+        passed = 0
         if done:
             passed = max(0, self._reader.consumer.position(tp) - self._reader.offset(tp) - len(buffer))
         routes = self._routes.get(tp.topic)
@@ -197,8 +201,10 @@ class Scheduler:
 
     def _snapshot(self, tasks: Tasks) -> bool:
         """Update the end offsets and states, and read what the next batch needs. Return False after a rebalance."""
-        timing, reader = self._timing, self._reader
-        buffers, generation = reader.buffers, reader.generation
+        timing = self._timing
+        reader = self._reader
+        buffers = reader.buffers
+        generation = reader.generation
         if generation != self._generation:
             topics = {topic for plan in timing.tracked for topic in plan.sources}
             self._tracked = {
@@ -230,7 +236,8 @@ class Scheduler:
 
     def _admit(self, upstream: Upstream, unread: set[TopicPartition]) -> dict[TopicPartition, int]:
         """Admit the records that the snapshot covers, and return up to which time each partition has all."""
-        timing, bounds = self._timing, {}
+        timing = self._timing
+        bounds = {}
         for topic in timing.senders:  # a topic's bound depends on those of earlier topics
             for tp, buffer in self._reader.buffers.items():
                 if tp.topic != topic or not isinstance(buffer, ReorderBuffer):
@@ -259,7 +266,8 @@ class Scheduler:
 
     def _pass_mark(self, tp: TopicPartition, watermark_ms: int) -> None:
         """Advance a partition's watermark as far as the records that have been taken allow."""
-        buffer, offset = self._reader.buffers[tp], self._reader.offset(tp)
+        buffer = self._reader.buffers[tp]
+        offset = self._reader.offset(tp)
         current = self._end(tp), watermark_ms
         for end_offset, time_ms in (self._marks.pop(tp, current), current):
             if offset < end_offset:
@@ -276,7 +284,8 @@ class Scheduler:
         limit: int,
         wall_ms: int,
     ) -> dict[TopicPartition, TakenRecords]:
-        ranks, paused = self._timing.ranks, self._paused_tasks(plan)
+        ranks = self._timing.ranks
+        paused = self._paused_tasks(plan)
         buffers = {
             tp: buffer
             for tp, buffer in self._reader.buffers.items()
@@ -318,10 +327,12 @@ class Scheduler:
             stream = buffers.get(TopicPartition(self._timing.replayed.get(tp.topic, ""), tp.partition))
             if stream is None or stream.columns is None or not stream.columns.timestamps:
                 continue
-            event_ms, written_ms = stream.bound_ms, stream.columns.timestamps[0]
+            event_ms = stream.bound_ms
+            written_ms = stream.columns.timestamps[0]
             imported_ms: int | None = written_ms
             if stream.columns.topic in self._timing.moves:  # its timestamps have been replaced
-                written_ms, imported_ms = wall_ms, self._reader.first_written_ms
+                written_ms = wall_ms
+                imported_ms = self._reader.first_written_ms
             table_ms = table.bound_ms if table.time_ms < 0 else table.time_ms
             reference_ms = reference_time(event_ms, table_ms, written_ms, imported_ms)
             if reference_ms is None:
@@ -337,7 +348,8 @@ class Scheduler:
 
     def _is_loading_table(self, plan: Subtopology) -> bool:
         """Return whether a task of any process may be waiting for reference rows that come from a plan."""
-        timing, states = self._timing, self._states
+        timing = self._timing
+        states = self._states
         written = reached(plan.sends.values(), lambda topic: timing.readers[topic].sends.values())
         return any(
             not 0 <= rows.progress.time_ms <= events.progress.bound_ms

@@ -77,10 +77,8 @@ def partition_counts(program: Program, cluster: Cluster) -> dict[str, int]:
 
     A repartition topic that does not exist yet has that of the changelog after it, as after a store was renamed.
     """
-    existing, counts = (
-        set(cluster.topics),
-        {topic: len(cluster.topic(topic)) for topic in input_topics(program)},
-    )
+    existing = set(cluster.topics)
+    counts = {topic: len(cluster.topic(topic)) for topic in input_topics(program)}
     for node in program.topology.nodes:
         if (
             isinstance(node, RepartitionNode)
@@ -105,7 +103,8 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
         TopologyChangedError: An internal topic has a different number of partitions than the plan requires.
         TopicAuthorizationError: A topic is missing, and the user may not create it.
     """
-    internal, existing = _internal_topics(program, plans), set(cluster.topics)
+    internal = _internal_topics(program, plans)
+    existing = set(cluster.topics)
     for topic, (count, _) in internal.items():
         if topic in existing and len(cluster.topic(topic)) != count:
             advice = "; call app.reset() to recompute all state, or give the application another name"
@@ -136,7 +135,8 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
             cluster.consumer_group(program.name).offsets().values()
         ):
             message = "this missing output is created, and lacks the results of earlier runs"
-            subject, remedy = f"{program.subject}, topic {topic!r}", program.hooks.reset_advice
+            subject = f"{program.subject}, topic {topic!r}"
+            remedy = program.hooks.reset_advice
             pitfalls.warn("output-topic-missing", subject, message, count=0, remedy=remedy)
         topics.create(
             topic, count, topics.for_letters(config) if topic == program.options.dead_letters else config

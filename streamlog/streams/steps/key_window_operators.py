@@ -41,9 +41,13 @@ class AggregateByKey:
 
     def __init__(self, spec: AggregationSpec, task: Task, node: Node, emits_each: bool) -> None:
         assert isinstance(spec.windows, KeyWindows)
-        self._spec, self._task, self._windows, self._aggregates = spec, task, spec.windows, spec.aggregates
+        self._spec = spec
+        self._task = task
+        self._windows = spec.windows
+        self._aggregates = spec.aggregates
         self._store: KeyWindowStore = task.store(spec.store)
-        self._emits_each, self._wants_olds = emits_each, OLDS in node.wanted
+        self._emits_each = emits_each
+        self._wants_olds = OLDS in node.wanted
         self._updates: list[Update] = []
 
     def __call__(self, singles: Sequence[RowPartial]) -> RowBatch | None:
@@ -103,7 +107,8 @@ class AggregateSessions(AggregateByKey):
         if self._emits_each or len(singles) == 1:
             pairs = zip(singles, times, strict=True)
             return [single for single, now_ms in pairs if not self._add(single, single.timestamp, now_ms)]
-        aggregates, late = self._aggregates, []
+        aggregates = self._aggregates
+        late = []
         groups, runs = self._divide([single.key for single in singles], timestamps, times)
         added = aggregates.as_columns([single.added for single in singles])
         partials = aggregates.as_rows(aggregates.combined(groups, len(runs), added))
@@ -119,7 +124,8 @@ class AggregateSessions(AggregateByKey):
         self, keys: list[bytes], timestamps: list[int], times: list[int]
     ) -> tuple[list[int], list[list[int]]]:
         """Return the number of each record's run, and each run as `[number, start, end, first, last index]`."""
-        gap_ms, open_ms = self._windows.size_ms, self._windows.size_ms + self._windows.grace_ms
+        gap_ms = self._windows.size_ms
+        open_ms = self._windows.size_ms + self._windows.grace_ms
         # If order matters, a run must not reach a later session, so only the newest record can extend it.
         newest = None if self._aggregates.commutes else running_max(timestamps, self._store.newest_ms)
         groups: list[int] = []
@@ -144,7 +150,10 @@ class AggregateSessions(AggregateByKey):
 
     def _add(self, single: RowPartial, end_ms: int, now_ms: int) -> bool:
         """Add a run that starts at the record's timestamp. Return False if it is late."""
-        store, windows, key, start_ms = self._store, self._windows, single.key, single.timestamp
+        store = self._store
+        windows = self._windows
+        key = single.key
+        start_ms = single.timestamp
         gap_ms = windows.size_ms
         # Open sessions do not overlap, so only one of those that end later can start early enough.
         olds = store.between(
@@ -215,7 +224,9 @@ class AggregateSliding(AggregateByKey):
 
     def _add(self, single: RowPartial, now_ms: int) -> bool:
         """Add a record at the given stream time. Return False if it is too late for all of its windows."""
-        windows, key, timestamp = self._windows, single.key, single.timestamp
+        windows = self._windows
+        key = single.key
+        timestamp = single.timestamp
         has_closed_window = windows.closes_ms(timestamp) <= now_ms
         old = self._deferred[key].get(timestamp) if key in self._deferred else None
         olds = self._store.between(key, timestamp, timestamp) if old is None else [old]
@@ -236,8 +247,11 @@ class AggregateSliding(AggregateByKey):
 
     def _apply(self, key: bytes, open_ms: int) -> None:
         """Store a key's deferred entries, and update the affected windows that start from `open_ms` on."""
-        store, windows, size_ms = self._store, self._windows, self._windows.size_ms
-        entries, position = self._deferred.pop(key), self._positions.pop(key)
+        store = self._store
+        windows = self._windows
+        size_ms = self._windows.size_ms
+        entries = self._deferred.pop(key)
+        position = self._positions.pop(key)
         for run in _runs(sorted(entries), size_ms + 1):
             first_ms, last_ms = max(run[0] - size_ms, open_ms), run[-1] + 1  # the starts of these windows
             kept = store.between(key, first_ms - 1, last_ms + size_ms)
@@ -286,7 +300,9 @@ class ClosingByKey:
     """The final results of session or sliding windows, which are tracked from the aggregation's updates."""
 
     def __init__(self, store: KeyWindowStore, windows: KeyWindows, aggregates: Aggregates) -> None:
-        self._store, self._windows, self._aggregates = store, windows, aggregates
+        self._store = store
+        self._windows = windows
+        self._aggregates = aggregates
         self._open: dict[bytes, Any] = {}
         """The latest result of each open window, by its output key."""
         self._closing: list[tuple[int, bytes]] = []
@@ -300,7 +316,9 @@ class ClosingByKey:
         for key, result in () if rows is None else zip(rows.keys, rows.shown, strict=True):
             assert key is not None
             self._update(key, result)
-        keys, results, ends = [], [], []
+        keys = []
+        results = []
+        ends = []
         while self._closing and self._windows.closes_ms(self._closing[0][0]) <= self._store.next_now_ms:
             end_ms, key = heappop(self._closing)
             if key in self._open:
@@ -333,7 +351,8 @@ class ClosingByKey:
 
     def _load_restored(self) -> None:
         """Load the windows that were open before this batch, if the store has been restored again."""
-        store, windows = self._store, self._windows
+        store = self._store
+        windows = self._windows
         if self._restore_count == store.restore_count:
             return
         self._restore_count, self._open, self._closing, self._last_end_ms = store.restore_count, {}, [], -1

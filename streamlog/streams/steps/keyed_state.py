@@ -42,7 +42,8 @@ class Lifetime(NamedTuple):
         self, groups: list[bytes | None], values: list[Value], timestamps: Sequence[int]
     ) -> list[int]:
         """Return the last stream time at which each row is kept."""
-        keep_ms, known = self.keep_ms, None if self.until is None else self.until(groups, values)
+        keep_ms = self.keep_ms
+        known = None if self.until is None else self.until(groups, values)
         if known is not None and not has_none(known):
             return known
         others = [FOREVER] * len(values) if keep_ms is None else [time + keep_ms for time in timestamps]
@@ -69,7 +70,9 @@ class KeyedStep:
 
     def __init__(self, task: Task, node: Node) -> None:
         assert node.store is not None
-        self.task, self.node, self._name = task, node, node.store.name
+        self.task = task
+        self.node = node
+        self._name = node.store.name
         self.store: Store = task.store(node.store)
         self.deadlines = Deadlines()
         self._indexed_offset = -1
@@ -127,7 +130,9 @@ class UpdatingStep(KeyedStep):
 
     def __call__(self, *inputs: RowBatch | None) -> RowBatch | None:
         self.index_restored()
-        all_updates, timestamps, order = Updates([], [], []), list[int](), list[int]()
+        all_updates = Updates([], [], [])
+        timestamps = list[int]()
+        order = list[int]()
         for some, position in self._batches([rows or None for rows in inputs]):
             newest_ms = max(rows.newest_ms for rows in some if rows is not None)
             updates = self.apply(*some)
@@ -167,7 +172,8 @@ def add_step(
 
     `key_format` is given if the store has the keys of the step's table. `arguments` are for `Node.arguments`.
     """
-    program, has_time = inputs[0].program, delay_ms > 0 or any(lifetime.is_limited for lifetime in lifetimes)
+    program = inputs[0].program
+    has_time = delay_ms > 0 or any(lifetime.is_limited for lifetime in lifetimes)
     keep_ms = [lifetime.keep_ms for lifetime in lifetimes] if has_time else None
     raw = program.format("bytes", "value")
     node: Node = Node(

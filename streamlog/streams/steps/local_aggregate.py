@@ -74,18 +74,18 @@ class WindowRows:
 
     def part(self, start_ms: int | None, are_encoded: bool) -> WindowPartials:
         """Reduce the rows. `are_encoded` tells whether the keys are record keys already."""
-        aggregates, counts = self._aggregates, self._counts
+        aggregates = self._aggregates
+        counts = self._counts
         if counts is not None:
-            keys, added = list(counts), [list(counts.values())] * len(aggregates.parts)
+            keys = list(counts)
+            added = [list(counts.values())] * len(aggregates.parts)
         else:
             keys = list(self._numbers)
             added = aggregates.gathered(self._groups, len(keys), self._columns)
             if all(map(has_none, added)):  # rows without any value do not create a group
                 chosen = [partial is not None for partial in aggregates.as_rows(added)]
-                keys, added = (
-                    list(compress(keys, chosen)),
-                    [list(compress(column, chosen)) for column in added],
-                )
+                keys = list(compress(keys, chosen))
+                added = [list(compress(column, chosen)) for column in added]
         if are_encoded:
             return WindowPartials(
                 start_ms, keys, added, self._newest_ms, by_key=counts if aggregates.is_single else None
@@ -105,17 +105,21 @@ class LocalAggregate:
         self, spec: AggregationSpec, task: Task, node: Node, store: Store | None, emits_each: bool
     ) -> None:
         """Open the step. `store` is None if the partials are repartitioned before they reach the store."""
-        self._spec, self._task, self._node = spec, task, node
+        self._spec = spec
+        self._task = task
+        self._node = node
         self._is_remote = store is None
         self.time = StreamTime() if store is None else store
         if self._is_remote and node.has_stream_time:
             task.track_time(f"{spec.store.name}:combine", self.time, node)
-        aggregates, windows = spec.aggregates, spec.windows
+        aggregates = spec.aggregates
+        windows = spec.windows
         needs_rows = spec.late is not None or (aggregates.is_ordered and not aggregates.commutes)
         self._is_by_row = emits_each or (self._is_remote and needs_rows)
         self._pane_windows: TimeWindows | None = None
         if isinstance(windows, TimeWindows):
-            size_ms, advance_ms = windows.size_ms, windows.advance_ms
+            size_ms = windows.size_ms
+            advance_ms = windows.advance_ms
             if aggregates.commutes and size_ms > advance_ms and size_ms % advance_ms == 0:
                 self._pane_windows = TimeWindows(advance_ms, advance_ms, windows.grace_ms, 0)
         elif windows is not None:
@@ -164,7 +168,9 @@ class LocalAggregate:
 
     def _reduce(self) -> None:
         """Replace the buffered rows by Parts."""
-        are_encoded, windows, pieces = self._spec.key is None, self._spec.windows, self._reduced
+        are_encoded = self._spec.key is None
+        windows = self._spec.windows
+        pieces = self._reduced
         for start_ms, gathered in self._windows.items():
             pieces.setdefault(start_ms, []).append(gathered.part(start_ms, are_encoded))
         for pane_ms, gathered in self._panes.items():
@@ -172,7 +178,8 @@ class LocalAggregate:
             pane = gathered.part(pane_ms, are_encoded)
             for start_ms in windows.starts(pane_ms):
                 pieces.setdefault(start_ms, []).append(pane._replace(start_ms=start_ms))
-        self._windows, self._panes = {}, {}
+        self._windows = {}
+        self._panes = {}
 
     def _parts(self, pieces: dict[int | None, list[WindowPartials]]) -> list[WindowPartials]:
         """Return one Part for each window that has any keys, in time order."""
@@ -215,13 +222,15 @@ class LocalAggregate:
         if has_none(rows.shown):
             rows = rows.where([value is not None for value in rows.shown])
         rows = self._task.owned(self._node, rows)
-        wanted, column = [*self._arguments, *others], self._spec.key
+        wanted = [*self._arguments, *others]
+        column = self._spec.key
         if column is None:
             results, rows = all_computed(self._task, wanted, rows, self._node) if wanted else ([], rows)
             keys: list[Any] = rows.keys
         else:
             results, rows = all_computed(self._task, [column, *wanted], rows, self._node)
-            keys, numbers = results.pop(0), self._spec.key_numbers
+            keys = results.pop(0)
+            numbers = self._spec.key_numbers
             if numbers is not None:
                 numbers.check(keys)
             keys = self.quotes.applied(keys)
@@ -230,7 +239,8 @@ class LocalAggregate:
             there = [key is not None for key in keys]
             self._drop(there.count(False))
             self._task.faults.warn_of_none_keys(self._node, column)
-            keys, results = list(compress(keys, there)), [list(compress(result, there)) for result in results]
+            keys = list(compress(keys, there))
+            results = [list(compress(result, there)) for result in results]
             rows = rows.where(there)
         return keys, [*map(results.__getitem__, self._positions), *results[len(self._arguments) :]], rows
 
@@ -240,7 +250,8 @@ class LocalAggregate:
         self._task.faults.leave_ungrouped(count)
 
     def _add_singles(self, keys: list[Any], columns: Columns, rows: RowBatch) -> None:
-        spec, windows = self._spec, self._spec.windows
+        spec = self._spec
+        windows = self._spec.windows
         stored: list[Any] = keys if spec.key is None else written_keys(keys)
         reads: Iterable[Any] = repeat(None)
         if spec.late is not None:
@@ -271,7 +282,8 @@ def _assign_windows(
         return shares, late
     # Stream time follows the rows until one passes the watermark, and then stays at the watermark.
     count = next(index for index, timestamp in enumerate(timestamps) if timestamp > limit_ms)
-    shares, late = [], []
+    shares = []
+    late = []
     if count:
         first = [column[:count] for column in columns]
         shares, _, late = share_out(timestamps[:count], first, now_ms, windows)
@@ -339,7 +351,8 @@ class LocalTableAggregate(LocalAggregate):
             pieces[start_ms] = [part._replace(added=nothing, removed=part.added)]
         for start_ms, gathered in self._windows.items():
             pieces.setdefault(start_ms, []).append(gathered.part(start_ms, False))
-        self._windows, self._retracted = {}, {}
+        self._windows = {}
+        self._retracted = {}
         return self._parts(pieces)
 
     def _drop(self, count: int) -> None:

@@ -27,7 +27,8 @@ class OutputCheck:
     def __init__(
         self, program: Program, topic: str | Handle, *, checks_keys: bool, checks_values: bool
     ) -> None:
-        self.topic, formats = str(name_of(topic)), formats_of(topic)
+        self.topic = str(name_of(topic))
+        formats = formats_of(topic)
         self._topology = program.topology
         # A query skips failures by default, so it would drop all its rows if they have no keys. It stops instead.
         self._needs_keys = program.hooks.kind == "application"
@@ -73,12 +74,15 @@ class OutputCheck:
         keys = list(records.keys)
 
         def checked(index: int) -> bytes | None:
-            key, data = records.keys[index], records.values[index]
+            key = records.keys[index]
+            data = records.values[index]
             if self._keys is not None and key is not None:
                 key = keys[index] = self._keys.checked(key, key, self._keys.codec.deserialize)
             data = self._checked_value(data if values is None else values[index], data, headers[index])
-            one = OutputRecords(self.topic, [key], [data], rows.timestamps[index], headers=[headers[index]])
-            task.faults.limits.check(one, self._needs_keys)
+            single_record = OutputRecords(
+                self.topic, [key], [data], rows.timestamps[index], headers=[headers[index]]
+            )
+            task.faults.limits.check(single_record, self._needs_keys)
             return data
 
         failed: set[int] = set()

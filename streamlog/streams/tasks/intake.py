@@ -48,7 +48,8 @@ class BatchOrigin:
     """Maps the positions in a task's batch to the input records."""
 
     def __init__(self, parts: Sequence[TakenRecords]) -> None:
-        self._parts, self.has_records = parts, bool(parts)
+        self._parts = parts
+        self.has_records = bool(parts)
         self._records: dict[int, tuple[Columns, int]] = {}
 
     def __call__(self, place: int) -> tuple[TopicPartition, int]:
@@ -99,7 +100,8 @@ class RecordLocations:
 
     def __init__(self, columns: list[Columns], indexes: Sequence[int]) -> None:
         """Wrap the records. If `indexes` is a range, `columns` has a single element for all of them."""
-        self._columns, self._indexes = columns, indexes
+        self._columns = columns
+        self._indexes = indexes
 
     def __len__(self) -> int:
         return len(self._indexes)
@@ -112,7 +114,8 @@ class RecordLocations:
 
     def positions(self) -> Columns:
         """Return the offsets and headers of the records, with the topic and partition of the first one."""
-        first, indexes = self._columns[0], self._indexes
+        first = self._columns[0]
+        indexes = self._indexes
         if isinstance(indexes, range):
             offsets = first.offsets[indexes.start : indexes.stop]
             headers = first.headers[indexes.start : indexes.stop] if first.headers else [()] * len(indexes)
@@ -136,7 +139,8 @@ class PartitionBuffer:
 
     def __init__(self, progress: TimeProgress) -> None:
         self.columns: Columns | None = None
-        self.time_ms, self.active_ms = progress.time_ms, progress.active_ms
+        self.time_ms = progress.time_ms
+        self.active_ms = progress.active_ms
         self.watermark_ms = progress.watermark_ms
         self.has_records = False
         self.stop_offset: int | None = None
@@ -189,7 +193,9 @@ class PartitionBuffer:
 
     def take(self, order: Sequence[int]) -> TakenRecords:
         """Remove and return the first records, one for each position in `order`."""
-        columns, event_times, count = self.columns, self._event_times, len(order)
+        columns = self.columns
+        event_times = self._event_times
+        count = len(order)
         assert columns is not None
         self.columns = self._event_times = None
         if count < len(columns):
@@ -259,7 +265,8 @@ def take_in_order(
 
 def _time_at(lists: Sequence[list[int]], count: int) -> int:
     """Return the time of the last of the first `count` records, given sorted lists of times."""
-    low, high = min(some[0] for some in lists), max(some[-1] for some in lists)
+    low = min(some[0] for some in lists)
+    high = max(some[-1] for some in lists)
     while low < high:
         middle = (low + high) // 2
         if sum([bisect_right(some, middle) for some in lists]) >= count:

@@ -36,12 +36,14 @@ class StreamTime:
         self.now_ms = self.next_now_ms = self.newest_ms = self.reached_ms = -1
         self.limit_ms = self.end_limit_ms = UNLIMITED
         self.lag_ms = 0
-        self.has_evicted, self.evicted_ms = False, -1
+        self.has_evicted = False
+        self.evicted_ms = -1
 
     def restore_eviction(self, starts: dict[int, int] | None, partition: int) -> None:
         """Apply what earlier runs have recorded about evicted windows, if anything."""
         if starts is not None:
-            self.has_evicted, self.evicted_ms = True, starts.get(partition, -1)
+            self.has_evicted = True
+            self.evicted_ms = starts.get(partition, -1)
 
     def observe(self, timestamp: int) -> int:
         """Account for a record's timestamp, and return the stream time at which the record is processed."""

@@ -181,7 +181,8 @@ class Task:
         for number, (operate, parents, ticks) in enumerate(self._steps):
             self._steps[number] = timed(self, nodes[number], operate), parents, ticks
         for number, (gatherer, parent) in self._gatherers.items():
-            add, take = timed(self, nodes[number], gatherer.add), timed(self, nodes[number], gatherer.take)
+            add = timed(self, nodes[number], gatherer.add)
+            take = timed(self, nodes[number], gatherer.take)
             self._gatherers[number] = SimpleNamespace(add=add, take=take), parent
         for index, (move, (parent, send)) in enumerate(zip(self.plan.sends, self._moves, strict=True)):
             self._moves[index] = parent, timed(self, move, send)
@@ -192,7 +193,9 @@ class Task:
 
     def _writer(self, move: RepartitionNode, topic: str) -> Operate:
         """Return a function that writes rows to a repartition topic, with what its readers need for time."""
-        send, timing, time = move.send(self, topic), self._timing, self.time
+        send = move.send(self, topic)
+        timing = self._timing
+        time = self.time
         lineage, _ = timing.senders[topic]
         channel = None
         if topic in timing.watermarked:
@@ -200,7 +203,8 @@ class Task:
 
         def write(rows: Any) -> None:
             send(rows)
-            timestamps, headers = self.sends[-1].timestamps, self.sends[-1].headers
+            timestamps = self.sends[-1].timestamps
+            headers = self.sends[-1].headers
             assert isinstance(timestamps, list)
             if channel is not None and timestamps:
                 channel.time.observe(max(timestamps))
@@ -215,7 +219,8 @@ class Task:
 
     def _plan_chunks(self) -> None:
         """Determine which steps can process a batch in chunks."""
-        plan, numbers = self.plan, self._numbers
+        plan = self.plan
+        numbers = self._numbers
         first: set[int] = set()
         for number in reversed(range(len(plan.nodes))):
             _, parents, _ = self._steps[number]
@@ -257,7 +262,8 @@ class Task:
     def _runs_before(self, node: Node, other: Node) -> bool:
         """Return whether a step gets each row before another one does, with and without chunks."""
         phases = [self._first, self._by_row, self._gatherers, range(len(self._steps))]
-        early, late = self._numbers[node], self._numbers[other]
+        early = self._numbers[node]
+        late = self._numbers[other]
         return early < late and early in next(phase for phase in phases if early in phase or late in phase)
 
     def owned(self, node: Node, rows: RowBatch) -> RowBatch:
@@ -301,7 +307,8 @@ class Task:
                     culprits.add(offset)
             untimed: dict[int, dict[Node, Exception]] = {}
             for node in self.plan.sources[columns.topic]:
-                own, skipped = rows, culprits
+                own = rows
+                skipped = culprits
                 if positions := self._bypasses.get((None, node)):
                     skipped = skipped.union(
                         offset for offset, at in zip(columns.offsets, order, strict=True) if at in positions
@@ -332,7 +339,9 @@ class Task:
         A large batch passes through the steps with `Node.is_by_row` in chunks, because values that fit into
         the CPU cache are processed several times faster. The other steps get the whole batch.
         """
-        self.origin, self.wall_ms, self.last_order = BatchOrigin(parts), wall_ms, 0
+        self.origin = BatchOrigin(parts)
+        self.wall_ms = wall_ms
+        self.last_order = 0
         if self.first_ms is None and given:
             has_run = any(getattr(store, "now_ms", -1) >= 0 for store in self.stores.values())
             self.first_ms = -1 if has_run else min(min(rows.timestamps) for rows in given.values())
@@ -379,7 +388,8 @@ class Task:
 
     def _passed_on(self, results: list[Any], parent: int, child: Node) -> Any:
         """Return the output of a step for one of its children, without the resent records that bypass that child."""
-        rows, positions = results[parent], self._bypasses.get((self.plan.nodes[parent], child))
+        rows = results[parent]
+        positions = self._bypasses.get((self.plan.nodes[parent], child))
         return (
             rows.where([position not in positions for position in rows.order]) if positions and rows else rows
         )

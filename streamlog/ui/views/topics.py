@@ -46,7 +46,8 @@ def topic_rows(sampler: Sampler, topics: Sequence[TopicSample]) -> list[dict[str
     """Describe topics for a table."""
     note_topics({topic.name: topic.topic_id for topic in topics if topic.topic_id})
     sampler.contents.want([topic.name for topic in topics])
-    formats, components = sampler.contents.result.formats, sampler.components.result
+    formats = sampler.contents.result.formats
+    components = sampler.components.result
     return [
         {
             "name": topic.name,
@@ -66,8 +67,10 @@ def topic_rows(sampler: Sampler, topics: Sequence[TopicSample]) -> list[dict[str
 
 @page(blueprint, "/topics")
 def topics() -> Response:
-    sampler, shown = current_site().sampler, period()
-    text, history = request.args.get("q", "").strip().lower(), sampler.partitions.history
+    sampler = current_site().sampler
+    shown = period()
+    text = request.args.get("q", "").strip().lower()
+    history = sampler.partitions.history
     components = sampler.components.result
     matching = [topic for topic in sampler.partitions.result.topics.values() if text in topic.name.lower()]
     matching.sort(key=lambda topic: components.is_internal(topic.name))
@@ -129,7 +132,8 @@ def heading(topic: TopicSample) -> dict[str, Any]:
         options = site.cluster.topic(topic.name).config
     except StreamlogError:
         options = {}
-    policy, retention_ms = options.get("cleanup.policy", ""), int(options.get("retention.ms") or -1)
+    policy = options.get("cleanup.policy", "")
+    retention_ms = int(options.get("retention.ms") or -1)
     kept = "kept forever" if retention_ms < 0 else f"kept {duration(retention_ms)}"
     parts = ["compacted"] * ("compact" in policy) + [kept] * ("delete" in policy)
     return {**topic_rows(site.sampler, [topic])[0], "retention": ", ".join(parts) or None}
@@ -145,7 +149,9 @@ def topic_home(name: str) -> Any:
 
 @page(blueprint, "/topics/<name>/partitions")
 def partitions(name: str) -> Response:
-    topic, sampler, shown = find_topic(name), current_site().sampler, period()
+    topic = find_topic(name)
+    sampler = current_site().sampler
+    shown = period()
     rows, paging = paged(topic.partitions)
     line = Line("records/s", "blue", shown.of(sampler.partitions.history).rates(("in", name)), True)
     chart = line_chart([line], shown.span, (1186, 190), marks=shown.marks("broker"))
@@ -155,7 +161,9 @@ def partitions(name: str) -> Response:
 
 @page(blueprint, "/topics/<name>/readers")
 def readers(name: str) -> Response:
-    topic, sampler, shown = find_topic(name), current_site().sampler, period()
+    topic = find_topic(name)
+    sampler = current_site().sampler
+    shown = period()
     rows, paging = paged(health.readers(sampler, name))
     window = shown.of(sampler.groups.history, 30)
     charts = [sparkline(window.values(("lag", row.group, name)), row.color) for row in rows]
@@ -171,7 +179,8 @@ def redacted(name: str, value: str | None) -> str | None:
 
 @page(blueprint, "/topics/<name>/options", is_sampled=False)
 def options(name: str) -> Response:
-    topic, handle = find_topic(name), current_site().cluster.topic(name)
+    topic = find_topic(name)
+    handle = current_site().cluster.topic(name)
     overrides = handle.config_overrides
     rows = [
         {"name": option, "value": redacted(option, value), "is_set": option in overrides}
@@ -195,7 +204,8 @@ def _partition_count(text: str) -> int:
 
 @action(blueprint, "/topics/create")
 def create() -> str:
-    name, count = request.form.get("name", "").strip(), request.form.get("partitions", "").strip()
+    name = request.form.get("name", "").strip()
+    count = request.form.get("partitions", "").strip()
     arguments = name, _partition_count(count) if count else None, integer("replicas", 1)
     with current_site().changing() as cluster:
         cluster.create_topic(*arguments)
@@ -204,7 +214,8 @@ def create() -> str:
 
 @action(blueprint, "/topics/<name>/options")
 def alter(name: str) -> str:
-    option, value = request.form.get("option", "").strip(), request.form.get("value", "").strip()
+    option = request.form.get("option", "").strip()
+    value = request.form.get("value", "").strip()
     with changing(name) as cluster:
         cluster.topic(name).alter_config({option: value or None})
     text = f"Set {option} to {redacted(option, value)}." if value else f"Reset {option} to its default."

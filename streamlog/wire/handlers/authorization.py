@@ -37,7 +37,9 @@ if TYPE_CHECKING:
     from streamlog.wire.handlers.exchange import Exchange
     from streamlog.wire.protocol.codec import Message
 
-TOPIC, GROUP, CLUSTER = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLUSTER
+TOPIC = ResourceType.TOPIC
+GROUP = ResourceType.GROUP
+CLUSTER = ResourceType.CLUSTER
 TRANSACTION: Final = ResourceType.TRANSACTIONAL_ID
 READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE = (
     *(Operation.READ, Operation.WRITE, Operation.CREATE),
@@ -159,7 +161,8 @@ class ListRule(msgspec.Struct, frozen=True):
 
     def denials(self, items: Iterable[Any], code: int) -> list[Message]:
         """Return the response entries for denied resources."""
-        field, response_field = self.request_path.partition(".")[2], self.response_path.partition(".")[2]
+        field = self.request_path.partition(".")[2]
+        response_field = self.response_path.partition(".")[2]
         request_parts, _, request_index = self.request_parts.partition(".")
         response_parts, _, response_index = self.response_parts.partition(".")
         denials = []
@@ -427,7 +430,8 @@ def init_producer_id(access: Access) -> Message | None:
     """
     name = access.message["transactional_id"]
     if name is not None:
-        kind, is_allowed = TRANSACTION, access.may(WRITE, TRANSACTION, name)
+        kind = TRANSACTION
+        is_allowed = access.may(WRITE, TRANSACTION, name)
     else:
         kind = CLUSTER
         is_allowed = access.may(Operation.IDEMPOTENT_WRITE, CLUSTER) or access.may_write_any_topic()
@@ -476,17 +480,16 @@ def configs(operation: Operation, response_field: str) -> Rule:
     """Return a rule for config requests. Topics and groups have their own ACLs, and brokers the cluster's."""
 
     def rule(access: Access) -> Message | None:
-        allowed, denied = [], []
+        allowed = []
+        denied = []
         for resource in access.message["resources"]:
             kind = CONFIG_RESOURCES.get(resource["resource_type"], CLUSTER)
             is_allowed = access.may(
                 operation, kind, CLUSTER_NAME if kind == CLUSTER else resource["resource_name"]
             )
             if is_allowed and kind == GROUP:
-                kind, is_allowed = (
-                    TOPIC,
-                    all(_may_set(access, entry) for entry in resource.get("configs", ())),
-                )
+                kind = TOPIC
+                is_allowed = all(_may_set(access, entry) for entry in resource.get("configs", ()))
             if is_allowed:
                 allowed.append(resource)
             else:

@@ -55,7 +55,8 @@ def produce(exchange: Exchange) -> Message | None:
     to the transaction implicitly (KIP-890). v13 uses topic IDs.
     """
     request = exchange.message
-    acks, transactional_id = request["acks"], request["transactional_id"]
+    acks = request["acks"]
+    transactional_id = request["transactional_id"]
     entries: list[tuple[str, int, Batch]] = []
     rejected: dict[tuple[str, int], StreamlogError] = {}
     for topic in exchange.listener.topic_ids.name(request["topic_data"]):
@@ -115,7 +116,8 @@ def _count(
     exchange: Exchange, entries: Sequence[tuple[str, int, Batch]], results: Sequence[Produced]
 ) -> None:
     """Count the written records by client id and topic, for `Cluster.flow`."""
-    counts, client_id = exchange.listener.cluster.metrics.produced, exchange.client_id[:CLIENT_ID_CHARS_MAX]
+    counts = exchange.listener.cluster.metrics.produced
+    client_id = exchange.client_id[:CLIENT_ID_CHARS_MAX]
     for (topic, _, batch), produced in zip(entries, results, strict=True):
         if produced.error is None:
             counts.add(client_id, topic, batch.record_count)

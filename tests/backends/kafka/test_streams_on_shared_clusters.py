@@ -40,7 +40,8 @@ def login(user):
 @contextmanager
 def least_privileges(served, inputs, outputs):
     """Connect as a user who has only the ACLs of a Kafka Streams application named "app"."""
-    literal, prefixed = ResourcePatternType.LITERAL, ResourcePatternType.PREFIXED
+    literal = ResourcePatternType.LITERAL
+    prefixed = ResourcePatternType.PREFIXED
     kinds = (ResourceType.TOPIC, ResourceType.GROUP, ResourceType.TRANSACTIONAL_ID)
     rights = [
         *((ResourceType.TOPIC, topic, literal, AclOperation.READ) for topic in inputs),
@@ -69,8 +70,8 @@ def connections(served):
     """Two connections, as two processes would have."""
     with served.listen() as listener:
         url = f"kafka://{listener.bootstrap_servers}"
-        with streamlog.connect(url) as one, streamlog.connect(url) as other:
-            yield one, other
+        with streamlog.connect(url) as first, streamlog.connect(url) as other:
+            yield first, other
 
 
 def test_application_runs_restarts_and_resets_with_the_acls_of_kafka_streams(
@@ -121,7 +122,7 @@ def test_processes_have_distinct_transactional_ids_that_begin_with_the_name(serv
         app.stream("in").peek(print)
         with opened(app.program):
             ids |= {producer.config.transactional_id for producer in producers_of(cluster)} - {None}
-    assert len(ids) == 2 and all(one.startswith("app-") for one in ids)
+    assert len(ids) == 2 and all(name.startswith("app-") for name in ids)
 
 
 def test_process_that_has_read_no_table_rows_routes_like_their_producer(served, connections):

@@ -9,7 +9,8 @@ import pytest
 from streamlog.connectors.databases import query_source
 
 pytest.importorskip("sqlalchemy")
-pa, pq = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
+pa = pytest.importorskip("pyarrow")
+pq = pytest.importorskip("pyarrow.parquet")
 
 
 @pytest.fixture(autouse=True)

@@ -14,7 +14,7 @@ from streamlog.cli.commands import produce_run
 def records(cli: Any, topic: str) -> list[tuple[str, str | None]]:
     """Return the value and the column types header of each record."""
     found = cli("consume", topic, "--json").json_lines
-    return [(one["value"], dict(one["headers"]).get("streamlog.column-types")) for one in found]
+    return [(record["value"], dict(record["headers"]).get("streamlog.column-types")) for record in found]
 
 
 @pytest.mark.parametrize(

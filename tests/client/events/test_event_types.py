@@ -58,7 +58,8 @@ def cluster():
     "union", [Deposited | Withdrawn, Annotated[Deposited | Withdrawn, pydantic.Field(discriminator="kind")]]
 )
 def test_union_of_pydantic_models(cluster, codec, union):
-    store, events = cluster.event_store("t", value=codec(union)), [Withdrawn(cents=1), Deposited(cents=2)]
+    store = cluster.event_store("t", value=codec(union))
+    events = [Withdrawn(cents=1), Deposited(cents=2)]
     with warnings_as_errors():
         store.append(b"a", events)
     assert [event.value for event in store.read(b"a")] == events

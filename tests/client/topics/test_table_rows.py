@@ -132,7 +132,8 @@ def test_mistakes_are_reported(cluster):
     ],
 )
 def test_keys_are_compared_by_value(cluster, key, stored):
-    table, raw = declare(cluster, type(key)), cluster.topic("t")
+    table = declare(cluster, type(key))
+    raw = cluster.topic("t")
     with warnings_as_errors():
         raw.write(b"1", key=stored, timestamp=1)
         assert (table.get(key), table.items()) == (1, [(key, 1)])
@@ -150,7 +151,8 @@ def test_keys_are_compared_by_value(cluster, key, stored):
 def test_registered_schemas(cluster, id_in):
     pytest.importorskip("fastavro")
     table = declare(cluster, serde.avro(Seat, id_in=id_in), serde.avro(Seat, id_in=id_in))
-    old, new = Seat(1, "a"), Seat(2, "b")
+    old = Seat(1, "a")
+    new = Seat(2, "b")
     table.write(new, key=old)
     assert (table.get(old), table.get(new), table.items()) == (new, None, [(old, new)])
     assert [record.value for record in table.read(key=old)] == [new]
@@ -189,7 +191,8 @@ def test_process_handler_sees_its_pending_outputs(kind, tmp_path):
         return Record(key=record.key, value=table.get(record.key, 0) + record.value or None)
 
     with cluster_of_kind(kind, tmp_path) as cluster, warnings_as_errors():
-        table, amounts = declare(cluster, int), cluster.declare_topic("in", key=int, value=int, partitions=2)
+        table = declare(cluster, int)
+        amounts = cluster.declare_topic("in", key=int, value=int, partitions=2)
         for key, amount in [(1, 2), (1, 3), (4, 1), (4, -1), (1, 4), (4, 7), (1, 1)]:
             amounts.write(amount, key=key)
         cluster.process(
@@ -207,8 +210,10 @@ def test_process_handler_sees_its_yields_unless_it_fails(cluster, key):
             yield table.get(record.key, 0) + 10 // amount
             assert table.items() == [(record.key, table.get(record.key))]
 
-    table, amounts = declare(cluster, key), cluster.declare_topic("in", key=key, value=list[int])
-    other, errors = cluster.declare_topic("other", key=key, value=int), []
+    table = declare(cluster, key)
+    amounts = cluster.declare_topic("in", key=key, value=list[int])
+    other = cluster.declare_topic("other", key=key, value=int)
+    errors = []
     for value in [1, 2], [1, 1, 0], [5, 10]:
         amounts.write(value, key=key(7))
     options = {"to": table, "stop_at_end": True, "on_error": lambda _, error: errors.append(type(error))}
@@ -225,7 +230,8 @@ def kafka(tmp_path):
 def test_process_handler_is_warned_of_its_hidden_outputs_on_kafka(kafka, monkeypatch):
     monkeypatch.setattr("streamlog.backends.kafka.own_commits.VISIBILITY_WAIT_MS_MAX", 0)
     cluster = kafka
-    table, amounts = declare(cluster), cluster.declare_topic("in", key=str, value=int, partitions=2)
+    table = declare(cluster)
+    amounts = cluster.declare_topic("in", key=str, value=int, partitions=2)
     amounts.write(1, key="a")
     partition = amounts.write(1, key="a").partition
     with cluster.producer(transactional_id="p") as producer, producer.transaction():
@@ -252,10 +258,8 @@ def test_asyncio(yields):
                 yield await table.get(record.key, 0) + 1
 
         async with aio.open(":memory:") as cluster:
-            table, amounts = (
-                await declare(cluster),
-                await cluster.declare_topic("in", key=str, value=int, partitions=2),
-            )
+            table = await declare(cluster)
+            amounts = await cluster.declare_topic("in", key=str, value=int, partitions=2)
             for amount in (1, 2, 3):
                 await amounts.write(amount, key="a")
             group = cluster.consumer_group("sum", [amounts], max_poll_records=3)
@@ -294,7 +298,8 @@ def test_table_above_the_memory_limit_is_scanned(cluster, monkeypatch, limit, wa
 
 
 def test_memory_of_a_row(cluster):
-    table, count = declare(cluster), 11_500  # just after the dicts have grown
+    table = declare(cluster)
+    count = 11_500  # just after the dicts have grown
     table.get("a")
     fill(cluster, [0])
     table.get("a")

@@ -351,7 +351,8 @@ def compress(path: Path, target: Path) -> None:
 )
 @pytest.mark.parametrize("method", ["rename", "compress", "copytruncate"])
 def test_rotated_file_is_finished_outside_the_pattern(logs: Path, copy, caplog, method, name, count) -> None:
-    log, target = logs / "app.log", logs / name
+    log = logs / "app.log"
+    target = logs / name
     target.parent.mkdir(exist_ok=True)
     append(log, text(0, count))
     assert copy("*.log") == lines(0, count)

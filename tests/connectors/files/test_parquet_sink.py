@@ -34,8 +34,8 @@ def export(cluster, lake: Path):
         before = files_in(lake)
         cluster.create_topic("t", exist_ok=True)
         with cluster.producer() as producer:
-            for one in sent:
-                value = json.dumps(one).encode() if isinstance(one, dict) else one
+            for row in sent:
+                value = json.dumps(row).encode() if isinstance(row, dict) else row
                 producer.send_many("t", [value if isinstance(value, Record) else Record(value=value)])
         with connectors.Worker(cluster) as worker:
             worker.sink("lake", connectors.parquet(lake, **options), "t", **(connector or {}))
@@ -231,7 +231,9 @@ def test_widening_converts_earlier_files(export, lake: Path) -> None:
     literals = ["10", "10.4", "12345678901234.1234567891", "0.00000000000000000001", "7"]
     for count, literal in enumerate(literals, 1):
         export(b'{"n": %s, "part": "a"}' % literal.encode(), partition_by="part")
-        assert [Decimal(str(one)) for one in column(lake, "n")] == [Decimal(one) for one in literals[:count]]
+        assert [Decimal(str(number)) for number in column(lake, "n")] == [
+            Decimal(number) for number in literals[:count]
+        ]
 
 
 def test_one_partition_widens_the_files_of_all(cluster, export, lake: Path) -> None:
@@ -243,7 +245,8 @@ def test_one_partition_widens_the_files_of_all(cluster, export, lake: Path) -> N
 
 
 def test_column_widened_by_another_worker_is_adopted(lake: Path) -> None:
-    first, second = connectors.parquet(lake), connectors.parquet(lake)
+    first = connectors.parquet(lake)
+    second = connectors.parquet(lake)
     assert first.positions() == second.positions() == {}
     first.write([Record("t", 0, 0, value=b'{"n": 1}')], {"lake t-0 id": 1})
     second.write([Record("t", 1, 0, value=b'{"n": 0.5}')], {"lake t-1 id": 1})

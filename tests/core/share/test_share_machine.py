@@ -20,7 +20,10 @@ class Group:
     """A machine with its log. The first letter of a member's name is its process."""
 
     def __init__(self, ends=(30, 30), **options):
-        self.machine, self.stored, self.now_ms, self.sequence = ShareMachine("g"), {}, 1, 0
+        self.machine = ShareMachine("g")
+        self.stored = {}
+        self.now_ms = 1
+        self.sequence = 0
         self.logs = [events.LogRange(tp, "id", 0, end) for tp, end in zip(PARTITIONS, ends, strict=True)]
         self.send(events.ConfigureShareGroup({"dead_letters": "dead", **options}))
 
@@ -28,7 +31,8 @@ class Group:
         decision = self.machine.handle(event, self.now_ms, self.now_ms)
         self.machine.apply(decision)
         self.stored = {key: value for key, value in (self.stored | dict(decision.records)).items() if value}
-        replayed, state = state_of(self.stored), self.machine.state
+        replayed = state_of(self.stored)
+        state = self.machine.state
         assert (replayed.settings, replayed.members) == (state.settings, state.members)
         assert spans_of(replayed) == spans_of(state)
         return decision.replies[0][1]
@@ -60,7 +64,9 @@ def spans_of(state):
 
 @pytest.mark.parametrize("seed", range(20))
 def test_every_record_finishes_exactly_once(seed):
-    chosen, group, finished = random.Random(seed), Group(partition_max_record_locks="12"), []
+    chosen = random.Random(seed)
+    group = Group(partition_max_record_locks="12")
+    finished = []
     held = {"a1": [], "a2": [], "b1": []}
     for _ in range(5_000):
         member = chosen.choice(sorted(held))
@@ -86,7 +92,8 @@ def test_every_record_finishes_exactly_once(seed):
 
 @pytest.mark.parametrize("limit", [1, 2, 5])
 def test_record_that_kills_its_process_dies_alone(limit):
-    group, dead = Group((3, 3), delivery_count_limit=str(limit)), []
+    group = Group((3, 3), delivery_count_limit=str(limit))
+    dead = []
     for _ in range(50):
         held = {member: group.fetch(member, 2) for member in ("a1", "a2", "a3")}
         if any(job[:2] == (T0, 1) and isinstance(job[2], int) for jobs in held.values() for job in jobs):

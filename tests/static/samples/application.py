@@ -25,7 +25,8 @@ class Invoice:
     cents: int
 
 
-ORDER, INVOICE = serde.json(Order), serde.json(Invoice)
+ORDER = serde.json(Order)
+INVOICE = serde.json(Invoice)
 NOW = datetime.now(timezone.utc)
 
 

@@ -365,7 +365,8 @@ def records_waiting(shop, way):
     with opened(shop.app(before).program) as engine:
         while not engine.batches_sent:
             engine.step(0.0)
-    message, _ = shop.error(shop.run, summing), shop.error(shop.app(before).reset, "totals")
+    message = shop.error(shop.run, summing)
+    _ = shop.error(shop.app(before).reset, "totals")
     if way == "accept":
         app = shop.app(summing)
         for call in re.findall(r"app\.accept\(.*?\)", message):
@@ -464,7 +465,8 @@ def late_record_finds_a_newer_row(shop, way):
     assert not warned()
     send(shop.cluster, "sales", late := [("a", {"n": 1000}, START + 2 * HOUR)])
     app = shop.run(build)
-    message, expected = shop.warning("rows-newer-than-events"), totals(shop.sales + late)
+    message = shop.warning("rows-newer-than-events")
+    expected = totals(shop.sales + late)
     if way == "rebuilt":
         shop.call(message, r"app\.reset\(.*?\)", app=app, store="totals")
         shop.check(app, expected)

@@ -207,7 +207,8 @@ def insert_without_an_id_edited(shop, way):
     assert "insert-query-repeated" not in warned()
     insert += " WHERE n >= 50"
     shop.sql(insert.format(""))
-    message, before = shop.warning("insert-query-repeated"), list(shop.sales)
+    message = shop.warning("insert-query-repeated")
+    before = list(shop.sales)
     if way == "edit":
         shop.sql(f"{quoted(message, 'TERMINATE [^;]*')}; {insert.format('')}")
     else:
@@ -248,11 +249,13 @@ def query_of_an_earlier_release_writes_a_class(shop):
     visit = make_dataclass("Visit", [("page", str), ("at", datetime)])
     sent = visit("/", datetime(2026, 1, 1, tzinfo=timezone.utc))
     create = "CREATE TABLE newest AS SELECT page, MAX(at) AS at FROM visits GROUP BY page"
-    visits, catalogue = shop.cluster.declare_topic("visits", value=visit), context_of(shop.cluster).catalogue
+    visits = shop.cluster.declare_topic("visits", value=visit)
+    catalogue = context_of(shop.cluster).catalogue
     shop.cluster.declare_topic("newest", key=str, value=visit, table=True)
     shop.sql(f"{create}; PAUSE newest")
     entry = catalogue.find("newest")
-    entry.semantics_version, entry.target_class = 9, None
+    entry.semantics_version = 9
+    entry.target_class = None
     catalogue.put("newest", entry)
     visits.write(sent)
     shop.sql("RESUME newest; SELECT * FROM newest; DROP TABLE newest DELETE TOPIC")
@@ -406,7 +409,8 @@ def warnings_after_a_rebuild_with_loss(shop):
 
 @follows("[resent-record-repeats]")
 def query_rebuilt_before_a_resend(shop):
-    bad, name = [2], f"check_{uuid4().hex}"
+    bad = [2]
+    name = f"check_{uuid4().hex}"
     shop.sql.function(lambda n: 1 // (n not in bad) * n, name=name, returns="INT")
     start(shop, f"CREATE TABLE totals WITH (dead_letters='dead') {SUMS.replace('(n)', f'({name}(n))')}")
     (skipped,) = shop.sql("REBUILD totals; SELECT * FROM totals").warnings

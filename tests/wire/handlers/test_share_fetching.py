@@ -122,13 +122,13 @@ def test_closing_a_session_releases_only_the_records_of_its_broker() -> None:
     with streamlog.open(":memory:", brokers=2) as cluster, cluster.listen() as listener:
         cluster.create_topic("orders", partitions=2, replication_factor=2)
         first, second = (listener.endpoints[cluster.topic("orders")[n].leader].address for n in (0, 1))
-        with WireClient(first) as one, WireClient(second) as two:
-            sessions = Member(one), Member(two)
+        with WireClient(first) as first_client, WireClient(second) as second_client:
+            sessions = Member(first_client), Member(second_client)
             for n, session in enumerate(sessions):
                 produce(session.client, "orders", THREE, n)
                 assert session.fetch() == {n: [(0, 2, 1)], 1 - n: 6}
             assert sessions[0].acknowledge(0, 0, 0, [ACCEPT], share_session_epoch=-1) == 0
-            assert Member(one, "b").fetch(partitions=(0,), max_wait_ms=FOREVER) == {0: [(1, 2, 2)]}
+            assert Member(first_client, "b").fetch(partitions=(0,), max_wait_ms=FOREVER) == {0: [(1, 2, 2)]}
             assert sessions[1].acknowledge(1, 0, 2, [ACCEPT]) == 0
 
 

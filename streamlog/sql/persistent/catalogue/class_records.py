@@ -43,13 +43,18 @@ class ClassRecords:
 
     def __init__(self, cluster: Cluster, topic: str, types: Mapping[str, SqlType], is_strict: bool) -> None:
         """Read the declarations. Unless `is_strict`, a record that does not fit is written with a warning."""
-        self._cluster, self._topic, self._types, self._is_strict = cluster, topic, types, is_strict
+        self._cluster = cluster
+        self._topic = topic
+        self._types = types
+        self._is_strict = is_strict
         self._load()
 
     def _load(self) -> None:
         self.declarations = declarations_of(self._cluster, self._topic)
-        self._keys = RowFitter(self._topic, [one.key for one in self.declarations], is_key=True, is_sql=True)
-        values = [one.value for one in self.declarations]
+        self._keys = RowFitter(
+            self._topic, [declaration.key for declaration in self.declarations], is_key=True, is_sql=True
+        )
+        values = [declaration.value for declaration in self.declarations]
         self._values = RowFitter(self._topic, values, is_sql=True, keeps_uuids=not self._is_strict)
         self._floats = [
             name
@@ -65,7 +70,9 @@ class ClassRecords:
 
     def values_fit(self, values: list[bytes | None]) -> bool:
         """Return True only if `value` would accept all these values as they are."""
-        return self._value_test is not None and self._value_test([one for one in values if one is not None])
+        return self._value_test is not None and self._value_test(
+            [value for value in values if value is not None]
+        )
 
     def key(self, key: bytes) -> bytes:
         """Return a key as the topic's format spells it. Raises `SerializationError`."""
@@ -76,7 +83,8 @@ class ClassRecords:
         return self._checked(self._fitted_value, value)
 
     def _checked(self, fit: Callable[[bytes], Fitted], data: bytes) -> bytes:
-        known, remedy = self.declarations, None
+        known = self.declarations
+        remedy = None
         try:
             fitted = fit(data) if known else Fitted(data)
         except Misfit as error:
@@ -85,7 +93,8 @@ class ClassRecords:
                 if self.declarations != known:
                     return self._checked(fit, data)
                 raise SerializationError(f"{error}. {way_to_write(fit == self._fitted_key)}") from None
-            fitted, remedy = Fitted(data, str(error)), _REMEDY
+            fitted = Fitted(data, str(error))
+            remedy = _REMEDY
         if fitted.doubt is not None:
             pitfalls.warn("row-may-not-fit", f"topic {self._topic!r}", fitted.doubt, remedy=remedy)
         return fitted.data

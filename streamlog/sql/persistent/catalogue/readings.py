@@ -77,10 +77,8 @@ def call_without_history(
     description: Description, source: syntax.TableReference, query: syntax.Query
 ) -> str | None:
     """Return a window function that needs several rows, but is partitioned by the key of the table `source`."""
-    keys, parts = (
-        [{"KEY"}, {"ROWKEY"}, {name.upper() for name in description.key_columns}],
-        list(parts_of(query)),
-    )
+    keys = [{"KEY"}, {"ROWKEY"}, {name.upper() for name in description.key_columns}]
+    parts = list(parts_of(query))
     if any(isinstance(part, syntax.Call) and "EXPLODE" in part.name for part in parts):
         return None
     for select in (part for part in parts if isinstance(part, syntax.Query)):
@@ -122,5 +120,5 @@ def reading_of(description: Description, name: str, query: syntax.Query, wants_r
         for reference in references
         if reference.name.upper() == name.upper() and not reference.is_topic
     ]
-    is_lookup = description.is_declared and all(any(one is other for other in joined) for one in own)
+    is_lookup = description.is_declared and all(any(source is other for other in joined) for source in own)
     return Reading(description, is_lookup, is_lookup)

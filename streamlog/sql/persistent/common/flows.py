@@ -189,7 +189,8 @@ def updating(flow: RowFlow) -> RowFlow:
 
     def open(task: Task) -> Operate:
         # Keys need not be repeatable, because a batch that is processed again has had no effect.
-        prefix, numbers = b"%x-" % program.runtime.random.getrandbits(80), count()
+        prefix = b"%x-" % program.runtime.random.getrandbits(80)
+        numbers = count()
 
         def operate(rows: RowBatch) -> RowBatch:
             keys: list[bytes | None] = [b"%b%x" % (prefix, next(numbers)) for _ in range(len(rows))]

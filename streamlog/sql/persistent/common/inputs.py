@@ -125,7 +125,8 @@ def side_of(
     node: syntax.TableReference, known: Declaration | None, source: TopicSource, query: syntax.Query
 ) -> QuerySource:
     """Describe a source of a query. `known` is its declaration, if it has one."""
-    name, is_table = node.alias or node.name, known is not None and known.kind == "TABLE"
+    name = node.alias or node.name
+    is_table = known is not None and known.kind == "TABLE"
     if source.reading is not None and not source.has_registered_keys:
         side = _described_side(name, source, source.reading, is_table or source.is_table)
         if source.reading.description.kind == TABLE and not (
@@ -164,14 +165,16 @@ def _described_side(name: str, source: TopicSource, reading: Reading, is_table: 
     side = QuerySource(
         name, source, is_table, source.key_name, reading.key_type, event_time=source.event_time
     )
-    keys, names = source.described_keys, reading.description.key_columns
+    keys = source.described_keys
+    names = reading.description.key_columns
     if source.is_table and reading.key_format == "row" and names and source.are_fields(names):
         keys = KeyLayout(tuple((column, SqlType(source.columns[column].name)) for column in names))
         side.key, side.in_keys = (names[0], ()) if len(names) == 1 else (None, names)
     elif reading.key_format == "msgpack":  # no layout reads these bytes, so a join cannot use them
         keys = side.key = None
     if keys is not None:
-        side.keys, side.key_type = keys, keys.columns[0][1]
+        side.keys = keys
+        side.key_type = keys.columns[0][1]
         side.has_plain_key = side.key_type.name in _KEYS and keys.format != "KAFKA"
     return side
 
@@ -249,12 +252,14 @@ class SingleSource:
     """The input of a query that has only one source."""
 
     def __init__(self, side: QuerySource) -> None:
-        self._side, self.sides = side, [side]
+        self._side = side
+        self.sides = [side]
         self.table = side.source
         self.is_table = side.is_table
         self.partitions = side.source.partitions
         self.topics = [side.source.name]
-        self.in_keys, self.has_values = side.in_keys, side.has_values
+        self.in_keys = side.in_keys
+        self.has_values = side.has_values
         self.key_columns = side.keys.names if side.keys.window_ms is None else []
 
     def flow(self, app: Streams, names: Sequence[str], keeps: bool) -> RowFlow:
@@ -313,7 +318,8 @@ def flow_of(
     rewrites_keys = side.is_table and side.key is not None and not side.has_plain_key and not converts
     if rewrites_keys:
         stream = stream.process(_under_plain_key(side.key_type, side.keys.format == "KAFKA"), value="bytes")
-        side, moves = msgspec.structs.replace(side, source=source.with_keys(side.keys.as_plain())), True
+        side = msgspec.structs.replace(side, source=source.with_keys(side.keys.as_plain()))
+        moves = True
     if columns or not side.has_values or side.is_table or converts or side.checks_keys:
         read = RowDecoder(side, schema, ordered, not_in_values, needs_key=side.is_table and not keeps)
         stream = batches(stream, read, format, is_by_row=True)
@@ -399,9 +405,13 @@ class RowDecoder:
             not_in_values: The columns that are stored outside the record value.
             needs_key: Whether records without a key are marked to be dropped.
         """
-        source, names = side.source, list(columns.values())
+        source = side.source
+        names = list(columns.values())
         self.__name__ = f"{', '.join(names) or 'records'} of {source.name}"
-        self._side, self._schema, self._names, self._needs_key = side, schema, names, needs_key
+        self._side = side
+        self._schema = schema
+        self._names = names
+        self._needs_key = needs_key
         self._not_in_values = {columns[name]: schema.fields[name] for name in not_in_values}
         fields = [name for name in names if name not in self._not_in_values]
         is_simple = all(map(can_be_field, fields)) and (
@@ -474,7 +484,8 @@ class RowDecoder:
         return rows
 
     def _by_column(self, batch: Batch) -> list[Any]:
-        values, make = batch.records, self._schema.type
+        values = batch.records
+        make = self._schema.type
         block = self._side.source.columns_of(batch, self._names)
         columns = [block[name] for name in self._names]
         rows = list(map(make, *columns)) if columns else [make() for _ in values]

@@ -52,7 +52,9 @@ class StoredState:
     """The state that the cluster holds for a query, as one version of that query sees it."""
 
     def __init__(self, context: Context, entry: CatalogueEntry) -> None:
-        self._context, self._entry, self._cluster = context, entry, context.cluster
+        self._context = context
+        self._entry = entry
+        self._cluster = context.cluster
         hooks = QueryHooks(context, entry.name)
         self.program = context.planner.application(entry, hooks).program
         self._problems = HEALTHY
@@ -75,7 +77,8 @@ class StoredState:
 
     def obstacle(self, stores: Sequence[str] | None = None) -> Obstacle | None:
         """Return the reason why some stores, or the whole query, cannot be computed again."""
-        deployment, topology = self.deployment(), self.program.topology
+        deployment = self.deployment()
+        topology = self.program.topology
         lasts = topology.nodes if stores is None else [topology.stores[name][1] for name in stores]
         return find_obstacle(
             self.program, self._cluster, deployment.parts, deployment.facts, upstream_of(lasts)
@@ -88,7 +91,8 @@ class StoredState:
     @property
     def owns_table(self) -> bool:
         """Whether the query is the only one that fills a table, whose rows a rebuild can therefore replace."""
-        entry, others = self._entry, self._context.catalogue.entries().values()
+        entry = self._entry
+        others = self._context.catalogue.entries().values()
         is_shared = any((other.into or "").upper() == entry.name.upper() for other in others)
         return entry.into is None and entry.declared.kind == "TABLE" and not is_shared
 

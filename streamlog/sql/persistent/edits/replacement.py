@@ -56,7 +56,8 @@ class Decision(NamedTuple):
 def split_decision(text: str, node: syntax.Node, options: syntax.Options) -> tuple[Decision, syntax.Options]:
     """Separate `on_change` and `allow_loss` from the other options. Raise SqlError if one is invalid."""
     given = dict(options)
-    on_change, allow_loss = given.get(ON_CHANGE), given.get(ALLOW_LOSS, False)
+    on_change = given.get(ON_CHANGE)
+    allow_loss = given.get(ALLOW_LOSS, False)
     on_change = on_change.lower() if isinstance(on_change, str) else on_change
     if on_change not in (None, ACCEPT, REBUILD):
         message = f"invalid {ON_CHANGE}={on_change!r:.80}: expected {ACCEPT!r} or {REBUILD!r}"
@@ -95,11 +96,15 @@ class Replacement:
         decision: Decision,
     ) -> None:
         """Raise SqlError, with the possible remedies, if the second entry cannot replace the first."""
-        self._context, self._text, self._statement, self._decision = context, text, statement, decision
+        self._context = context
+        self._text = text
+        self._statement = statement
+        self._decision = decision
         self._before, self._after = before, after = entries
         self.is_edited = (before.query, repr(before.parameters)) != (after.query, repr(after.parameters))
         self._check_target()
-        self._old, self._new = StoredState(context, before), StoredState(context, after)
+        self._old = StoredState(context, before)
+        self._new = StoredState(context, after)
         if dropped := sorted(set(self._old.program.topology.inputs) - set(self._new.program.topology.inputs)):
             self._reject(f"the query of {statement.name} must keep reading {', '.join(dropped)}")
         self._reloaded: list[str] = []
@@ -141,7 +146,8 @@ class Replacement:
 
     def _reject(self, message: str) -> NoReturn:
         """Raise the error for a change that no option makes possible."""
-        statement, before = self._statement, self._before
+        statement = self._statement
+        before = self._before
         inputs = self._context.planner.inputs(self._after)
         if before.declared.is_source or before.declared.topic in inputs:
             self._fail(f"{message}. Give the new query another name")
@@ -154,7 +160,9 @@ class Replacement:
         self._fail(message)
 
     def _check_target(self) -> None:
-        name, old, new = self._statement.name, self._before.declared, self._after.declared
+        name = self._statement.name
+        old = self._before.declared
+        new = self._after.declared
         if old.kind != new.kind:
             self._reject(f"{name} is a {old.kind.lower()}")
         if not self._before.query:
@@ -170,7 +178,8 @@ class Replacement:
 
     def _column_conflicts(self) -> list[Finding]:
         """Reject changes to the columns that readers cannot follow, and return those that need a rebuild."""
-        old, planner = self._before.declared, self._context.planner
+        old = self._before.declared
+        planner = self._context.planner
         columns = {name.upper(): type for name, type in (self._after.declared.columns or {}).items()}
         others = [
             e for e in self._context.catalogue.entries().values() if e.query and e.name != self._before.name
@@ -199,7 +208,9 @@ class Replacement:
 
     def _compare_results(self) -> list[Finding]:
         """Note how the edit affects the existing rows. Return a conflict if they would lose a renamed column."""
-        target, old_query, new_query = self._before.declared, query_of(self._before), query_of(self._after)
+        target = self._before.declared
+        old_query = query_of(self._before)
+        new_query = query_of(self._after)
         old = column_definitions(old_query, self._queries[0].columns)
         new = column_definitions(new_query, self._queries[1].columns)
         old_names = renamed_columns(old, new)
@@ -226,9 +237,12 @@ class Replacement:
         """Return the reasons why the state cannot simply be kept."""
         if not self.is_edited and self._new.deployment().parts == self._old.deployment().parts:
             return []
-        deployment, old_parts = self._new.deployment(), self._old.deployment().parts
-        parts, known = deployment.parts, known_manifest(deployment.parts, deployment.facts).stores
-        before, after = self._before, self._after
+        deployment = self._new.deployment()
+        old_parts = self._old.deployment().parts
+        parts = deployment.parts
+        known = known_manifest(deployment.parts, deployment.facts).stores
+        before = self._before
+        after = self._after
         edit = describe_edit(query_of(before), query_of(after), (before.parameters, after.parameters))
         conflicts = []
         for finding in deployment.plan().findings:
@@ -266,11 +280,13 @@ class Replacement:
 
     def _redefined_column(self) -> str | None:
         """Return an existing column that is computed by a function call that the old query lacks."""
-        old, new = query_of(self._before), query_of(self._after)
+        old = query_of(self._before)
+        new = query_of(self._after)
         calls = {fingerprint(part) for part in parts_of(old) if isinstance(part, syntax.Call)}
         existing = {name.upper() for name in self._queries[0].columns}
         for name, selected in zip(self._queries[1].columns, new.select, strict=False):
-            column, parts = selected.alias or name, parts_of(selected.expression)
+            column = selected.alias or name
+            parts = parts_of(selected.expression)
             is_new = any(isinstance(part, syntax.Call) and fingerprint(part) not in calls for part in parts)
             if is_new and column.upper() in existing:
                 return column
@@ -278,7 +294,8 @@ class Replacement:
 
     def _check_decision(self, conflicts: list[Finding]) -> None:
         """Raise SqlError unless `on_change` resolves all conflicts."""
-        old, new = self._before.declared, self._after.declared
+        old = self._before.declared
+        new = self._after.declared
         problem = "the existing state is incompatible with the new query"
         problem += f": {conflicts[0].problem}" if conflicts else ""
         layouts = [

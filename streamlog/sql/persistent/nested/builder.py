@@ -71,8 +71,11 @@ class FlowBuilder:
             grace_ms: The statement's grace period, which replaces those of its sources.
             windowed: That attribute of an earlier builder of the same relation.
         """
-        self._app, self._step, self._grace_ms = app, step, grace_ms
-        self.windowed, self.is_unbounded = set(windowed), False
+        self._app = app
+        self._step = step
+        self._grace_ms = grace_ms
+        self.windowed = set(windowed)
+        self.is_unbounded = False
         self._signatures: dict[int, Fingerprint] = {}
         self._needs: dict[Fingerprint, set[str]] = {}
         self._flows: dict[Fingerprint, RowFlow] = {}
@@ -103,7 +106,8 @@ class FlowBuilder:
         if key in self._needs and names <= self._needs[key]:
             return
         names = self._needs[key] = self._needs.get(key, set()) | names
-        inputs, used = relation.inputs, names | names_in(*relation.expressions)
+        inputs = relation.inputs
+        used = names | names_in(*relation.expressions)
         if isinstance(relation, Project):
             used = names_in(*(relation.values[name] for name in names))
         elif isinstance(relation, Group):
@@ -181,7 +185,8 @@ class FlowBuilder:
 
     def _timed(self, windows: Windows) -> tuple[RowFlow, tuple[int, int] | None]:
         """Return the input of some windows, and how their time relates to its timestamps."""
-        step, flow = self._step, self._input(windows, ())
+        step = self._step
+        flow = self._input(windows, ())
         if flow.is_table:
             message = (
                 "windows require a stream, but these rows can change. GROUP BY the bounds that they already have, "
@@ -211,7 +216,8 @@ class FlowBuilder:
         return stateless_steps.with_windows(self._step, flow, windows.time, windows.window, names)
 
     def _group(self, relation: Group, names: set[str]) -> RowFlow:
-        windows, key = windows_of(relation), self._signatures[id(relation)]
+        windows = windows_of(relation)
+        key = self._signatures[id(relation)]
         if windows is not None and key in self.windowed:
             return grouped_by_window(
                 self._named("groups"), relation, windows, self._input(windows, ()), names
@@ -281,7 +287,8 @@ def _calls(relation: Over, names: Collection[str]) -> dict[str, syntax.Over]:
 
 def _with_times_of(result: RowFlow, flow: RowFlow, keys: Sequence[syntax.Expression]) -> RowFlow:
     """Describe the event time of rows that keep their timestamps, or change along with others with the same keys."""
-    times, bounds = flow.times, flow.bounds
+    times = flow.times
+    bounds = flow.bounds
     if result.is_table:
         bounds = bounds.intersection(key.name for key in keys if isinstance(key, syntax.Name))
         times = {name: times[name] for name in bounds}

@@ -40,7 +40,9 @@ def joined(
     Raises:
         SqlError: The join cannot run continuously.
     """
-    clause, kind, tables = relation.clause, relation.clause.kind, relation.tables
+    clause = relation.clause
+    kind = relation.clause.kind
+    tables = relation.tables
     if clause.source.as_of is not None and left.is_table:
         message = "FOR SYSTEM_TIME AS OF requires a stream before JOIN, but the rows there can change"
         raise step.error(clause.source.as_of, message)
@@ -126,7 +128,8 @@ def _equalities(
         if not isinstance(condition, syntax.Binary) or condition.operator != "=":
             continue
         for first, second in ((condition.left, condition.right), (condition.right, condition.left)):
-            own, other = names_in(first), names_in(second)
+            own = names_in(first)
+            other = names_in(second)
             if own and other and own <= left.schema.columns.keys() and other <= right.schema.columns.keys():
                 topic = table.side.source.name if table and other <= set(right.key_columns) else None
                 is_key = have_equal_keys(scope.check(first).type, scope.check(second).type, semantics, topic)
@@ -139,7 +142,8 @@ def _converted(
 ) -> _Equality:
     """Convert the operands to one type. That can round them, so the condition must still be applied to each pair."""
     condition, first, second = equality
-    left, right = scope.check(first).type, scope.check(second).type
+    left = scope.check(first).type
+    right = scope.check(second).type
     is_time = {left.name, right.name} == {"DATE", "TIMESTAMP"}
     is_untyped = left.name == ANY or (right.name == ANY and not is_lookup)
     if not is_time and not is_untyped and not (left.is_number and right.is_number):

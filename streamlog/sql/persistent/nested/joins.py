@@ -38,11 +38,13 @@ _SIDES: Final = ("left", "right")
 
 def join(step: StepContext, left: RowFlow, right: RowFlow, spec: JoinSpec) -> RowFlow:
     """Add the steps of a join, and return its result."""
-    program, flows = left.of.program, (left, right)
+    program = left.of.program
+    flows = (left, right)
     schema = _schema(flows, spec.columns)
     joiner = _pairwise(spec.kind, _pair_loop(flows, schema, _EMITS_UNMATCHED[spec.kind]))
     condition = None if spec.condition is None else _condition(step, flows, spec.condition)
-    keys, format = program.key_format(None), program.format(schema.type, "value")
+    keys = program.key_format(None)
+    format = program.format(schema.type, "value")
     spread = _spread(spec) if spec.kind == "INNER" else None
     if spec.is_lookup:
         stream = program.stream(_by_key(step, left, spec, 0).node, keys, left.of.value_format)
@@ -76,7 +78,8 @@ def _join_streams(
     condition: ValueJoiner | None,
     detail: str,
 ) -> Node:
-    sides, untils = [], (spec.left_until, spec.right_until)
+    sides = []
+    untils = (spec.left_until, spec.right_until)
     for number, flow in enumerate(flows):
         rows = _by_key(step, flow, spec, number)
         if spec.span_ms is None:
@@ -177,7 +180,8 @@ def _pair_loop(
 
 def _condition(step: StepContext, flows: Sequence[RowFlow], condition: syntax.Expression) -> ValueJoiner:
     schema = _schema(flows, step.expressions(*(flow.schema for flow in flows)).used([condition]))
-    merged, compute = _pair_loop(flows, schema), step.rows(schema).compute(condition)
+    merged = _pair_loop(flows, schema)
+    compute = step.rows(schema).compute(condition)
     return _pairwise(
         written(condition, step.parameters), lambda *rows: [value is True for value in compute(merged(*rows))]
     )

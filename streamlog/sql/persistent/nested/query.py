@@ -90,7 +90,8 @@ class NestedQuery:
             raise step.error(query, message)
         nesting = QueryTranslator(text, parameters, side_of)
         rows = nesting.statement(query)
-        self.expansions, self._partition_by = nesting.expansions, nesting.partition_by
+        self.expansions = nesting.expansions
+        self._partition_by = nesting.partition_by
         top = Pushdown(text, parameters)(rows.relation)
         if not isinstance(top, Project) or top.exploded:
             if self._partition_by:
@@ -163,7 +164,8 @@ class NestedQuery:
 
     def keeps_keys(self, cluster: Cluster, target: Declaration) -> bool:
         """Return whether the rows of a table, and so its tombstones, keep their keys in the target table."""
-        selected, types = dict(zip(target.order, self.names, strict=True)), dict(target.keys.columns)
+        selected = dict(zip(target.order, self.names, strict=True))
+        types = dict(target.keys.columns)
         if not self.is_table or (target.keys.format == "KAFKA" and set(types.values()) != {STRING}):
             return False
         return bool(types) and [selected[name] for name in types] == self.key_columns
@@ -186,7 +188,8 @@ class NestedQuery:
         )
         if target.kind == "TABLE":
             flow = updating(flow)
-        rows, parameters = self._step.rows(flow.schema), self._step.parameters
+        rows = self._step.rows(flow.schema)
+        parameters = self._step.parameters
         values = dict(zip(target.order if inserts else self.names, self._values.values(), strict=True))
         stream = flow.table.to_stream() if flow.is_table else flow.stream
         encodes_keys = bool(target.keys.columns) and not flow.is_table
@@ -207,7 +210,11 @@ def _decimal_strings(relation: Relation) -> set[str]:
     """Return the columns that are strings without the rule `typed_group_values`, and note any computation on them."""
     strings = {name for child in relation.inputs for name in _decimal_strings(child)}
     if strings & names_in(
-        *(one for one in relation.expressions if not isinstance(one, (syntax.Name, syntax.Cast)))
+        *(
+            expression
+            for expression in relation.expressions
+            if not isinstance(expression, (syntax.Name, syntax.Cast))
+        )
     ):
         note_outdated("a DECIMAL grouping value is a string in later expressions")
     if isinstance(relation, Project):
@@ -215,6 +222,6 @@ def _decimal_strings(relation: Relation) -> set[str]:
     if not isinstance(relation, Group):
         return strings
     is_inferred = any(
-        isinstance(one, Scan) and not one.side.source.is_declared for one in relations_in(relation)
+        isinstance(part, Scan) and not part.side.source.is_declared for part in relations_in(relation)
     )
     return {name for name in relation.keys if is_inferred and relation.columns[name].name == "DECIMAL"}

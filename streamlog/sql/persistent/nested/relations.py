@@ -69,7 +69,8 @@ class Scan(Relation, eq=False):
     @property
     def times(self) -> list[str]:
         """The columns that equal the timestamps of a stream's records."""
-        source, event_time = self.side.source, self.side.event_time
+        source = self.side.source
+        event_time = self.side.event_time
         names = [] if "rowtime" in source.regular_columns else ["rowtime"]
         if event_time is not None and event_time.pattern is None:
             matches = [name for name in source.columns if name.lower() == event_time.column.lower()]
@@ -272,7 +273,8 @@ def with_calls(relation: Relation, calls: Mapping[str, syntax.Over], types: Colu
 
     calls = {name: changed(call, column) for name, call in calls.items()}
     if fixed:
-        scope, values = ExpressionEvaluator("", {}, ()), dict(fixed.values())
+        scope = ExpressionEvaluator("", {}, ())
+        values = dict(fixed.values())
         columns = {**relation.columns, **{name: scope.check(value).type for name, value in values.items()}}
         copies = {name: syntax.Name(name) for name in relation.columns}
         relation = Project(relation.node, (relation,), columns, {**copies, **values})

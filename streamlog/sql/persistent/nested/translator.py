@@ -90,7 +90,9 @@ class QueryTranslator:
     def __init__(
         self, text: str, parameters: Parameters, side_of: Callable[[syntax.TableReference], QuerySource]
     ) -> None:
-        self._text, self._parameters, self._side_of = text, parameters, side_of
+        self._text = text
+        self._parameters = parameters
+        self._side_of = side_of
         self.expansions = Expansions()
         self.partition_by: tuple[syntax.Expression, ...] = ()
 
@@ -122,7 +124,8 @@ class QueryTranslator:
             other = renamed(rows.relation, {name: rows.names[rows.shown[0]]})
             clause = syntax.Join("INNER", syntax.TableReference(""), syntax.Literal(True), at=other.node.at)
             relation = Join(clause, (relation, other), {**relation.columns, **other.columns}, clause, ())
-            table.columns[name], table.named[name] = other.columns[name], (None, name)
+            table.columns[name] = other.columns[name]
+            table.named[name] = (None, name)
         explosion = exploded(self._text, query)
         plan = Plan(self._text, explosion.query, table, self._parameters)
         self.expansions |= expansions_of(plan, table)
@@ -262,12 +265,14 @@ class QueryTranslator:
         self, query: syntax.Query, aliases: Sequence[str], inputs: Sequence[NamedRelation]
     ) -> tuple[Relation, _Sources]:
         """Join the sources from left to right. With several, each column is named after its alias."""
-        table, relation = _Sources({}, {}, []), inputs[0].relation
+        table = _Sources({}, {}, [])
+        relation = inputs[0].relation
         for number, (alias, rows) in enumerate(zip(aliases, inputs, strict=True)):
             source = query.joins[number - 1].source if number else query.source
             if alias.upper() in map(str.upper, aliases[:number]):
                 raise self._error(source, f"two sources are named {alias}; give one an alias with AS")
-            names, own = rows.names, rows.relation
+            names = rows.names
+            own = rows.relation
             if query.joins:
                 names = {name: f"{alias}.{name}" for name in rows.names}
                 own = renamed(own, {names[name]: column for name, column in rows.names.items()})
@@ -461,7 +466,8 @@ class QueryTranslator:
             )
             raise self._error(query, message)
         place: dict[str, Any] = {"at": order[0].at, "width": order[0].width}
-        call, number = syntax.Over("ROW_NUMBER", (), (), order, **place), syntax.Name("row number", **place)
+        call = syntax.Over("ROW_NUMBER", (), (), order, **place)
+        number = syntax.Name("row number", **place)
         relation = with_calls(relation, {number.name: call}, {number.name: BIGINT})
         conditions = [syntax.Binary("<=", number, syntax.Literal(query.offset + query.limit), **place)]
         if query.offset:

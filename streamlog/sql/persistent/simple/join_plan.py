@@ -64,7 +64,8 @@ class JoinPlan:
         Raises:
             SqlError: An ON condition is invalid for either planner.
         """
-        self.joins, self.sides = joins, list(sides)
+        self.joins = joins
+        self.sides = list(sides)
         self.named: Mapping[str, Named] = {
             f"{number}.{name}": (side.name, name)
             for number, side in enumerate(sides)
@@ -82,7 +83,8 @@ class JoinPlan:
     def _plan(self) -> str | None:
         if len({side.name.upper() for side in self.sides}) < len(self.sides):
             return "two sources have the same name"
-        is_table, keys = self.sides[0].is_table, self._source_keys(0)
+        is_table = self.sides[0].is_table
+        keys = self._source_keys(0)
         for number, (join, side) in enumerate(zip(self.joins, self.sides[1:], strict=True), 1):
             pairs = [self._operands(condition, number) for condition in conditions_of(join.on)]
             if None in pairs:
@@ -101,7 +103,8 @@ class JoinPlan:
             if obstacle := _obstacle(join, step):
                 return obstacle
             self.steps.append(step)
-            is_table, keys = is_table and side.is_table, self.keys_after(step)
+            is_table = is_table and side.is_table
+            keys = self.keys_after(step)
         return None
 
     def _with_uuid_keys(self, step: JoinStep, number: int) -> JoinStep:
@@ -127,7 +130,8 @@ class JoinPlan:
 
     def keys_after(self, step: JoinStep) -> frozenset[str]:
         """Return the columns that equal the result's key, excluding those of a side that may be missing."""
-        first, second = step.first, step.second
+        first = step.first
+        second = step.second
         if first.is_table and not first.is_key:
             return first.keys
         found: set[str] = set()
@@ -192,7 +196,8 @@ class JoinPlan:
 
 
 def _must_swap(step: JoinStep) -> bool:
-    first, second = step.first, step.second
+    first = step.first
+    second = step.second
     if first.is_table and second.is_table:
         return not second.is_key or (step.kind == "RIGHT" and first.is_key)
     return first.is_table or (step.kind == "RIGHT" and not second.is_table)

@@ -39,9 +39,15 @@ class JoinedSources:
 
     def __init__(self, text: str, plan: JoinPlan, parameters: Parameters) -> None:
         """Prepare the joins of a plan that has no obstacle."""
-        self._text, self._plan, self._parameters = text, plan, parameters
-        self._joins, self.sides, self._expressions = plan.joins, plan.sides, plan.expressions
-        self.table, self.named, self.columns = self, plan.named, plan.columns
+        self._text = text
+        self._plan = plan
+        self._parameters = parameters
+        self._joins = plan.joins
+        self.sides = plan.sides
+        self._expressions = plan.expressions
+        self.table = self
+        self.named = plan.named
+        self.columns = plan.columns
         self.partitions = max(side.source.joined_partitions for side in plan.sides)
         self.topics = list(dict.fromkeys(side.source.name for side in plan.sides))
         self.is_table = all(side.is_table for side in plan.sides)
@@ -54,7 +60,8 @@ class JoinedSources:
         return [f"{number}.{name}" for number, side in enumerate(self.sides) for name in side.source.shown]
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
-        join, message = self._joins[0], "this JOIN requires a persistent query: CREATE STREAM ... AS SELECT"
+        join = self._joins[0]
+        message = "this JOIN requires a persistent query: CREATE STREAM ... AS SELECT"
         raise error_at(self._text, join.at, join.width, message)
 
     # -- the Input interface ---------------------------------------------------------------------------------
@@ -81,16 +88,21 @@ class JoinedSources:
         self, app: Streams, flow: RowFlow, number: int, wanted: Sequence[str], needed: Sequence[str]
     ) -> RowFlow:
         """Join the flow so far with the next source, keeping the `needed` columns."""
-        join, step, side = self._joins[number - 1], self._plan.steps[number - 1], self.sides[number]
-        first, second = step.first, step.second
+        join = self._joins[number - 1]
+        step = self._plan.steps[number - 1]
+        side = self.sides[number]
+        first = step.first
+        second = step.second
         meeting = flow.partitions if first.is_key and second.is_key else None
         # Repartition the stream instead of the table, so that lookups come after the table's updates.
         if side.is_table and not flow.is_table and meeting is not None:
             if meeting != (count := side.source.joined_partitions):
                 flow = replace(flow, of=flow.stream.repartition(count), partitions=count)
             meeting = None
-        left, right = flow, self._source(app, number, wanted, meeting)
-        before_ms, after_ms = join.before_ms, join.after_ms
+        left = flow
+        right = self._source(app, number, wanted, meeting)
+        before_ms = join.before_ms
+        after_ms = join.after_ms
         if step.is_swapped:
             left, right, before_ms, after_ms = right, left, after_ms, before_ms
         columns = {**left.schema.columns, **right.schema.columns}
@@ -114,7 +126,8 @@ class JoinedSources:
         of: Any = left.of if left.is_table or first.is_key else left.stream.rekey(moving[0])
         other: Any = right.of if second.is_key else right.stream.rekey(moving[-1])
         joiner = _joiner(left.schema, right.schema, schema, written(join.on, self._parameters))
-        word, is_foreign = _WORDS[step.kind], left.is_table and not first.is_key
+        word = _WORDS[step.kind]
+        is_foreign = left.is_table and not first.is_key
         if is_foreign:
             name = plain_name(f"{word}-with-{side.name.lower()}")
             of = join_foreign(of, word, other, joiner, moving[0], format, name)
@@ -131,7 +144,8 @@ class JoinedSources:
             or (second.is_key and right.partitions)
             or max(side.source.joined_partitions for side in self.sides[: number + 1])
         )
-        is_table, keys = left.is_table and right.is_table, self._plan.keys_after(step)
+        is_table = left.is_table and right.is_table
+        keys = self._plan.keys_after(step)
         return RowFlow(of, schema, is_table, keys, None if is_foreign else partitions)
 
     def _null_test(self, key: Sequence[syntax.Expression]) -> Callable[[bytes], bool] | None:

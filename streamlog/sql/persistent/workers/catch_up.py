@@ -100,8 +100,12 @@ class CatchUp:
         chains: Chains,
         group: Callable[[CatalogueEntry], QueryGroup],
     ) -> None:
-        self.cluster, self.catalogue, self.statuses, self.workers = cluster, catalogue, statuses, workers
-        self._chains, self._group = chains, group
+        self.cluster = cluster
+        self.catalogue = catalogue
+        self.statuses = statuses
+        self.workers = workers
+        self._chains = chains
+        self._group = group
         self._planner = planner
         self._outdated: dict[str, tuple[int, list[str]]] = {}
         """For each query, a revision and the effects of the outdated rules that it has."""
@@ -202,7 +206,8 @@ class CatchUp:
         """Warn if a query keeps rules of an earlier release that can make its result wrong."""
         if entry.semantics == SEMANTICS:
             return
-        name, revision = entry.name, self.catalogue.revision(entry.name)
+        name = entry.name
+        revision = self.catalogue.revision(entry.name)
         if name not in self._outdated or self._outdated[name][0] != revision:
             self._outdated[name] = revision, self._planner.outdated_rules(entry)
         target = entry.target(self.catalogue.find)
@@ -285,9 +290,14 @@ class _Wait:
     def __init__(
         self, queries: CatchUp, entry: CatalogueEntry, revision: int, group: QueryGroup, resources: ExitStack
     ) -> None:
-        self._cluster, self._catalogue = queries.cluster, queries.catalogue
-        self._statuses, self._workers = queries.statuses, queries.workers
-        self._entry, self._revision, self._group, self._resources = entry, revision, group, resources
+        self._cluster = queries.cluster
+        self._catalogue = queries.catalogue
+        self._statuses = queries.statuses
+        self._workers = queries.workers
+        self._entry = entry
+        self._revision = revision
+        self._group = group
+        self._resources = resources
         self.owner: QueryWorker | None = None
         self.has_warned = self._has_restarted = False
         self._waited_ms = self._progress_ms = 0
@@ -365,7 +375,8 @@ class _Wait:
 
     def _is_released(self) -> bool:
         """Request the results that only wait for idle partitions, and return whether to stop waiting."""
-        name, now_ms = self._entry.name, runtime_of(self._cluster).clock.monotonic_ms()
+        name = self._entry.name
+        now_ms = runtime_of(self._cluster).clock.monotonic_ms()
         if self._request is None:
             try:
                 self._statuses.update(name, lambda status: replace(status, requested=status.requested + 1))

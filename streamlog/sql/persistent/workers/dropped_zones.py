@@ -33,7 +33,8 @@ class DroppedZones:
     """A check of the first record in each batch. Computed keys have no zones, nor have the values of old queries."""
 
     def __init__(self, context: Context, entry: CatalogueEntry) -> None:
-        self._context, self._entry = context, entry
+        self._context = context
+        self._entry = entry
         self._watched: list[tuple[TopicSource, list[str]]] = []
         self._untraced: list[str] = []
         """The times that the query selects, until the first batch has been read."""
@@ -45,16 +46,17 @@ class DroppedZones:
         times = _names_in(tuple(item for item, type in selected if type.contains("TIMESTAMP")))
         if entry.semantics.keeps_zones:
             self._untraced = _before_aliases(query, times, depth=1)
-            has_time_keys = any(one.key and one.key.shape.contains("timestamp") for one in declarations)
+            has_time_keys = any(
+                declaration.key and declaration.key.shape.contains("timestamp")
+                for declaration in declarations
+            )
             times = self._names_in_keys(query) if has_time_keys else []
         self._watched = [(source, names) for _, source, names in self._inputs(entry, times)]
 
     def _names_in_keys(self, query: syntax.Query) -> list[str]:
         """Return the columns of the inputs from which the query computes its keys."""
-        grouped, target = (
-            (*query.group_by, *query.partition_by),
-            self._entry.target(self._context.catalogue.find),
-        )
+        grouped = (*query.group_by, *query.partition_by)
+        target = self._entry.target(self._context.catalogue.find)
         names = _names_in(grouped or tuple(join.on for join in query.joins))
         known = target and target.declared
         if known and not grouped and (known.kind == "TABLE" or (self._entry.into and known.keys.columns)):

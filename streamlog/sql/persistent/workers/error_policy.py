@@ -191,7 +191,9 @@ class QueryFaults(Faults):
             f"To release them, {statement} WITH (skip_idle_partitions=true); older records that the partition "
             "receives afterwards are late" + (". To keep waiting, set it to false" if name else "")
         )
-        self._entry, self._inputs, self._on_commit = entry, inputs, on_commit
+        self._entry = entry
+        self._inputs = inputs
+        self._on_commit = on_commit
         if entry is None or (entry.on_error is None and entry.dead_letters is None):
             self._policy = ErrorPolicy("skip", may_skip=lambda error: not _is_from_function(error))
         elif entry.on_error == "raise":
@@ -219,7 +221,8 @@ class QueryFaults(Faults):
 
     def watch_size(self, topic: str) -> bool:
         """Check a topic's records against its current limit from now on. Return False if that is so already."""
-        known, self._bytes_max[topic] = self._bytes_max.get(topic), self._size_limit(topic)
+        known = self._bytes_max.get(topic)
+        self._bytes_max[topic] = self._size_limit(topic)
         return known != self._bytes_max[topic]
 
     def check_output(self, sends: Sequence[OutputRecords]) -> None:

@@ -84,7 +84,9 @@ class Changes(Rows):
         key_columns: Sequence[str] = (),
     ) -> None:
         super().__init__(columns, [])
-        self._rows, self._updates, self._following = rows, updates, PushConsumers(cluster)
+        self._rows = rows
+        self._updates = updates
+        self._following = PushConsumers(cluster)
         self.key_columns = tuple(key_columns)
 
     def __iter__(self) -> Iterator[Row]:
@@ -103,7 +105,8 @@ class Changes(Rows):
 
     def _isolated(self, items: Callable[[PushConsumers], Iterator[T]]) -> Iterator[T]:
         # A generator shares its caller's context, in which other statements run between two rows.
-        context, rows = copy_context(), self._collecting(items)
+        context = copy_context()
+        rows = self._collecting(items)
         try:
             while (row := context.run(next, rows, None)) is not None:
                 yield row
@@ -112,7 +115,8 @@ class Changes(Rows):
 
     def _collecting(self, items: Callable[[PushConsumers], Iterator[T]]) -> Generator[T, None, None]:
         following = self._following
-        following.status, following.nulls = HEALTHY, {}
+        following.status = HEALTHY
+        following.nulls = {}
         try:
             with collecting(following.nulls):
                 yield from items(following)
@@ -168,12 +172,14 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Parameter
     Raises:
         SqlError: The query is invalid.
     """
-    names, is_read_only = [source.name for source in sources_of(query)], context.workers.is_read_only
+    names = [source.name for source in sources_of(query)]
+    is_read_only = context.workers.is_read_only
     persistent: Continuous | None = None
     follows: Callable[[PushConsumers], Generator[Row, None, None]]
     if _needs_application(query):
         persistent = _validated(context, text, query, parameters)
-        columns, follows = persistent.names, partial(_computed_rows, context, persistent)
+        columns = persistent.names
+        follows = partial(_computed_rows, context, persistent)
     else:
         source, is_table = context.planner.table(text, query.source)
         rewritten = StatementTraits(context.catalogue).rewritten(query, lambda _: source, parameters)
@@ -270,7 +276,8 @@ def _computed(
         copying = TopicCopier(context.cluster, memory, reader, persistent.topics)
 
         def count(batch: QueryStatus) -> None:
-            skipped, nulls = copying.in_source(batch.skipped), copying.in_source(batch.nulls)
+            skipped = copying.in_source(batch.skipped)
+            nulls = copying.in_source(batch.nulls)
             following.status = following.status.plus(QueryStatus(skipped=skipped, nulls=nulls))
 
         faults = QueryFaults(memory, None, persistent.topics, count)
@@ -323,7 +330,9 @@ class TopicCopier:
     """Copies records to an in-memory cluster as they arrive."""
 
     def __init__(self, source: Cluster, target: Cluster, reader: Consumer, topics: Sequence[str]) -> None:
-        self._source, self._target, self._reader = source, target, reader
+        self._source = source
+        self._target = target
+        self._reader = reader
         self._partitions = [
             TopicPartition(topic, number) for topic in topics for number in range(len(source.topic(topic)))
         ]
@@ -341,10 +350,12 @@ class TopicCopier:
         Raises:
             SqlError: A topic has gained partitions, for which the running application has no tasks.
         """
-        reader, partitions = self._reader, self._partitions
+        reader = self._reader
+        partitions = self._partitions
         reader.assign(partitions)
         reader.seek_to_beginning(partitions)
-        ends, added = reader.end_offsets(partitions), AddedPartitions(self._source, reader)
+        ends = reader.end_offsets(partitions)
+        added = AddedPartitions(self._source, reader)
         while True:
             is_at_end = all(reader.position(tp) >= ends[tp] for tp in partitions)
             parts = reader.poll_columns(CHECK_SECONDS if is_at_end else 0.0, fields=FIELDS)

@@ -44,7 +44,8 @@ class LookupSample:
     """The outcome of a sample of a task's lookups in a table, and some of the keys that found no row."""
 
     def __init__(self, table: AsOf, drops_misses: bool) -> None:
-        self._table, self.drops_misses = table, drops_misses
+        self._table = table
+        self.drops_misses = drops_misses
         self.lookups = self.misses = 0
         self.missed_keys: Counter[bytes] = Counter()
         """The number of failed lookups of each sampled key."""
@@ -61,7 +62,8 @@ class LookupSample:
                 self.lookups += len(keys)
                 return
         missed = [key for key, row in zip(keys, rows, strict=True) if row is None and key is not None]
-        self.lookups, self.misses = self.lookups + len(keys), self.misses + len(missed)
+        self.lookups = self.lookups + len(keys)
+        self.misses = self.misses + len(missed)
         for key in missed:
             if key in self.missed_keys or len(self.missed_keys) < SAMPLED_KEYS:
                 self.missed_keys[key] += 1
@@ -81,13 +83,16 @@ class LateLookups:
     """
 
     def __init__(self, table: AsOf, task: Task, join: Node, cluster: Cluster) -> None:
-        self._table, self._task, self._cluster = table, task, cluster
+        self._table = table
+        self._task = task
+        self._cluster = cluster
         self._subject = f"{task.faults.subject}, {join!r}"
         self._updated_ms: dict[Any, int] = {}
         """The time of the last known update of some keys, before the current batch."""
         self._changes: RowBatch | None = None
         steps = upstream_of(join.parents[1:])
-        topics, is_moved = topics_of(steps), any(isinstance(step, RepartitionNode) for step in steps)
+        topics = topics_of(steps)
+        is_moved = any(isinstance(step, RepartitionNode) for step in steps)
         self._unread_topic = min(topics) if len(topics) == 1 and not is_moved else None
         """The input that has the keys of the table, until the first late record has caused it to be read."""
 
@@ -100,7 +105,8 @@ class LateLookups:
             self._changes = changes
         if not rows:
             return
-        step, topic = 1 + len(rows) // SAMPLED_PER_BATCH, self._unread_topic
+        step = 1 + len(rows) // SAMPLED_PER_BATCH
+        topic = self._unread_topic
         if topic is not None and self._table.store.now_ms - min(rows.timestamps[::step]) > DISORDER_MS:
             self._unread_topic = None
             self._recall(topic)
@@ -109,7 +115,8 @@ class LateLookups:
         by_key = self._table.versions_by_key(changes) if changes else {}
         for index in range(0, len(rows), step):
             key = rows.keys[index]
-            updated_ms, versions = self._updated_ms.get(key, -1), by_key.get(key, ())
+            updated_ms = self._updated_ms.get(key, -1)
+            versions = by_key.get(key, ())
             if versions and (seen := bisect_right(versions, rows.order[index], key=_position)):
                 _, old, new, timestamp = versions[seen - 1]
                 updated_ms = timestamp if _is_update(old, new) else updated_ms
@@ -159,7 +166,9 @@ class AsOf:
         """Open the table's store. `with_timestamps` must be true if `timestamps` will be called."""
         spec = table.node.store
         assert spec is not None
-        self.store, self._windows, self._results = task.store(spec), spec.windows, table.results
+        self.store = task.store(spec)
+        self._windows = spec.windows
+        self._results = table.results
         self._aggregates = table.program.aggregates.get(spec.name)
         self.is_aggregated = self._windows is not None or self._aggregates is not None
         self._changes: RowBatch | None = None

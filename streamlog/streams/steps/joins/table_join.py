@@ -85,7 +85,8 @@ class ValueJoiner:
         self, function: Joiner, loop: Callable[[list[Value], list[Value]], list[Value]] | None = None
     ) -> None:
         """Wrap a function. `loop` does the same for two columns, faster, and is safe to evaluate twice."""
-        self._function, self._loop = function, loop
+        self._function = function
+        self._loop = loop
         self.modifies = loop is None and not is_read_only(function)
 
     @property
@@ -158,7 +159,8 @@ def join_table(
 ) -> AnyStream:
     """Add a `join` or `left_join` of a stream and a table to the topology, as `word` specifies."""
     needs_table = SIDES[word][1]
-    stream, table = settled(stream), materialized(table)
+    stream = settled(stream)
+    table = materialized(table)
     program = stream.program
     format = None if value is None else program.format(value, "value")
 
@@ -192,7 +194,8 @@ def join_table(
             if needs_table and has_none(others):
                 task.faults.drop(rows.keys.count(None))
                 matched = [other is not None for other in others]
-                rows, others = rows.where(matched), [other for other in others if other is not None]
+                rows = rows.where(matched)
+                others = [other for other in others if other is not None]
             return joiner.applied(task, task.owned(node, rows), others, node, owns_rows=True)
 
         return operate
@@ -249,7 +252,11 @@ class TableJoin:
         never_matches: KeyTest | None,
     ) -> None:
         self._never_matches = never_matches
-        self._task, self._node, self._joiner, self._needs, self._tables = task, node, joiner, needs, tables
+        self._task = task
+        self._node = node
+        self._joiner = joiner
+        self._needs = needs
+        self._tables = tables
 
     def __call__(self, left: RowBatch | None, right: RowBatch | None) -> RowBatch | None:
         changes = _combined(self._changes(left, right, 0), self._changes(right, left, 1))
@@ -275,7 +282,9 @@ class TableJoin:
         """Pair each change of one side with the other side's row as it was after that position."""
         if not own:
             return []
-        table, changes, never_matches = self._tables[1 - side], [], self._never_matches
+        table = self._tables[1 - side]
+        changes = []
+        never_matches = self._never_matches
         for key, old, new, timestamp, position, headers, other, other_ms in zip(
             own.keys,
             own.olds or [],
@@ -288,7 +297,8 @@ class TableJoin:
             strict=True,
         ):
             if never_matches is not None and key is not None and never_matches(key):
-                key, other = key + _UNMATCHED_RIGHT * side, None
+                key = key + _UNMATCHED_RIGHT * side
+                other = None
             before, after = ((other, old), (other, new)) if side else ((old, other), (new, other))
             updated_ms = timestamp if other is None else max(timestamp, other_ms)
             changes.append(_RowsChange(key, before, after, updated_ms, position, headers))
@@ -315,9 +325,11 @@ def _combined(lefts: list[_RowsChange], rights: list[_RowsChange]) -> list[_Rows
         )
         last_rights = {identity(change): change for change in rights}
         for both in on_both_sides:
-            change, last = first_lefts[both], last_rights[both]
+            change = first_lefts[both]
+            last = last_rights[both]
             change.before = change.before[0], first_rights[both].before[1]
-            change.after, change.timestamp = last.after, max(change.timestamp, last.timestamp)
+            change.after = last.after
+            change.timestamp = max(change.timestamp, last.timestamp)
         lefts = [
             change
             for change in lefts
@@ -340,7 +352,8 @@ def join_tables(
     Rows whose key satisfies `never_matches`, such as SQL's NULL, are unmatched even if both tables have that key.
     """
     joiner = checked_joiner(function, word)
-    left, right = materialized(left), materialized(right)
+    left = materialized(left)
+    right = materialized(right)
     program = left.program
     format = None if value is None else program.format(value, "value")
 
