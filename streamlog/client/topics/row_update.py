@@ -28,8 +28,9 @@ from streamlog.client.producing.producer import place_alone
 from streamlog.client.services.appender import Appender
 from streamlog.client.services.internals import component_of, runtime_of
 from streamlog.client.services.record_sizes import explained
+from streamlog.client.topics.missing_returns import returns_nothing
 from streamlog.client.topics.table_replica import Found, replica_of
-from streamlog.errors import RecordTooLargeError, StreamlogTimeoutError, VersionConflictError
+from streamlog.errors import ConfigError, RecordTooLargeError, StreamlogTimeoutError, VersionConflictError
 from streamlog.errors.wording import invalid_argument
 
 if TYPE_CHECKING:
@@ -59,13 +60,20 @@ class RowUpdate:
     """
 
     def __init__(
-        self, cluster: Cluster, records: TopicRecords, producer: Producer, key: Any, default: Any
+        self,
+        cluster: Cluster,
+        records: TopicRecords,
+        producer: Producer,
+        key: Any,
+        function: Callable[[Any], Any],
+        default: Any,
     ) -> None:
         self._cluster = cluster
         self._records = records
         self._rows = records.rows
         self._producer = producer
         self._given_key = key
+        self._function = function
         self._default = default
         self._runtime = runtime_of(cluster)
         self._timeout_ms = producer.config.delivery_timeout_ms
@@ -74,6 +82,7 @@ class RowUpdate:
         self._basis: CurrentRow | None = None
         """The row that the function was last given."""
         self._proposed: Record | None = None
+        self._argument: Any = None
         self._attempt_ms = self._waited_ms = 0
         self._has_claimed = False
         self._partitions = self._rows.updated_partitions
@@ -84,14 +93,14 @@ class RowUpdate:
         self.needs_call = False
         self.pause_ms = self.conflicts = 0
 
-    def run(self, function: Callable[[Any], Any]) -> Any:
+    def run(self) -> Any:
         """Drive the update in this thread, and return the new value."""
         while True:
             if self.needs_call:
-                result = function(self.value)
+                result = self._function(self.value)
                 if iscoroutine(result):
                     result.close()
-                    raise invalid_argument("function", repr(function), "a function that is not async")
+                    raise invalid_argument("function", repr(self._function), "a function that is not async")
                 self.propose(result)
             elif self.pause_ms:
                 self._runtime.waiter().wait(self.pause_ms)
@@ -100,6 +109,7 @@ class RowUpdate:
 
     def propose(self, value: Any) -> None:
         """Accept the function's result."""
+        self._argument = self.value
         self.value = value
         self._proposed = None
         self._has_claimed = False
@@ -114,6 +124,8 @@ class RowUpdate:
         basis = self._basis
         if self.needs_call:
             assert basis is not None
+            if self.value is None and self._argument is not None:
+                self._check_deletion(basis)
             record = self._records.serialized(self.value, self._given_key, None)
             self._proposed = self._rows.with_foreign_fields(basis.row, record)
             self._attempt_ms = self._runtime.clock.monotonic_ms() - self._called_ms
@@ -133,9 +145,27 @@ class RowUpdate:
         self._basis = current
         self._waited_ms = 0
         self._called_ms = self._runtime.clock.monotonic_ms()
-        self.value = _fresh(self._default) if current.row is None else self._rows.value_of(current.row)
+        self.value = self._value_of(current)
         self.needs_call = True
         return False
+
+    def _value_of(self, current: CurrentRow) -> Any:
+        return _fresh(self._default) if current.row is None else self._rows.value_of(current.row)
+
+    def _check_deletion(self, basis: CurrentRow) -> None:
+        """Raise ConfigError if the function was meant to change the row."""
+        if not returns_nothing(self._function) or self._argument is self._default:
+            return
+        before = self._records.serialized(self._value_of(basis), self._given_key, None)
+        after = self._records.serialized(self._argument, self._given_key, None)
+        if before.value != after.value:
+            raise ConfigError(
+                f"the function of update() changed the row {self._given_key!r:.80} of {self._rows.topic!r} in place "
+                "and has no result, so nothing was written; return the row, or write `return None` to delete it",
+                option="function",
+                value=repr(self._function),
+                allowed="a function that returns the new value",
+            )
 
     def _send(self, current: CurrentRow, *, is_outdated: bool) -> bool:
         """Send the proposed record, and return whether it is stored. An outdated one only claims the key."""

@@ -607,6 +607,7 @@ class Topic(TopicInfo[K, V]):
         Raises:
             UnsupportedOperationError: The topic was not declared with `table=True`, the cluster is on `kafka://`,
                 or a process of streamlog 0.2.0 owns the directory.
+            ConfigError: The function changes the value in place, and has no result.
             IllegalStateError: The caller's own open transaction has written to the key.
             StreamlogTimeoutError: The delivery timeout of two minutes has passed. If the error is `indefinite`,
                 the new value may have been stored.
@@ -618,7 +619,7 @@ class Topic(TopicInfo[K, V]):
             left = stock.update("tea", lambda count: count - 1, default=0)
             ```
         """
-        return records_of(self).updating(key, function, default).run(function)
+        return records_of(self).updating(key, function, default).run()
 
     def add_partitions(self, total: int) -> None:
         """Increase the number of partitions.

@@ -163,7 +163,7 @@ class TopicRecords:
                 "function", function, "a function that takes a row's value and returns the new one"
             )
         producer = component_of(self.cluster, _Writer, _Writer).producer()
-        update = RowUpdate(self.cluster, self, producer, key, default)
+        update = RowUpdate(self.cluster, self, producer, key, function, default)
         update.step()
         warn_if_in_transaction("update()", self._name)
         return update
