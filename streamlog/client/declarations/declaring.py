@@ -10,6 +10,7 @@ from streamlog import pitfalls
 from streamlog.client.declarations.declaration_checks import DeclarationCheck
 from streamlog.client.declarations.declared_reading import bound_formats
 from streamlog.client.declarations.descriptions import declare
+from streamlog.client.declarations.existing_topics import check_declaration
 from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.handles import Formats
 from streamlog.client.serde import SchemaSerde, TypedSerde
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 RETENTION: Final = "retention.ms"
 LIMITS: Final = (RETENTION, "retention.bytes")
 POLICY: Final = "cleanup.policy"
+EXPIRING: Final = "compact,delete"
 WEEK_MS: Final = "604800000"
 
 
@@ -55,8 +57,16 @@ def declare_topic(
     if not existed:
         with suppress(TopicAlreadyExistsError):
             cluster.create_topic(name, partitions, replication_factor, _with_defaults(overrides, table))
-    # The defaults are not compared, because the program has not asked for them.
-    cluster.create_topic(name, partitions, replication_factor, overrides, exist_ok=True)
+    ignores_limits = table and existed and _ignores_limits(cluster, name, overrides)
+    try:
+        # The defaults are not compared, because the program has not asked for them.
+        cluster.create_topic(name, partitions, replication_factor, overrides, exist_ok=True)
+    except TopicAlreadyExistsError:
+        if ignores_limits:  # the call that the error recommends must also set the policy
+            check_declaration(cluster, name, partitions, replication_factor, {**overrides, POLICY: EXPIRING})
+        raise
+    if ignores_limits:
+        _warn_of_ignored_limits(name)
     declared = declare(cluster, name, description, replace=replace)
     if declared.own.value is not None and isinstance(formats.value, TypedSerde):
         note_declaration(name, declared.own.value.accepted, formats.value.of_type)
@@ -76,6 +86,23 @@ def declare_topic(
     if table:
         declared_tables.add(name)
     return formats
+
+
+def _is_limited(overrides: Mapping[str, str]) -> bool:
+    return any(overrides.get(option, "-1") != "-1" for option in LIMITS)
+
+
+def _ignores_limits(cluster: Cluster, topic: str, overrides: Mapping[str, str]) -> bool:
+    """Return whether an existing table keeps the rows that would expire in a new one with these options."""
+    if POLICY in overrides or not _is_limited(overrides):
+        return False
+    return "delete" not in readable_config(cluster, topic).get(POLICY, EXPIRING)
+
+
+def _warn_of_ignored_limits(topic: str) -> None:
+    message = "it is declared with a retention, but no row expires, because its cleanup policy lacks `delete`"
+    remedy = f'Call `alter_config(cleanup_policy="{EXPIRING}")`, or declare it without the retention'
+    pitfalls.warn("option-overridden", f"topic {topic!r}", message, count=0, remedy=remedy)
 
 
 def _warn_of_expiring_rows(cluster: Cluster, topic: str, overrides: Mapping[str, str]) -> None:
@@ -98,8 +125,7 @@ def _with_defaults(overrides: Mapping[str, str], is_table: bool) -> dict[str, st
     """Return the options of a new topic."""
     defaults = {RETENTION: "-1"}
     if is_table:  # compaction alone would ignore a retention that the program has given
-        is_limited = any(overrides.get(option, "-1") != "-1" for option in LIMITS)
-        defaults[POLICY] = "compact,delete" if is_limited else "compact"
+        defaults[POLICY] = EXPIRING if _is_limited(overrides) else "compact"
     return {**defaults, **overrides}
 
 

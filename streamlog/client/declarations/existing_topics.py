@@ -26,7 +26,8 @@ def check_declaration(
 ) -> None:
     """Raise TopicAlreadyExistsError, with the call that changes the topic, unless it matches."""
     admin_of(cluster).wait_for_topic(name)
-    topic, original = cluster.topic(name), backend_of(cluster).topic(name).original
+    topic = cluster.topic(name)
+    original = backend_of(cluster).topic(name).original
     handle = f"cluster.topic({name!r})"
 
     def mismatch(option: str, wanted: object, existing: object, change: str) -> TopicAlreadyExistsError:
@@ -58,7 +59,7 @@ def check_declaration(
         values = {option: _literal(text) for option, text in changes.items()}
         error = mismatch(*different[0], f", or change it with {handle}.alter_config({values!r})")
         error.facts["changes"] = changes
-        raise error
+        raise error from None
 
 
 def _literal(text: str) -> int | str:

@@ -13,8 +13,10 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "option-overridden",
-        "A retention or compaction option of `open` is ignored, because `cluster.alter_config` has set another value.",
-        "Pass the same value, or remove the other one with `cluster.alter_config({name: None})`.",
+        "A retention or compaction option of `open` is ignored, because `cluster.alter_config` has set another value. "
+        "Or a table's declared retention is ignored, because its cleanup policy lacks `delete`.",
+        "Pass the same value, or remove the other one with `cluster.alter_config({name: None})`. "
+        'For a table, call `alter_config(cleanup_policy="compact,delete")`.',
     ),
     Pitfall(
         "event-store-lacks-old-events",
