@@ -24,7 +24,7 @@ from contextlib import contextmanager, nullcontext
 from functools import partial
 from operator import itemgetter
 from types import GeneratorType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, get_origin
 from weakref import WeakKeyDictionary
 
 from streamlog.client.consuming.consumer import Consumer, engine_of
@@ -33,6 +33,7 @@ from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.groups.handling import GroupRun
 from streamlog.client.groups.passed_keys import PassedKeys, class_of
 from streamlog.client.groups.row_changes import RowChanges, Sources
+from streamlog.client.groups.table_results import TableResults
 from streamlog.client.groups.worker import GroupWorker, Handled, complete, current_worker
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.producing.checks import check_headers
@@ -50,6 +51,7 @@ from streamlog.errors import (
     InvalidTimestampError,
     ProducerFencedError,
     RecordTooLargeError,
+    SerializationError,
     StreamlogError,
     TransactionAbortableError,
     UnknownTopicOrPartitionError,
@@ -85,6 +87,10 @@ _REJECTIONS = (RecordTooLargeError, InvalidRecordError, InvalidTimestampError)
 """Errors that only the broker detects, such as an oversized batch or a missing key in a compacted topic."""
 
 _names_in_use: WeakKeyDictionary[Backend, dict[str, object]] = WeakKeyDictionary()
+
+
+class _Yields(list[Any]):
+    """The results of a handler that yields, as opposed to a list that it returns."""
 
 
 class ProcessRun(GroupRun):
@@ -137,6 +143,10 @@ class ProcessRun(GroupRun):
             if is_pydantic(cls := class_of(formats.value)) or not hasattr(cls, "__iter__"):
                 self._key_class = class_of(formats.key)
                 self._value_class = cls
+        self._table_results: TableResults | None = None
+        if (formats := formats_of(to)) and formats.is_table:
+            subject = f"group {group.group_id!r} on topic {self.to!r}"
+            self._table_results = TableResults(subject, _is_value, self._fits_topic)
 
     def _run_workers(self) -> None:
         self.history.check(self.group.topics)
@@ -199,6 +209,8 @@ class ProcessRun(GroupRun):
 
     def serialized(self, buffer_of: BufferOf, record: Record, result: Any) -> Outputs:
         """Convert the handler's result for a record to outputs."""
+        if self._table_results is not None:
+            self._table_results.check(record, result)
         key = record.key
         is_bytes = type(result) is bytes and (key is None or type(key) is bytes)
         if is_bytes and len(result) + len(key or b"") < self._plain_bytes_max:
@@ -215,7 +227,25 @@ class ProcessRun(GroupRun):
                 for output in result:
                     results.append(output)
             result = results
-        return [self._checked(buffer_of, record, output) for output in results_of(result)]
+        try:
+            return [self._checked(buffer_of, record, output) for output in results_of(result)]
+        except (SerializationError, ValueError) as error:
+            is_collection = isinstance(result, tuple) or type(result) in (list, set, frozenset)
+            if is_collection and _class_of_values(self._to) is type(result) and self._fits_topic(result):
+                raise _taken_apart(result, self.to) from error
+            raise
+
+    def _fits_topic(self, value: Any) -> bool:
+        """Return whether the default output topic accepts a value."""
+        assert self._to is not None
+        topic, serializer = self._serializer.for_topic(self._to)
+        if serializer.may_block:
+            check_may_block()
+        try:
+            to_bytes(serializer.serialize(topic, None, value, None)[1], "value_serializer")
+        except SerializationError:
+            return False
+        return True
 
     def _checked(self, buffer_of: BufferOf, read: Record, result: Any) -> tuple[str | None, Output]:
         """Serialize and validate one output, and return it with its topic (None if it has none).
@@ -445,7 +475,7 @@ class ProcessWorker(GroupWorker):
 @contextmanager
 def collecting_yields(record: Record) -> Iterator[list[Any]]:
     """Provide a list for the results of a handler that yields. The handler's lookups see what is in it."""
-    results: list[Any] = []
+    results = _Yields()
     if not isinstance(worker := current_worker.get(), ProcessWorker):
         yield results
         return
@@ -491,17 +521,30 @@ def check_process(group: object, to: object, exactly_once: object) -> None:
             reject_argument(option, value, allowed)
 
 
-def results_of(result: object) -> list[Any]:
+def _is_value(result: object) -> bool:
+    """Return whether a result is one value, which is written with the key of the input record."""
+    return (
+        result is not None
+        and _is_one_output(result)
+        and not (isinstance(result, tuple) or is_record_like(result))
+    )
+
+
+def _is_one_output(result: object) -> bool:
+    if type(result) is bytes or not isinstance(result, Iterable) or is_record_like(result):
+        return True
+    if isinstance(result, (tuple, bytes, bytearray, memoryview, str, Mapping)):
+        return True
+    return is_pydantic(type(result))  # iterating over a model would yield its fields as (key, value) outputs
+
+
+def results_of(result: Any) -> list[Any]:
     """Convert a handler's result to a list of outputs: values, (key, value) tuples or record-like objects."""
     if result is None:
         return []
-    if type(result) is bytes or not isinstance(result, Iterable) or is_record_like(result):
+    if _is_one_output(result):
         return [result]
-    if isinstance(result, (tuple, bytes, bytearray, memoryview, str, Mapping)):
-        return [result]
-    if is_pydantic(type(result)):
-        return [result]  # iterating over a pydantic model would yield its fields as (key, value) outputs
-    if type(result) is not list:
+    if type(result) not in (list, _Yields):
         check_may_block()  # an iterator may wait for its items, and yields them only once
     return [output for output in result if output is not None]
 
@@ -527,6 +570,22 @@ def _topic_of(named: Any, read: Record) -> str | Handle | None:
         return None
     topic: str | Handle | None = named.topic or None
     return topic
+
+
+def _class_of_values(topic: str | Handle | None) -> Any:
+    """Return the class of a declared topic's values, such as `list` for `list[str]`."""
+    formats = formats_of(topic)
+    declared = class_of(formats.value) if formats else None
+    return get_origin(declared) or declared
+
+
+def _taken_apart(result: object, topic: str | None) -> SerializationError:
+    meaning = "a (key, value) pair" if isinstance(result, tuple) else "several outputs"
+    return SerializationError(
+        f"the handler returned {result!r:.80}, which process() treats as {meaning}; to write it to {topic!r} "
+        "as one value, return (record.key, value)",
+        topic=topic,
+    )
 
 
 def _no_topic(read: Record) -> ConfigError:

@@ -44,6 +44,12 @@ PITFALLS: Final = (
         "read",
     ),
     Pitfall(
+        "result-is-not-a-row",
+        "A `process` handler that fills a table returns `None` for a tombstone, which deletes nothing, or a list of "
+        "values, which replace each other.",
+        "Return `(record.key, row)`, with `None` as the row to delete it. To keep the row, return `[]`.",
+    ),
+    Pitfall(
         "table-too-large",
         "A table's rows exceed the memory limit, so each lookup reads the whole topic.",
         "Set the environment variable STREAMLOG_TABLE_MEMORY_MB to a higher limit, or to 0 to scan on purpose.",
