@@ -1,7 +1,8 @@
 """Wake a guest's consumers when the host reports a change of their partitions or groups.
 
 A consumer that is awake checks the stores itself, as in a read-only cluster, so it sees every acknowledged
-record without waiting for the host. Only sleeping consumers need to be notified.
+record without waiting for the host. Only sleeping consumers need to be notified, so the host learns of a watched
+partition only when a consumer is about to sleep.
 """
 
 from __future__ import annotations
@@ -45,6 +46,10 @@ class GuestWatches:
         self._send = send
         self._sources: dict[int | str, list[Any]] = {}
         """By log id or group id, with one entry for each watch."""
+        self._unsent: dict[int | str, frames.Frame] = {}
+        """The watches that have yet to be sent to the host."""
+        self._sent: dict[int | str, frames.Frame] = {}
+        """The watches that the host may have. An interrupt can leave a watch in both."""
         self._sleepers: dict[GuestWatcher, None] = {}
         self._is_listening = False
 
@@ -52,7 +57,17 @@ class GuestWatches:
         with self.lock:
             key = _key(source)
             self._sources[key] = [*self._sources.get(key, ()), source]
-            self._send(frames.encode(_watch_frame(source)))
+            self._unsent[key] = _watch_frame(source)
+            if isinstance(source, RemoteGroup):  # its state comes only from the host
+                self._send_watch(key)
+
+    def _send_watch(self, key: int | str) -> None:
+        with self.lock:
+            frame = self._unsent.get(key)
+            if frame is not None:
+                self._sent[key] = frame  # first, so that a new connection cannot miss it
+                self._send(frames.encode(frame))
+                self._unsent.pop(key, None)
 
     def remove(self, source: Any) -> None:
         with self.lock:
@@ -62,18 +77,23 @@ class GuestWatches:
                 left.remove(source)
             if left:
                 self._sources[key] = left
-            elif self._sources.pop(key, None) is not None:
+                return
+            self._sources.pop(key, None)
+            self._unsent.pop(key, None)
+            if self._sent.pop(key, None) is not None:
                 frame = frames.UnwatchGroup(key) if isinstance(key, str) else frames.UnwatchPartition(key)
                 self._send(frames.encode(frame))
 
     def subscriptions(self) -> list[frames.Frame]:
         """Return the frames that repeat all watches on a new connection. The host marks them as changed."""
         self._is_listening = True
-        return [*(_watch_frame(sources[0]) for sources in self._sources.copy().values()), frames.Listen()]
+        return [*self._sent.copy().values(), frames.Listen()]
 
     def sleep(self, watcher: GuestWatcher) -> None:
-        """Make sure that the host reports the next change."""
+        """Make sure that the host reports the next change. It reports a new watch as changed, so none is missed."""
         self._sleepers[watcher] = None
+        for key in self._unsent.copy():
+            self._send_watch(key)
         if not self._is_listening:
             try:
                 self._is_listening = True
