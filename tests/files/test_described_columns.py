@@ -151,7 +151,7 @@ def through_sql(description, batches, rng):
 def through_arrow(description, batches, rng):
     column = declared_columns.DeclaredColumn(pytest.importorskip("pyarrow"), description.value)
     for values in batches:
-        column.observe(values, keeps_arrays=rng.random() < 0.5)
+        column.observe([values], keeps_arrays=rng.random() < 0.5)
     arrays = [outcome(column.array, values) for values in batches]
     return [one if isinstance(one, str) else (one.type, repr(one.to_pylist())) for one in arrays]
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from contextlib import suppress
 from decimal import Decimal
 from importlib import import_module
+from itertools import chain
 from typing import Any
 
 from msgspec.structs import replace
@@ -53,20 +54,30 @@ class DeclaredColumn:
         """Return keys or values in JSON form."""
         return applied(self._decode, column)
 
-    def observe(self, column: list[bytes | None], keeps_arrays: bool = False) -> None:
-        """Widen the types for these keys or values. With `keeps_arrays`, `array` need not decode them again."""
-        if self.needs_records:
-            with suppress(*self._errors):
-                if len(column) > 1 and (fields := self._fields(column)):
-                    self._shape = _with_fitted_fields(self._shape, [cells for _, cells in fields])
-                    if keeps_arrays and _have_arrays(fields):
-                        self._kept[id(column)] = column, fields
-                    return
-            with suppress(*UNDECODABLE):
-                self._shape = _fitted(self._shape, self.decoded(column))
+    def observe(self, columns: list[list[bytes | None]], keeps_arrays: bool = False) -> None:
+        """Widen the types for some batches. With `keeps_arrays`, `array` need not decode them again."""
+        if not self.needs_records:
+            return
+        joined = list(chain.from_iterable(columns))
+        with suppress(*self._errors):
+            if len(joined) > 1 and (fields := self._fields(joined)):
+                self._shape = _with_fitted_fields(self._shape, [cells for _, cells in fields])
+                if keeps_arrays and _have_arrays(fields):
+                    self._keep(columns, fields)
                 return
-            for data in column if len(column) > 1 else ():  # so that `array` reports the right record
-                self.observe([data])
+        with suppress(*UNDECODABLE):
+            self._shape = _fitted(self._shape, self.decoded(joined))
+            return
+        for data in joined if len(joined) > 1 else ():  # so that `array` reports the right record
+            self.observe([[data]])
+
+    def _keep(self, columns: list[list[bytes | None]], fields: _Fields) -> None:
+        """Give each batch its slice of the arrays."""
+        start = 0
+        for column in columns:
+            sliced = [(array.slice(start, len(column)), cells) for array, cells in fields]
+            self._kept[id(column)] = column, sliced
+            start += len(column)
 
     def check(self, data: bytes) -> None:
         """Raise one of `UNDECODABLE` if a value has another type."""
@@ -106,7 +117,7 @@ class DeclaredColumn:
         arrow = self._arrow
         types = list(shape_type(self._arrow, self._shape, DECIMAL128_DIGITS))
         arrays = [
-            self._converted(field.shape, cells) if array is None else array.cast(final.type)
+            self._converted(field.shape, cells) if array is None else _cast(array, final.type)
             for field, final, (array, cells) in zip(self._shape.fields, types, fields, strict=True)
         ]
         tombstones = None if all(column) else arrow.array([data is None for data in column])
@@ -163,6 +174,10 @@ def _fitted(shape: TypeShape, values: list[Any]) -> TypeShape:
             shape, precision=max(before, (shape.precision or 0) - (shape.scale or 0)) + scale, scale=scale
         )
     return _with_fitted_fields(shape, [[value.get(field.name) for value in values] for field in shape.fields])
+
+
+def _cast(array: Any, kind: Any) -> Any:
+    return array if array.type == kind else array.cast(kind)  # even a cast that changes nothing is slow
 
 
 def _have_arrays(fields: _Fields) -> bool:

@@ -72,6 +72,10 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
 
 RECORD_COLUMNS: Final = ("offset", "partition", "timestamp", "key", "headers")
+GROUP_BYTES: Final = 1 << 19
+"""The size up to which parts are parsed together. Each parse has the fixed cost of several hundred records."""
+RECORD_BYTES: Final = 128
+"""The assumed memory of a record, apart from its value."""
 _ADVICE: Final = {
     "json": 'pass value="str" to read values as unparsed text',
     "str": 'pass value="bytes" to read values as raw bytes',
@@ -218,11 +222,12 @@ class TopicView:
     def _find_schemas(self, parts: Iterable[Columns], keeps_arrays: bool = False) -> None:
         """Find all registered schemas and declared types first, because a late record may add or widen columns."""
         needs_records = any(column.needs_records for column in self._declared.values())
-        for part in parts if self._registered or needs_records else ():
-            if self._registered:
+        for group in _grouped(parts) if self._registered or needs_records else ():
+            for part in group if self._registered else ():
                 self._registered.observe(part)
             for side, column in self._declared.items():
-                column.observe((part.keys if side == "key" else part.values) or [], keeps_arrays)
+                batches = [(part.keys if side == "key" else part.values) or [] for part in group]
+                column.observe(batches, keeps_arrays)
         if needs_records:
             self._schema = self._block(self._no_records).schema
 
@@ -342,6 +347,8 @@ class TopicView:
 
     def _promoted(self, part: Columns, block: Any) -> Any:
         """Give the block of `part` the unified schema, promoting integers to floats where necessary."""
+        if block.schema.equals(self._schema, check_metadata=True):
+            return block
         try:
             return self._arrow.concat_tables(
                 [self._schema.empty_table(), block], promote_options="permissive"
@@ -482,6 +489,23 @@ class TopicView:
                     name = f"value_{name}"
                 columns[name] = self._csv.convert(field.name, column, types)
         return self._arrow.table(columns)
+
+
+def _grouped(parts: Iterable[Columns]) -> Iterator[list[Columns]]:
+    """Collect consecutive small parts, such as those of many partitions, until they have `GROUP_BYTES`."""
+    group = []
+    size_bytes = 0
+    for part in parts:
+        group.append(part)
+        size_bytes += RECORD_BYTES * len(part)
+        if size_bytes < GROUP_BYTES:
+            size_bytes += sum(map(len, filter(None, part.values or ())))
+        if size_bytes >= GROUP_BYTES:
+            yield group
+            group = []
+            size_bytes = 0
+    if group:
+        yield group
 
 
 def _mixed_paths(parts: Iterable[Columns]) -> set[Path]:
