@@ -35,12 +35,13 @@ from streamlog.storage.keys import (
     pack_key,
     unpack_key,
 )
-from streamlog.storage.log import iterate_values
 
 if TYPE_CHECKING:
     from streamlog.storage.env import Environment
 
 BLOCK_ENTRIES: Final = 128
+STEP_BATCHES: Final = 32
+"""The number of batches that are measured together, to find where a read ends."""
 
 
 class _Block(NamedTuple):
@@ -112,11 +113,21 @@ def aborted_between(
 
 def _end_of_read(reader: Reader, log_id: int, start_offset: int, end_offset: int, bytes_max: int) -> int:
     """Return an offset that a read of whole batches totaling `bytes_max` does not pass."""
-    for last_offset, value in iterate_values(reader, log_id, start_offset):
-        bytes_max -= len(value) - BATCH_START
-        if bytes_max <= 0 or last_offset >= end_offset:
-            return min(end_offset, last_offset + 1)
-    return end_offset
+    try:
+        cursor = reader.cursor()
+        if not cursor.set_range(pack_key(log_id, start_offset)):
+            return end_offset
+        sizes = map(len, cursor.iternext(keys=False))
+        while True:
+            bytes_max -= sum(islice(sizes, STEP_BATCHES)) - STEP_BATCHES * BATCH_START
+            key = bytes(cursor.key())
+            if not key or key >= pack_key(log_id, end_offset):  # the store or the range has ended
+                return end_offset
+            if bytes_max <= 0:
+                last_offset: int = unpack_key(key)[1]
+                return last_offset + 1
+    except EngineError as error:
+        raise reader.environment.named(error) from error
 
 
 def _later_candidates(
@@ -188,13 +199,12 @@ def _transactions(
 def _entries(reader: Reader, log_id: int, start_offset: int, end_offset: int) -> Iterator[tuple[int, bytes]]:
     try:
         cursor = reader.cursor()
-        found = cursor.set_range(pack_key(log_id, ABORTED_BASE + start_offset))
-        while found:
-            key, value = cursor.item()
+        if not cursor.set_range(pack_key(log_id, ABORTED_BASE + start_offset)):
+            return
+        for key, value in cursor.iternext():
             found_log_id, number = unpack_key(key)
             if found_log_id != log_id or number == DOOMED or number - ABORTED_BASE >= end_offset:
                 return
             yield number - ABORTED_BASE, bytes(value)
-            found = cursor.next()
     except EngineError as error:
         raise reader.environment.named(error) from error

@@ -95,6 +95,7 @@ def append_history(environment, rng, offsets, long_share=0.02, leader_epoch=0):
 @pytest.fixture
 def small_blocks(monkeypatch):
     monkeypatch.setattr(aborted, "BLOCK_ENTRIES", 4)
+    monkeypatch.setattr(aborted, "STEP_BATCHES", 3)
 
 
 @pytest.mark.parametrize("seed", range(8))
