@@ -77,12 +77,13 @@ def has_moved_keys(sample: list[Columns], partitions: int) -> bool:
     That is so if no partitioner explains all keys with this partition count, but one does with lower counts that
     never decrease within a partition.
     """
-    places = [(key, columns.partition) for columns in sample for key in columns.keys or () if key]
+    distinct = [(key, columns.partition) for columns in sample for key in set(columns.keys or ()) if key]
     if any(
-        all(function(key) % partitions == partition for key, partition in places)
+        all(function(key) % partitions == partition for key, partition in distinct)
         for function in HASHES.values()
     ):
         return False
+    places = [(key, columns.partition) for columns in sample for key in columns.keys or () if key]
     for function in HASHES.values():
         counts: dict[int, int] = {}
         for key, partition in places:

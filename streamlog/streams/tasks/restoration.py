@@ -82,14 +82,15 @@ def _read_log(
     """Apply a changelog up to its end, or a table's topic up to the offset `until`."""
     place, undecodable = fold.place, list[Exception]()
     with cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
-        reader.assign([place])
         first = reader.beginning_offsets([place])[place]
         end = reader.end_offsets([place])[place] if until is None else until
         if checkpoints is not None:
             fold.next_offset = checkpoints.load(fold, first, end)
         fold.next_offset = max(first, fold.next_offset)
         fold.until_offset = end
-        reader.seek(place, fold.next_offset)
+        if fold.next_offset < end:
+            reader.assign([place])
+            reader.seek(place, fold.next_offset)
         while fold.next_offset < end and not reader.at_end:
             consumer.note_alive()  # restoring a large store can exceed the group's poll interval
             for columns in reader.poll_columns(1.0, fields=Format.fields if until is None else FIELDS):
@@ -120,8 +121,10 @@ def await_end(cluster: Cluster, place: TopicPartition) -> None:
     The last transaction of the task's previous owner can be committed, and its offsets can be visible, before
     its marker reaches the changelog.
     """
-    partition = cluster.topic(place.topic)[place.partition]
-    end, waiter = partition.high_watermark, runtime_of(cluster).waiter()
+    end = cluster.topic(place.topic)[place.partition].high_watermark
+    if end == 0:
+        return
+    waiter = runtime_of(cluster).waiter()
     with cluster.consumer(isolation_level="read_committed") as reader:
         while reader.end_offsets([place])[place] < end:
             waiter.wait(LOOK_MS)
