@@ -25,6 +25,7 @@ from streamlog.values.foreign_types import (
 )
 
 _SCALARS: Final = (str, int, float, type(None), Decimal, date)
+_EXACT_SCALARS: Final = frozenset({*_SCALARS, bool, datetime})
 _BUFFERS: Final = (bytes, bytearray, memoryview)
 _SEQUENCES: Final = (list, tuple)
 _ARRAYS: Final = (*_SEQUENCES, set, frozenset, deque)
@@ -51,7 +52,11 @@ def changed_class(written: Any, read: Any) -> tuple[type, type] | None:
     elif (names := field_names(type(read))) is None:
         return None
     elif is_same_class(type(written), type(read)):
-        pairs = [(getattr(written, name, None), getattr(read, name, None)) for name in names]
+        pairs = []
+        for name in names:
+            read_part = getattr(read, name, None)
+            if type(read_part) not in _EXACT_SCALARS:
+                pairs.append((getattr(written, name, None), read_part))
     else:
         return None if field_names(type(written)) is None else (type(written), type(read))
     for written_part, read_part in pairs:

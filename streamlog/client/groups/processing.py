@@ -384,8 +384,9 @@ class ProcessWorker(GroupWorker):
         name = topic, spelling.name
         outputs = self._outputs.get(topic, ())
         count, rows = self._rows.get(name) or (0, {})
-        _add_rows(rows, topic, outputs[count:], spelling)
-        self._rows[name] = len(outputs), rows
+        if count < len(outputs):
+            _add_rows(rows, topic, outputs[count:], spelling)
+            self._rows[name] = len(outputs), rows
         if self._yields is None:
             return rows
         # These have their own index, because they are discarded if the handler fails.
@@ -489,7 +490,10 @@ def collecting_yields(record: Record) -> Iterator[list[Any]]:
 def _add_rows(rows: dict[bytes, Record], topic: str, outputs: Iterable[Output], spelling: Spelling) -> None:
     added = {}  # a handler's concurrent lookups must not see an earlier output replace a later one
     for output in outputs:
-        record = output if isinstance(output, Record) else Record(topic, key=output[0], value=output[1])
+        if isinstance(output, tuple):
+            record = Record(topic, NO_PARTITION, NO_OFFSET, NO_TIMESTAMP, output[0], output[1])
+        else:
+            record = output
         if record.key is not None:
             added[spelling.identify(record)] = record
     rows |= added

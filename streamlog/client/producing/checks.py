@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from streamlog.client.producing.topic_buffer import TopicBuffer
 
 _FEW_RECORDS: Final = 100
-_SEQUENCES: Final = (list, tuple)
+_SEQUENCES: Final = (tuple, list)
+_HEADER_VALUES: Final = (str, bytes, type(None), bytearray, memoryview)
 
 
 class _Kind(NamedTuple):
@@ -176,7 +177,7 @@ def check_headers(headers: HeadersLike) -> Headers:
     given: Any = headers
     if type(given) in _SEQUENCES:
         pass  # the common case skips the slow test for a mapping
-    elif isinstance(given, Mapping):
+    elif type(given) is dict or isinstance(given, Mapping):
         given = given.items()
     elif isinstance(given, (str, bytes)) or not hasattr(given, "__iter__"):
         raise SerializationError(
@@ -184,14 +185,12 @@ def check_headers(headers: HeadersLike) -> Headers:
         )
     checked: list[tuple[str, bytes | None]] = []
     for header in given:
-        if not isinstance(header, (tuple, list)) or len(header) != 2:
+        if not isinstance(header, _SEQUENCES) or len(header) != 2:
             raise SerializationError(
                 f"a header must be a (name, value) pair, not {header!r:.80}", given=header
             )
         name, data = header
-        if not isinstance(name, str) or not (
-            data is None or isinstance(data, (bytes, bytearray, memoryview, str))
-        ):
+        if not isinstance(name, str) or not isinstance(data, _HEADER_VALUES):
             raise SerializationError(
                 f"a header must be a (str, bytes or str or None) pair, not ({type(name).__name__}, "
                 f"{type(data).__name__}): {header!r:.80}",
@@ -205,5 +204,5 @@ def check_headers(headers: HeadersLike) -> Headers:
             raise SerializationError(
                 f"header {name!r:.80} cannot be encoded as UTF-8: {error}", given=header
             ) from error
-        checked.append((name, None if data is None else bytes(data)))
+        checked.append((name, data if data is None or type(data) is bytes else bytes(data)))
     return tuple(checked)

@@ -126,4 +126,7 @@ def of_each(function: Callable[[Any], ResultT], headers: Iterable[Any]) -> Itera
 
 def headers_bytes(headers: Headers) -> int:
     """Estimate the number of bytes that headers add to a batch."""
-    return sum(len(name) + (0 if data is None else len(data)) + 4 for name, data in headers)
+    size = 0
+    for name, data in headers:  # `sum` with a generator takes twice as long for a few headers
+        size += len(name) + (0 if data is None else len(data)) + 4
+    return size
