@@ -14,7 +14,7 @@ from tests.selection.changes import PACKAGE_RULES
 
 FILE = "tests/selection/expensive.json"
 EXPENSIVE_SECONDS = 0.5
-PARTS = 3
+PARTS = 5
 """This many consecutive rotations run every case."""
 ALWAYS_RUN = ("tests/test_", "tests/docs/", "tests/laws/", "tests/promises/", *PACKAGE_RULES)
 """The prefixes of the tests that run whatever they cost. The project rules are directly in `tests/`."""

@@ -9,7 +9,7 @@ def cases_of(file, count):
     return [f"{file}::test_slow[{number}]" for number in range(count)]
 
 
-@pytest.mark.parametrize(("count", "kept_count"), [(1, 1), (2, 1), (3, 1), (4, 2), (10, 4)])
+@pytest.mark.parametrize(("count", "kept_count"), [(1, 1), (2, 1), (5, 1), (6, 2), (16, 4)])
 def test_consecutive_rotations_run_every_case(count, kept_count):
     cases = cases_of("tests/sql/test_joins.py", count)
     for first in range(10):
