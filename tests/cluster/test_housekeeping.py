@@ -412,6 +412,19 @@ def test_failed_run_is_recorded_and_retried(clocked: Clocked, monkeypatch: pytes
     assert clocked.house.last_error is None
 
 
+@pytest.mark.parametrize(
+    ("error", "is_logged"), [(StorageError("EIO"), True), (ClosedError("stopped"), False)]
+)
+def test_failed_run_is_logged_unless_a_broker_has_stopped(clocked, monkeypatch, caplog, error, is_logged):
+    def fail(house, **_):
+        raise error
+
+    monkeypatch.setattr(Housekeeping, "_run", fail)
+    clocked.clock.advance(FIRST_RUN_AFTER_MS)
+    assert clocked.house.serve(clocked.clock.monotonic_ms()) is not None
+    assert ("will be retried" in caplog.text) == is_logged
+
+
 def test_offsets_are_expired_at_their_interval(clocked: Clocked, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = clocked.cluster
     asked = []
