@@ -69,7 +69,7 @@ class MovingClock:
 
     @property
     def wall_ahead_ms(self) -> int:
-        """How far the wall-clock time is ahead of the system's. For internal use."""
+        """The lead of the wall-clock time over the system's. For internal use."""
         return (self._ahead_ns + self._wall_ahead_ns) // 1_000_000
 
     def advance(self, seconds: Seconds) -> None:

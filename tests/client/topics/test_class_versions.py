@@ -1,4 +1,4 @@
-"""Which fields of another version of a class survive an `update`."""
+"""The fields of another version of a class that survive an `update`."""
 
 from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
