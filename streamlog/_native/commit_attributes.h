@@ -63,6 +63,7 @@ IGNORES(Broker, _tick, "belongs to the service thread")
 IGNORES(Broker, _is_serving, "belongs to the service thread")
 
 READS(Partition, takes_all)
+READS(Partition, needs_keys)
 READS(Partition, topic_id)
 READS(Partition, log_id)
 READS(Partition, config)

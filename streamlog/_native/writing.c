@@ -117,8 +117,8 @@ static int needs_no_producer_update(const Turn *turn) {
            && !is_set(table, &ProducerTable_decided);
 }
 
-/* Look up the partition. Returns whether the fast path applies to it, which requires that only a batch's size
-   and newest timestamp need validation. */
+/* Look up the partition. Returns whether the fast path applies to it, which requires that only a batch's size,
+   keys and newest timestamp need validation. */
 static int find_plain_partition(Turn *turn, PyObject *topic, PyObject *number) {
     Writer *self = turn->writer;
     PyObject *key = PyTuple_Pack(2, topic, number);
@@ -148,6 +148,17 @@ static int is_broker_idle(Writer *self) {
     PyObject *pages_max = borrow_attribute(self->environment, &Environment__live_pages_max);
     return pages_max != NULL && !is_set(self->flushing, &Flushing_is_due) && PyTuple_Check(pages_max)
            && !PyObject_IsTrue(PyTuple_GET_ITEM(pages_max, 0));
+}
+
+/* Like `Partition._require_keys`, for records that `encode_columns` has accepted. */
+static int has_required_keys(const Turn *turn, const Columns *columns) {
+    if (of_partition(turn, &Partition_needs_keys) == Py_False) return 1;
+    for (Py_ssize_t index = 0; index < PyList_GET_SIZE(columns->keys); index++) {
+        PyObject *item = PyList_GET_ITEM(columns->keys, index);
+        PyObject *key = is_pair(item) ? PyTuple_GET_ITEM(item, 0) : item; /* `write_pairs` does not split its pairs */
+        if (key == Py_None) return 0;
+    }
+    return 1;
 }
 
 static int is_admitted(const Turn *turn, Py_ssize_t size, int64_t newest_ms) {
@@ -447,7 +458,8 @@ int write_batch(PyObject *writer, PyObject *topic, PyObject *partition, const Co
     if (is_unnoticed_child || !writes_alone(writer)) return 0;
     Turn turn = {.writer = (Writer *)Py_NewRef(writer), .wall_ms = wall_ms}; /* the cluster drops its reference when a broker is added */
     Draft draft = {0};
-    int is_written = begin_turn(&turn, topic, partition) && encode_columns(&draft, columns) && write_in(&turn, &draft, written);
+    int is_written = begin_turn(&turn, topic, partition) && encode_columns(&draft, columns) && has_required_keys(&turn, columns)
+                     && write_in(&turn, &draft, written);
     drop(&draft);
     written->has_more = end_turn(&turn);
     PyErr_Clear();
@@ -472,6 +484,7 @@ static PyObject *write_encoded(PyObject *module, PyObject *args) {
     turn.writer = (Writer *)writer, turn.wall_ms = wall_ms, draft.newest_ms = newest_ms;
     Written written = {0};
     int is_written = begin_turn(&turn, topic, partition) && of_partition(&turn, &Partition_state) == state
+                     && of_partition(&turn, &Partition_needs_keys) == Py_False /* Python decodes the keys, and decides updates */
                      && copy_encoded(&draft, encoded) && write_in(&turn, &draft, &written);
     drop(&draft);
     end_turn(&turn);

@@ -68,6 +68,7 @@ class Partition(Watched):
         "config",
         "codec",
         "is_plain",
+        "needs_keys",
         "takes_all",
         "state",
         "view",
@@ -144,10 +145,10 @@ class Partition(Watched):
         """Apply the topic's options."""
         self.config = config
         self.codec = CODECS[config.compression_type]
-        # Whether validating a client's batch only requires checking its size and maximum timestamp.
+        self.needs_keys = config.compacts
+        # Whether validating a client's batch only requires checking its size, keys and maximum timestamp.
         self.is_plain = (
             not self.internal
-            and not config.compacts
             and self.codec is None
             and config.message_timestamp_type == "CreateTime"
             and config.message_timestamp_before_max_ms == INT64_MAX
@@ -215,6 +216,8 @@ class Partition(Watched):
             and batch.max_timestamp <= now_ms + config.message_timestamp_after_max_ms
             and not batch.attributes & CONTROL
         ):
+            if self.needs_keys:
+                self._require_keys(batch)
             return batch  # the common case
         if self.internal:
             raise InvalidTopicError(
@@ -234,7 +237,7 @@ class Partition(Watched):
             batch = batch.with_codec(self.codec)
             if batch.size_bytes > config.max_message_bytes:
                 self._reject_size(batch)
-        if config.compacts:
+        if self.needs_keys:
             self._require_keys(batch)
         if config.message_timestamp_type == "LogAppendTime":
             return batch.with_log_append_time(now_ms)

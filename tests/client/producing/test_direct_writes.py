@@ -75,6 +75,41 @@ def test_errors_fall_back_to_a_turn(cluster):
         assert failed.result().offset == 3
 
 
+def test_compacted_topic_takes_the_fast_path_only_if_all_records_have_keys(cluster):
+    def is_written_directly(*keys):
+        futures = [producer.send("table", b"v", key, partition=0) for key in keys]
+        return speedups.write_open(futures[0].batch), [metadata_of(future) for future in futures]
+
+    cluster.create_topic("table", partitions=2, config={"cleanup.policy": "compact"})
+    with producer_without_thread(cluster) as producer:
+        until(lambda: is_written_directly(b"k", b"")[0])
+        is_direct, results = is_written_directly(b"k", None)
+    assert not is_direct
+    assert results[1] is streamlog.errors.InvalidRecordError
+
+
+@pytest.mark.parametrize("is_compiled", [True, False])
+@pytest.mark.parametrize(("written", "expected"), [(10, 11), (None, 1)])
+def test_update_sees_a_write_or_deletion_that_overtakes_it(cluster, is_compiled, written, expected):
+    def increment(count):
+        seen.append(count)
+        if len(seen) == 1:
+            writer = threading.Thread(target=counts.write, args=(written, "k"))
+            writer.start()
+            writer.join()
+        return count + 1
+
+    counts = cluster.declare_topic("counts", key=str, value=int, table=True, partitions=2)
+    if not is_compiled:
+        brokers_of(cluster).writer = None
+    counts.write(4, key="k")
+    assert counts.update("k", lambda count: count + 1) == 5
+    seen = []
+    assert counts.update("k", increment, default=0) == expected
+    assert seen == [5, expected - 1]
+    assert [record.value for record in counts.read()] == [4, 5, written, expected]
+
+
 def test_waiting_consumer_is_woken(cluster):
     received = []
 
