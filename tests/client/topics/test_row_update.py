@@ -216,7 +216,7 @@ def test_unreplicated_update_is_not_overwritten_even_if_the_key_moves(partitions
         if partitions > 2:
             table.add_partitions(partitions)
         second = records_of(table).updating("a", increment, None)
-        result = pool.submit(second.run, increment)
+        result = pool.submit(second.run)
         until(lambda: not second.needs_call and all_others_wait())
         cluster.network.heal()
         assert (first.result(), result.result(), table.get("a")) == (1, 2, 2)
