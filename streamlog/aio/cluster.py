@@ -75,6 +75,7 @@ from streamlog.client.topics.topic import Partition as BlockingPartition
 from streamlog.client.topics.topic import PartitionInfo, TopicInfo, records_of
 from streamlog.client.topics.topic import Topic as BlockingTopic
 from streamlog.client.topics.topic_reading import DecodingPolicy
+from streamlog.client.transactions.row_reads import adopt_reads
 from streamlog.metrics import Metrics
 from streamlog.record import HeadersLike, Record, RecordMetadata
 from streamlog.runtime.nonblocking import NeedsThread, attempt
@@ -845,10 +846,10 @@ class Topic(TopicInfo[K, V]):
                 return attempt(records.rows.get, key, default)
             except NeedsThread:
                 pass
-        # The task's context identifies its `process` worker.
-        return await self._workers.submit(
-            partial(copy_context().run, self._blocking.get, key, default), waits=True
-        )
+        context = copy_context()  # it identifies the task's `process` worker
+        value = await self._workers.submit(partial(context.run, self._blocking.get, key, default), waits=True)
+        adopt_reads(context)
+        return value
 
     async def items(
         self: Handle[Any, RowT | None], *, on_error: str | Callable[[Record, Exception], Any] = "raise"

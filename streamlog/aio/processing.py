@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from streamlog.aio.handover import Handover
 from streamlog.client.groups.processing import Outputs, ProcessRun, ProcessWorker, collecting_yields
-from streamlog.client.groups.worker import NextAttempt, RunFailed
+from streamlog.client.groups.worker import NextAttempt
 from streamlog.errors import InvalidTimestampError, UnknownTopicOrPartitionError
 from streamlog.runtime.hooks.signals import task_ended_by_sigterm
 from streamlog.runtime.nonblocking import NeedsThread, attempt
@@ -118,7 +118,6 @@ class LoopProcessWorker(ProcessWorker):
     """A worker that stays in the event loop for the records of a poll, except where it would block."""
 
     awaited = (CoroutineType,)
-    checks_early = True  # `_accept` cannot move to the thread
     _handover: Handover
 
     def __init__(
@@ -159,12 +158,8 @@ class LoopProcessWorker(ProcessWorker):
 
     async def _checked_outputs(self, record: Record) -> Outputs:
         outputs = await self.outputs_of(record)
-        if self._run.to is None or self.row_changes.tables:
-            try:
-                await self._anywhere(self.check_outputs, record, outputs)
-            except Exception as error:
-                await self._handover.to_thread()
-                raise RunFailed(error) from None
+        if self._run.to is None and not all(topic for topic, _ in outputs):
+            await self._handover.to_thread()  # `_accept` will raise an error, and cannot move to the thread
         return outputs
 
     async def _anywhere(self, function: Callable[..., T], *arguments: Any) -> T:

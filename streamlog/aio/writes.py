@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.producer_batch import SendFuture
     from streamlog.client.topics.topic_records import TopicRecords
+    from streamlog.client.transactions.row_reads import RowRead
     from streamlog.record import HeadersLike, Record, RecordMetadata
 
 IDLE_SECONDS: Final = 0.05
@@ -65,6 +66,7 @@ class _Write(Struct):
     partition: int | None
     timestamp: int | datetime | None
     record: Record | None = None
+    read: RowRead | None = None
     sent: SendFuture | None = None
     """The record's place in a shared batch."""
     metadata: RecordMetadata | None = None
@@ -79,18 +81,20 @@ class _Write(Struct):
                 self.error = error
 
     def prepare(self) -> None:
-        self.record = self.records.prepared(*self.contents)
+        self.record, self.read = self.records.prepared(*self.contents)
 
     def finish(self) -> None:
         if self.sent is not None:
             try:
                 self.metadata = self.sent.result()
-                return
             except (InvalidRecordError, InvalidTimestampError, RecordTooLargeError) as error:
                 if error.indefinite:
                     raise
         assert self.record is not None
-        self.metadata = self.records.store(self.record, self.partition, self.timestamp)
+        if self.metadata is None:
+            self.metadata = self.records.store(self.record, self.partition, self.timestamp)
+        if self.read is not None:
+            self.records.rows.check_written(self.read, self.record, self.metadata)
 
 
 class WriteQueue:

@@ -2,7 +2,7 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
 
@@ -219,7 +219,7 @@ def test_transaction_that_misses_its_own_record_is_reported(cluster, send, warne
     where=in_a_directory,
     sample=12,
 )
-def test_process_counts_exactly_or_warns(cluster, workers, row_of, partitions, warned):
+def test_process_counts_exactly(cluster, workers, row_of, partitions):
     def count(sale):
         return row_of(sale.key), table.get(row_of(sale.key), 0) + sale.value
 
@@ -229,11 +229,7 @@ def test_process_counts_exactly_or_warns(cluster, workers, row_of, partitions, w
         producer.send_many(sales, [(number % 8, 1) for number in range(200)])
     group = cluster.consumer_group("count", [sales], max_poll_records=5)
     cluster.process(group, count, to=table, workers=workers, stop_at_end=True)
-    if workers > 1 and row_of(1) == row_of(2):
-        [warning] = warned.take()
-        assert "lost-update" in warning
-    else:
-        assert sum(total for _, total in table.items()) == 200
+    assert sum(total for _, total in table.items()) == 200
 
 
 @dataclass
@@ -281,3 +277,12 @@ def test_field_of_another_release_is_kept_or_its_loss_is_reported(cluster, edit,
     if operator and order == (Old, New) and edit in (edit_with_write, edit_in_process):
         [warning] = warned.take()
         assert "lost-update" in warning and "'operator'" in warning
+        assert ("update()" in warning) == (edit is edit_with_write)
+
+
+def test_process_keeps_a_field_that_was_added_to_its_class(cluster):
+    declare(cluster, Old)
+    table = declare(cluster, New)
+    table.write(New(1, "city"), key=KEY)
+    edit_in_process(cluster, table, lambda price: replace(table.get(KEY), price=price))
+    assert table.get(KEY) == New(2, "city")

@@ -35,7 +35,7 @@ from streamlog.errors import (
     TransactionAbortableError,
     UnknownMemberIdError,
 )
-from streamlog.record import TopicPartition
+from streamlog.record import Record, TopicPartition
 
 if TYPE_CHECKING:
     from confluent_kafka import Producer as Librdkafka
@@ -171,6 +171,13 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
         }
         self._connection.own_commits.committed(self._written, groups)
         self._connection.own_commits.add_rows(self._rows)
+
+    def written_rows(self, topic: str) -> list[Record]:
+        if len(self._rows) == ROWS_MAX:
+            return []  # the omitted records would look like another writer's
+        return [
+            Record(name, number, offset, key=key) for name, number, offset, key in self._rows if name == topic
+        ]
 
     def explained(self, error: BaseException) -> BaseException:
         """Return the fatal error that caused an abortable one. librdkafka may report the cause later."""

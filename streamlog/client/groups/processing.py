@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections import ChainMap, defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext
 from functools import partial
 from operator import itemgetter
 from types import GeneratorType
@@ -32,15 +32,17 @@ from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.groups.handling import GroupRun
 from streamlog.client.groups.passed_keys import PassedKeys, class_of
-from streamlog.client.groups.row_changes import RowChanges, Sources
+from streamlog.client.groups.row_changes import RowChanges, RowConflict
+from streamlog.client.groups.row_claims import CLAIM_TIMEOUT_MS, RowClaims
 from streamlog.client.groups.table_results import TableResults
-from streamlog.client.groups.worker import GroupWorker, Handled, complete, current_worker
+from streamlog.client.groups.worker import GroupWorker, Handled, NextAttempt, complete, current_worker
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
 from streamlog.client.producing.producer import backend_of
 from streamlog.client.record_serdes import RecordSerializer
 from streamlog.client.serde import to_bytes
+from streamlog.client.transactions.row_reads import forget_reads
 from streamlog.config import ProducerConfig
 from streamlog.errors import (
     CommitFailedError,
@@ -124,8 +126,6 @@ class ProcessRun(GroupRun):
         self.to = name_of(to)
         self.exactly_once = exactly_once
         self.history = history
-        sources: Sources = {}
-        self.make_row_changes = partial(RowChanges, backend, sources=sources, workers=workers)
         self.make_worker: Callable[[ProcessRun, Consumer, Producer], ProcessWorker] = ProcessWorker
         self._make_producer = make_producer
         self._producer_options = _merged(producer_options, serializers)
@@ -149,6 +149,7 @@ class ProcessRun(GroupRun):
             self._table_results = TableResults(subject, _is_value, self._fits_topic)
 
     def _run_workers(self) -> None:
+        forget_reads()
         self.history.check(self.group.topics)
         try:
             super()._run_workers()
@@ -202,6 +203,16 @@ class ProcessRun(GroupRun):
             waiter.wait(PAUSE_MS)
             consumer = self.group.consumer(**self._consumers[first])
             self._consumers[consumer] = self._consumers[first]
+
+    def claims_for(self, producer: Producer) -> RowClaims:
+        """Create the claims of the worker that has a producer."""
+        options = {
+            **self.sizes.options,
+            **dict.fromkeys(SERIALIZERS),
+            "transactional_id": f"{producer.config.transactional_id}-claims",
+            "transaction_timeout_ms": min(CLAIM_TIMEOUT_MS, producer.config.transaction_timeout_ms),
+        }
+        return RowClaims(self._runtime, partial(self._make_producer, self._producer_options, **options))
 
     def outputs_of(self, buffer_of: BufferOf, record: Record) -> Outputs:
         """Call the handler, and return its outputs."""
@@ -298,8 +309,6 @@ class ProcessWorker(GroupWorker):
     """A worker that commits the outputs of each poll together with its offsets."""
 
     _run: ProcessRun
-    checks_early = False
-    """Whether each attempt calls `check_outputs` itself."""
 
     def __init__(self, run: ProcessRun, consumer: Consumer, producer: Producer) -> None:
         super().__init__(run)
@@ -315,15 +324,25 @@ class ProcessWorker(GroupWorker):
         """The same outputs as rows, for the tables that the handler has read in this poll."""
         self._yields: tuple[Record, list[Any], _Indexes] | None = None
         """While a handler is yielding: its record, its results so far, and those as rows."""
-        self.row_changes = run.make_row_changes(consumer)
+        self.row_changes = RowChanges(consumer, run.claims_for(producer), run.exactly_once)
         self.written_topics: set[str] = set()
         self._handled = Handled([], 0, 0, 0)
         self._singly = 0
         """The number of records to retry one at a time, to isolate a rejected output."""
 
+    async def work(self) -> BaseException | None:
+        with closing(self.row_changes.claims):
+            return await super().work()
+
     async def _fetch(self, records_max: int | None) -> list[Record]:
         """Poll, but return nothing during a cooperative rebalance, whose end would abort the transaction."""
-        records = await super()._fetch(records_max)
+        if self.row_changes.is_repeating:
+            with self.row_changes.other_partitions_paused():
+                polled = await super()._fetch(records_max)
+            records, later = self.row_changes.divide(polled)
+            await self._rewind(later)
+        else:
+            records = await super()._fetch(records_max)
         membership = engine_of(self.consumer).membership
         if records and self._run.exactly_once and membership is not None and not membership.is_stable:
             await self._rewind(records)
@@ -339,19 +358,12 @@ class ProcessWorker(GroupWorker):
         return self._buffers[topic]
 
     def _accept(self, record: Record, result: Outputs) -> None:
-        if (self._run.to is None or self.row_changes.tables) and not self.checks_early:
-            self.check_outputs(record, result)
+        if self._run.to is None and not all(map(itemgetter(0), result)):
+            raise _no_topic(record)
         for topic, output in result:
             self._outputs[topic or ""].append(output)
             if topic in self._by_key:
                 self._by_key[topic][_key_of(output)].append(output)
-
-    def check_outputs(self, record: Record, outputs: Outputs) -> None:
-        """Raise ConfigError if an output has no topic, and warn of lost updates."""
-        if self._run.to is None and not all(map(itemgetter(0), outputs)):
-            raise _no_topic(record)
-        if self.row_changes.tables:
-            self.row_changes.check(record, outputs, self.stored)
 
     def take_outputs(self) -> dict[str, list[Output]]:
         """Remove the outputs of the current poll, and return them."""
@@ -401,6 +413,10 @@ class ProcessWorker(GroupWorker):
         _add_rows(yielded, topic, [output for to, output in checked if to == topic], spelling)
         return ChainMap(yielded, rows)
 
+    async def _retry(self, record: Record, retry: NextAttempt | None) -> Any:
+        self.row_changes.claims.release()  # other writers must not wait for the delay
+        return await super()._retry(record, retry)
+
     async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
         letter = letters.letter(record, error, self, self._producer.config.max_request_size)
         self._outputs[letters.topic].append(letter)
@@ -418,8 +434,11 @@ class ProcessWorker(GroupWorker):
 
     def _on_aborted(self, error: Exception) -> BaseException | None:
         """Report a poll that is read again. A record that failed in it gets another attempt then."""
-        self.row_changes.forget_writes()
-        self._on_commit_rejected(len(self._handled.records), error)
+        if isinstance(error, RowConflict):
+            self._must_repeat = True
+            self.row_changes.on_conflict(self._handled.records)
+        else:
+            self._on_commit_rejected(len(self._handled.records), error)
         failure = self._handled.failure
         return None if isinstance(failure, Exception) else failure
 
@@ -427,7 +446,7 @@ class ProcessWorker(GroupWorker):
         self._buffers = {}
         if self._run.to is not None:
             self.buffer_of(self._run.to)  # a missing topic must not be blamed on a record
-        handled, rest = await self._poll_and_handle(1 if self._singly else None)
+        handled, rest = await self._poll_and_handle(1 if self._singly else self.row_changes.records_max)
         self._singly = max(0, self._singly - len(handled.records))
         await self._rewind(rest)
         return handled
@@ -437,20 +456,24 @@ class ProcessWorker(GroupWorker):
         run = self._run
         producer = self._producer
         self.take_outputs()
+        self.row_changes.begin()
         self._handled = Handled([], 0, 0, 0)
         try:
-            with producer.transaction(self.consumer) if run.exactly_once else nullcontext():
+            with producer.transaction(self.consumer) if run.exactly_once else nullcontext() as transaction:
                 self._handled = handled = await handle()
                 # A task that the handler has left behind must not see them as both pending and stored.
                 sent = self.take_outputs()
                 self.written_topics.update(sent)
-                for topic, outputs in sent.items():
-                    producer.send_many(topic, outputs)
+                results = {topic: producer.send_many(topic, outputs) for topic, outputs in sent.items()}
                 if not run.exactly_once:
                     producer.flush()
                     self.consumer.commit()
+                self.row_changes.check(transaction, sent, results)
+        except RowConflict as conflict:
+            return self._on_aborted(conflict)
         except CommitFailedError as error:
             return self._on_aborted(error) or self._poll_interval_error()
+        self.row_changes.on_commit(handled.records)
         if handled.records:
             letters = 0 if run.letters is None else handled.skipped
             self._report(handled, sum(map(len, sent.values())) - letters)
@@ -459,7 +482,6 @@ class ProcessWorker(GroupWorker):
 
     async def _on_output_rejected(self, error: Exception) -> BaseException | None:
         """Handle output that the broker rejected by retrying the last poll one record at a time."""
-        self.row_changes.forget_writes()
         records = self._handled.records
         await self._rewind(records)  # unless an abort has already done so
         self._singly = len(records)

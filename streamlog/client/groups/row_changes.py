@@ -1,143 +1,184 @@
-"""Warn if the members of a `process` group can overwrite each other's changes to a row.
+"""Keep a `process` worker from overwriting changes that others make to the rows that its handler has read.
 
-Each input partition has one member. A row that is read and written for the records of only one partition is
-therefore safe. A process sees that a row is shared if it gets records for it from two partitions. If the other
-partition's member is in another process, it sees instead that the row differs from what it last wrote.
+    handle a poll --> send and flush --no rival--> commit
+          ^                  +--rival--> abort --> claim the rows --> poll only the same records --+
+          +----------------------------------------------------------------------------------------+
+
+`topics/overwrites.py` defines a rival. Plain writes ignore claims, so each further conflict makes the polls smaller.
+If even a single record keeps losing, the worker commits and warns. It also only warns if it has no transaction, and
+on Apache Kafka, whose clients cannot see past an open transaction.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol
-from zlib import crc32
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
 
-from streamlog import pitfalls
-from streamlog.client.consuming.consumer import engine_of
-from streamlog.record import Record, TopicPartition
-from streamlog.runtime.nonblocking import check_may_block
+from msgspec.structs import replace
+
+from streamlog.client.transactions.transaction import Transaction, state_of
+from streamlog.record import NO_TIMESTAMP, Record, RecordMetadata
 
 if TYPE_CHECKING:
-    from streamlog.client.backend import Backend
     from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.reading.record_decoder import Spelling
+    from streamlog.client.groups.processing import Output
+    from streamlog.client.groups.row_claims import RowClaims
+    from streamlog.client.producing.producer_batch import SentMany
+    from streamlog.client.topics.overwrites import Overwrites, PartitionChanges, Progress
+    from streamlog.client.topics.table_rows import TableRows
+    from streamlog.client.transactions.row_reads import RowRead
 
-ROWS_MAX: Final = 10_000
-"""The number of rows that are remembered. Beyond it, the check starts over."""
-BRACE: Final = ord("{")
-"""A value without this byte has no fields. Searching bytes for an integer is faster than for bytes."""
-Row = tuple[str, bytes]
-"""A table's name and a canonical key."""
-Sources = dict[Row, tuple[str, int]]
-"""For each row, the input partition for which any worker of a run last changed it."""
-_Outputs = list[tuple[str | None, tuple[bytes | None, bytes | None] | Record]]
+LOSSES_MAX: Final = 10
+"""The number of consecutive conflicts of a single record, after which the worker overwrites the rows."""
+_REMEDY: Final = "Keep exactly_once=True, and change the row elsewhere only with update() or process()"
 
 
-class Table(Protocol):
-    """A table that a handler reads."""
-
-    topic: str
-    spelling: Spelling
-
-    def check_replacement(self, canonical: bytes, value: bytes | None) -> None: ...
+class RowConflict(Exception):
+    """Aborts a transaction that would overwrite another writer's change, or that must yield to a claim."""
 
 
 class RowChanges:
     """The rows that one worker's handler reads and then writes."""
 
-    def __init__(self, backend: Backend, consumer: Consumer, sources: Sources, workers: int) -> None:
-        self._backend = backend
+    def __init__(self, consumer: Consumer, claims: RowClaims, can_abort: bool) -> None:
         self._consumer = consumer
-        self._sources = sources
-        self._workers = workers
-        self.tables: dict[str | None, Table] = {}
-        """The tables that the handler has read so far."""
-        self._reads: dict[Row, bytes | None] = {}
-        """The values that it has read for the current record."""
-        self._direct_writes: _Outputs = []
-        self._generation = -1
-        self._has_other_members: bool | None = None
-        self._written: dict[Row, int] = {}
-        """The checksum of the value that this worker last gave each row, since the last rebalance or abort."""
+        self._can_abort = can_abort
+        self._reads: dict[TableRows, dict[bytes, RowRead]] = defaultdict(dict)
+        self._changes: dict[Overwrites, list[PartitionChanges]] = {}
+        """The changes of the current poll, unless they are known to have no rivals."""
+        self._progress: Progress = {}
+        self._repeated: dict[tuple[str, int], int] = {}
+        """The last offset of each input partition that is to be handled again."""
+        self._has_lost = False
+        self._must_yield = False
+        self._losses = 0
+        self.claims = claims
+        self.records_max: int | None = None
+        """The limit for the next poll."""
 
-    def forget_writes(self) -> None:
-        """Forget the values that were written, because they may not have been committed."""
-        self._written = {}
+    # -- one poll --------------------------------------------------------------------------------------------
 
-    def note_read(self, table: Table, key: bytes, value: bytes | None) -> None:
-        """Note the result of a lookup of a canonical key."""
-        self.tables[table.topic] = table
-        # A group's only member can lose nothing but the fields of a JSON object.
-        if (value is not None and BRACE in value) or not self._is_alone():
-            self._reads.setdefault((table.topic, key), value)
+    def begin(self) -> None:
+        self._reads.clear()
+        self._changes = {}
 
-    def _is_alone(self) -> bool:
-        membership = engine_of(self._consumer).membership
-        is_current = membership is not None and membership.generation == self._generation
-        return is_current and self._has_other_members is False
+    def note_read(self, table: TableRows, read: RowRead) -> None:
+        """Note a lookup. An output may depend on the first one of its key, but a warning must assume the last."""
+        reads = self._reads[table]
+        if read.key not in reads or not self._can_abort or table.overwrites.is_remote:
+            reads[read.key] = read
 
-    def note_write(self, record: Record) -> None:
-        """Note that the handler has written a row itself, instead of returning it."""
-        if record.topic in self.tables:
-            self._direct_writes.append((record.topic, record))
+    def take_read(self, table: TableRows, key: bytes) -> RowRead | None:
+        """Remove the read of a row that the handler changes itself, which would conflict in every attempt."""
+        return self._reads[table].pop(key, None)
 
-    def check(self, record: Record, outputs: _Outputs, stored: Callable[[Record], Record]) -> None:
-        """Examine the handler's outputs for an input record. `stored` returns that record with its key as bytes."""
-        if not (self._reads or self._direct_writes or self._has_other_members):
+    def check(
+        self,
+        transaction: Transaction | None,
+        outputs: Mapping[str, Sequence[Output]],
+        sent: Mapping[str, SentMany],
+    ) -> None:
+        """Examine the outputs of a poll before its commit. Raises RowConflict."""
+        tables = [table for table in list(self._reads) if table.topic in sent]
+        if tables and transaction is not None:
+            backend, ongoing = state_of(transaction)
+            backend.write_all(ongoing)
+        for table in tables:
+            written = map(_written, outputs[table.topic], sent[table.topic].result())
+            if parts := table.overwrites.changes(self._reads[table], written):
+                table.check_fields(parts)
+                self._changes[table.overwrites] = parts
+        if not self._changes or not self._can_abort or self._losses >= LOSSES_MAX:
             return
-        for topic, output in self._direct_writes + outputs:
-            table = self.tables.get(topic)
-            if table is None:
-                continue
-            if not isinstance(output, Record):
-                output = Record(table.topic, key=output[0], value=output[1])
-            row = table.topic, table.spelling.identify(output)
-            if row in self._reads:
-                table.check_replacement(row[1], output.value)
-                self._check_row(record, row, self._reads[row])
-                del self._reads[row]
-            if self._has_other_members and output.key != stored(record).key and row in self._sources:
-                self._written[row] = crc32(output.value or b"")
-            else:
-                self._written.pop(row, None)
-        self._reads = {}
-        self._direct_writes = []
-
-    def _check_row(self, record: Record, row: Row, old: bytes | None) -> None:
-        membership = engine_of(self._consumer).membership
-        if membership is not None and membership.generation != self._generation:
-            self._generation = membership.generation
-            self._has_other_members = None
-            self.forget_writes()
-        if self._has_other_members is None:
-            self._has_other_members = self._workers > 1 or self._lacks_partitions()
-        if not self._has_other_members:
+        if any(table.is_remote for table in self._changes):
             return
-        if max(len(self._sources), len(self._written)) >= ROWS_MAX:
-            self._sources.clear()
-            self.forget_writes()
-        source = record.topic, record.partition
-        earlier = self._sources.get(row, source)
-        self._sources[row] = source
-        if earlier != source and not self._is_copartitioned(earlier, record.partition):
-            self._warn(row, f"for records of both {earlier[0]}-{earlier[1]} and {source[0]}-{source[1]}")
-        elif old is not None and self._written.get(row, crc32(old)) != crc32(old):
-            self._warn(row, "for records with other keys, and another writer changes it too")
+        if not self.claims.wait_until(self._is_decided) or self._has_lost or self._must_yield:
+            raise RowConflict
+        self._changes = {}
 
-    def _lacks_partitions(self) -> bool:
-        check_may_block()
-        topics = self._backend.topics
-        counts = [len(topics[name].partitions) for name in self._consumer.subscription if name in topics]
-        return len(self._consumer.assignment) < sum(counts)
+    def _is_decided(self) -> bool:
+        """Look for rivals. Return False if the worker should wait for their transactions to end."""
+        found = [table.rivals(parts, self._progress) for table, parts in self._changes.items()]
+        has_moved = any(table.has_moved(parts) for table, parts in self._changes.items())
+        is_undecided = any(rivals.undecided for rivals in found)
+        self._has_lost = has_moved or any(rivals.committed for rivals in found)
+        self._must_yield = any(self.claims.yields_to(ticket) for rivals in found for ticket in rivals.tickets)
+        if is_undecided and self.claims.ticket is None:
+            self._must_yield = True  # the other transaction may be waiting for this one
+        return self._has_lost or self._must_yield or not is_undecided
 
-    def _is_copartitioned(self, other: tuple[str, int], number: int) -> bool:
-        return other[1] == number and TopicPartition(*other) in self._consumer.assignment
+    def on_commit(self, records: list[Record]) -> None:
+        """Note the commit of some input records, and warn of the changes that it has overwritten."""
+        for table, parts in self._changes.items():
+            table.warn(parts, f"group {self._consumer.config.group_id!r}", _REMEDY, may_be_cache=True)
+        if not self._repeated or not records:
+            return
+        if self._losses < LOSSES_MAX:
+            self._losses = 0
+        for record in records:
+            if self._repeated.get((record.topic, record.partition)) == record.offset:
+                del self._repeated[record.topic, record.partition]
+        if not self._repeated:
+            self.end_repetition()
 
-    def _warn(self, row: Row, cause: str) -> None:
-        pitfalls.warn(
-            "lost-update",
-            f"group {self._consumer.config.group_id!r} on topic {row[0]!r}",
-            f"process() reads and writes the row {row[1]!r:.80} {cause}, so the group's members can overwrite each "
-            "other's changes",
-            count=0,
-            remedy="Give the input records the key of their row, or run the group with one worker in one process",
-        )
+    # -- handling records again ------------------------------------------------------------------------------
+
+    @property
+    def is_repeating(self) -> bool:
+        return bool(self._repeated)
+
+    def on_conflict(self, records: list[Record]) -> None:
+        """Prepare to handle the records of an aborted transaction again."""
+        if self._repeated and not self._must_yield:
+            if len(records) == 1:
+                self._losses += 1
+            self.records_max = max(1, len(records) // 4) if self._losses < LOSSES_MAX else None
+        if not self._repeated:
+            self._repeated = {(record.topic, record.partition): record.offset for record in records}
+        rows = {
+            table: [change.written for part in parts for change in part.changes]
+            for table, parts in self._changes.items()
+        }
+        self.claims.claim(rows)
+
+    @contextmanager
+    def other_partitions_paused(self) -> Iterator[None]:
+        """Restrict a poll to the partitions whose records are to be handled again."""
+        consumer = self._consumer
+        others = [tp for tp in consumer.assignment if tp not in self._repeated]
+        for tp in others:
+            consumer.pause(tp)
+        try:
+            yield
+        finally:
+            for tp in set(others).intersection(consumer.assignment):
+                consumer.resume(tp)
+
+    def divide(self, records: list[Record]) -> tuple[list[Record], list[Record]]:
+        """Return the polled records to handle now, and those to rewind. This waits for earlier writers."""
+        repeated: list[Record] = []
+        later: list[Record] = []
+        for record in records:
+            is_repeated = record.offset <= self._repeated.get((record.topic, record.partition), -1)
+            (repeated if is_repeated else later).append(record)
+        if not repeated:  # they were deleted, or another member has them
+            self.end_repetition()
+            return records, []
+        if not self.claims.wait_until(lambda: self.claims.is_first(self._progress)):
+            return [], records
+        return repeated, later
+
+    def end_repetition(self) -> None:
+        """Return to ordinary polls, and let the other writers continue."""
+        self._repeated = {}
+        self._losses = 0
+        self.records_max = None
+        self.claims.release()
+
+
+def _written(output: Output, metadata: RecordMetadata) -> Record:
+    if isinstance(output, Record):
+        return replace(output, partition=metadata.partition, offset=metadata.offset)
+    return Record(metadata.topic, metadata.partition, metadata.offset, NO_TIMESTAMP, output[0], output[1])

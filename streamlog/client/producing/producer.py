@@ -35,6 +35,7 @@ from streamlog.client.producing.topic_buffer import TopicBuffer
 from streamlog.client.serde import to_bytes
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
+from streamlog.client.transactions.row_reads import forget_reads
 from streamlog.config import ProducerConfig
 from streamlog.errors import IllegalStateError, StreamlogError
 from streamlog.record import Headers, HeadersLike, K_contra, Record, RecordLike, V_contra
@@ -94,6 +95,8 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         self._serializer = serializer
         self._tombstones = tombstones
         self._default_timeout_ms = config.delivery_timeout_ms + DELIVERY_GRACE_MS
+        if config.transactional_id is None:
+            forget_reads()  # the caller's own sends must not look like another writer's
 
     def __repr__(self) -> str:
         return repr(self._backend)
@@ -379,6 +382,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             raise unknown_argument(self.flush, others)
         forks.notice()
         self._backend.check_open()
+        forget_reads()
         self._backend.flush(milliseconds("flush", timeout, self._default_timeout_ms))
         self._tombstones.finish()
 

@@ -49,7 +49,7 @@ class ClassVersions:
         others = self._others(old, new).every
         return with_foreign_fields(old, new, _types_of(self._own), others).data if others else new
 
-    def check_replacement(self, old: bytes, new: bytes) -> None:
+    def check_replacement(self, old: bytes, new: bytes, remedy: str) -> None:
         """Warn if a new value lacks a value of the old one that only a later declaration knows."""
         later = self._others(old, new).later
         names = with_foreign_fields(old, new, _types_of(self._own), later).valued_names if later else []
@@ -59,7 +59,7 @@ class ClassVersions:
                 f"topic {self._topic!r}",
                 f"a row was read with get() and written back without its field {names[0]!r}, which only a later "
                 "declaration of the topic knows",
-                remedy="Change the row with update(), which keeps such fields, or add the field to this class",
+                remedy=remedy,
             )
 
     def _others(self, old: bytes, new: bytes) -> _Others:

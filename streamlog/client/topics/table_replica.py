@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import closing
+from itertools import repeat
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
@@ -179,6 +180,11 @@ class TableReplica:
             for part in parts
         ]
         return parts, views
+
+    def select(self, spans: list[Span], keys: Collection[bytes | None]) -> list[Columns]:
+        """Read the records of some stored keys with this replica's consumer, which is slow to create on Kafka."""
+        with self._lock, closing(self._follower.read_spans(spans)) as parts:
+            return list(map(AS_STORED.select, parts, repeat(keys)))
 
     def add_update(self, record: Record, found: Found) -> None:
         """Apply the stored result of an update that had read `found`, to spare the next lookup a read of the log."""

@@ -6,13 +6,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
+from weakref import ref
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.client.groups.processing import ProcessWorker
-from streamlog.client.groups.row_changes import BRACE
 from streamlog.client.groups.worker import current_worker
 from streamlog.client.reading.latest import LatestRecords
 from streamlog.client.reading.log_follower import ALL_FIELDS
@@ -20,20 +20,32 @@ from streamlog.client.reading.record_decoder import AS_STORED, RecordDecoder, re
 from streamlog.client.record_serdes import needs_record
 from streamlog.client.services.internals import backend_of, check_open
 from streamlog.client.topics.class_versions import ClassVersions
+from streamlog.client.topics.overwrites import Change, Overwrites, PartitionChanges
 from streamlog.client.topics.stale_reads import QueryCheck
 from streamlog.client.topics.table_replica import Found, replica_of
 from streamlog.client.topics.topic_reading import Batch, decoded_singly
 from streamlog.client.transactions.queue import context_transactions
+from streamlog.client.transactions.row_reads import (
+    RowRead,
+    forget_reads,
+    recent_reads,
+    remember_read,
+    take_read,
+)
 from streamlog.columns import columns_of
 from streamlog.errors import IllegalStateError
-from streamlog.record import Record
-from streamlog.runtime.nonblocking import NeedsThread, check_may_block
+from streamlog.record import Record, RecordMetadata
+from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.core.replica.replica import ReplicaState
 
 _REMEDY: Final = "write a new value for its key, {key!r:.80}, or None to delete the row"
+_ADD_FIELD: Final = "Add the field to this class, and deploy this program before those that set a new field"
+_USE_UPDATE: Final = "Change the row with update(), which keeps such fields, or add the field to this class"
+BRACE: Final = ord("{")
+"""A value without this byte has no fields. Searching bytes for an integer is faster than for bytes."""
 READ_ROWS_MAX: Final = 1_000
 READ_BYTES_MAX: Final = 1 << 22
 """The limits of the results of `get` that are remembered, to compare them with a later `write`."""
@@ -58,6 +70,8 @@ class TableRows:
         self.canonical_key = decoder.canonical_key
         self.queries = QueryCheck(cluster, self.topic)
         self.spelling = decoder.spelling
+        self.overwrites = Overwrites(cluster, self.topic, self.spelling)
+        self._reference = ref(self.overwrites)
         self._versions = ClassVersions(cluster, self.topic, decoder.formats)
         self._read_values: dict[bytes, bytes] = {}
         self._read_bytes = 0
@@ -90,6 +104,7 @@ class TableRows:
         """Return the decoded rows, and the errors of those that cannot be decoded."""
         check_open(self._cluster)
         self.queries.run_if_due()
+        forget_reads(self.topic)
         replica = replica_of(self._cluster, self.topic)
         parts, views = replica.snapshot()
         rows = self._latest((record for part in parts for record in records_in(part)), len(views))
@@ -100,22 +115,42 @@ class TableRows:
         live = (row for row in rows.values() if row.value is not None and row.timestamp not in expired)
         return decoded_singly(self._decoder, live, _REMEDY + ', or pass on_error="skip"')
 
-    def check_write(self, record: Record) -> None:
-        """Warn if a record that is being written undoes a change, given the caller's earlier `get`."""
+    def check_write(self, record: Record) -> RowRead | None:
+        """Warn if a `write` drops a field that `get` has read. Return the read that it may be based on."""
+        worker = current_worker.get()
         if self._read_values:
-            self.check_replacement(self.spelling.identify(record), record.value)
-        if isinstance(worker := current_worker.get(), ProcessWorker):
-            worker.row_changes.note_write(record)
+            old = self._read_values.pop(self.spelling.identify(record), None)
+            if old is not None and record.value is not None:
+                cannot_update = self.overwrites.is_remote or context_transactions()
+                self._versions.check_replacement(
+                    old, record.value, _ADD_FIELD if cannot_update else _USE_UPDATE
+                )
+        if isinstance(worker, ProcessWorker):
+            return worker.row_changes.take_read(self, self.spelling.identify(record))
+        read = recent_reads.get().get(self.topic)
+        if read is None or read.is_taken:
+            return None
+        if read.key != record.key and read.key != self.spelling.identify(record):
+            return None
+        return read if take_read(read) else None
 
-    def check_replacement(self, canonical: bytes, value: bytes | None) -> None:
-        """Warn if a new value drops a later declaration's field from the row that `get` has returned."""
-        old = self._read_values.pop(canonical, None)
-        if old is not None and value is not None:
-            try:
-                self._versions.check_replacement(old, value)
-            except NeedsThread:
-                self._read_values[canonical] = old
-                raise
+    def check_written(self, read: RowRead, record: Record, metadata: RecordMetadata) -> None:
+        """Warn if a `write` has overwritten a change that followed its read."""
+        number = metadata.partition
+        views = read.found.views
+        if number < len(views) and metadata.offset > views[number].last_stable_offset:
+            change = Change(read, replace(record, partition=number, offset=metadata.offset))
+            part = PartitionChanges(number, [metadata.offset], [change])
+            remedy = "Change the row with update(), or return it from a process() handler"
+            self.overwrites.warn([part], "write()", remedy, may_be_cache=True)
+
+    def check_fields(self, parts: list[PartitionChanges]) -> None:
+        """Warn if the outputs of a `process` handler drop a later declaration's field from the rows that it has read."""
+        for part in parts:
+            for change in part.changes:
+                was_returned = self._read_values.pop(change.read.key, None)
+                if was_returned and change.read.value and change.written.value:
+                    self._versions.check_replacement(change.read.value, change.written.value, _ADD_FIELD)
 
     def for_update(self, canonical: bytes) -> CurrentRow:
         """Read a row. Raise IllegalStateError if the update would have to wait for its own caller."""
@@ -131,6 +166,11 @@ class TableRows:
                 "or process() handler has written to it, and update() is not part of that; call it after the commit",
                 topic=self.topic,
             )
+        forget_reads(self.topic)
+        if isinstance(worker, ProcessWorker):
+            worker.row_changes.take_read(self, canonical)
+            if current.found.is_undecided:
+                worker.row_changes.claims.release()  # the update may be waiting for them
         return current
 
     def value_of(self, row: Record) -> Any:
@@ -156,8 +196,13 @@ class TableRows:
         if isinstance(worker := current_worker.get(), ProcessWorker):
             return canonical, self._row_in_handler(worker, canonical)
         row, _, found = self._stored(canonical)
+        read = RowRead(
+            self._reference, canonical, None if row is None else row.value, found, self.overwrites.now_ms()
+        )
         for transaction in context_transactions():
             transaction.sent_keys.has(found.topic_id, canonical, self.spelling, is_lookup=True)
+            transaction.sent_keys.note_read(read)
+        remember_read(self.topic, read)
         return canonical, row
 
     def _row_in_handler(self, worker: ProcessWorker, canonical: bytes) -> Record | None:
@@ -165,8 +210,10 @@ class TableRows:
         if row is None:
             row, _, found = self._stored(canonical)
             self._check_outputs(worker, found.views, canonical)
-        if worker.runs_on(backend_of(self._cluster)):
-            worker.row_changes.note_read(self, canonical, None if row is None else row.value)
+            if worker.runs_on(backend_of(self._cluster)):
+                worker.row_changes.note_read(
+                    self, RowRead(self._reference, canonical, None if row is None else row.value, found)
+                )
         return None if row is None or row.value is None else row
 
     def _stored(

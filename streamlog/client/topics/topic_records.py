@@ -28,6 +28,7 @@ from streamlog.client.topics.row_update import RowUpdate
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.client.topics.topic_reading import TopicReading
 from streamlog.client.transactions.queue import warn_if_in_transaction
+from streamlog.client.transactions.row_reads import RowRead, forget_reads
 from streamlog.errors import RecordTooLargeError, SerializationError, UnsupportedOperationError
 from streamlog.errors.wording import invalid_argument
 from streamlog.format.batch import seal_columnar
@@ -124,16 +125,22 @@ class TopicRecords:
         timestamp: int | datetime | None,
     ) -> RecordMetadata:
         """Implement `Topic.write`."""
-        return self.store(self.prepared(value, key, headers), partition, timestamp)
+        record, read = self.prepared(value, key, headers)
+        written = self.store(record, partition, timestamp)
+        if read is not None:
+            self.rows.check_written(read, record, written)
+        return written
 
-    def prepared(self, value: Any, key: Any, headers: HeadersLike | None) -> Record:
-        """Serialize and check the record of a `write`. This needs the caller's context."""
+    def prepared(self, value: Any, key: Any, headers: HeadersLike | None) -> tuple[Record, RowRead | None]:
+        """Return the checked record of a `write`, and any `get` that it follows. This needs the caller's context."""
         check_open(self.cluster)
         record = self.serialized(value, key, headers)
         warn_if_in_transaction("write()", self._name)
         if self.has_had_lookup:
-            self.rows.check_write(record)
-        return record
+            return record, self.rows.check_write(record)
+        if self._formats.is_table:
+            forget_reads(self._name)
+        return record, None
 
     def store(
         self, record: Record, partition: int | None, timestamp: int | datetime | None

@@ -14,7 +14,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from streamlog.client.producing.exclusion import Exclusion
@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from streamlog.client.producing.backend import ProducerBackend
     from streamlog.config import ProducerConfig
     from streamlog.config.durations import Seconds
+    from streamlog.record import Record
     from streamlog.runtime import Runtime
 
 
@@ -94,6 +95,10 @@ class TransactionBackend:
 
     def check_consumer(self, consumer: Consumer) -> None:
         """Raise ConfigError if this backend cannot commit the consumer's offsets in a transaction."""
+
+    def written_rows(self, topic: str) -> Iterable[Record]:
+        """Return the keys and offsets that the transaction has just committed to a table that it has read."""
+        return self.sent_keys.written_rows(topic)
 
     def explained(self, error: BaseException) -> BaseException:
         """Return the exception to raise for a commit that failed with `error`. Called after the abort."""

@@ -1,4 +1,4 @@
-"""The keys that a producer's open transaction has sent to tables, which lookups do not see.
+"""The keys that a producer's open transaction has sent to tables, which lookups do not see, and its reads.
 
 A producer reports each batch that it opens. The keys are examined only if the transaction's caller reads the table.
 """
@@ -6,25 +6,34 @@ A producer reports each batch that it opens. The keys are examined only if the t
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
+from streamlog.client.transactions.row_reads import RowRead, recent_reads, take_read
 from streamlog.record import Record
 from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
     from streamlog.client.producing.producer_batch import ProducerBatch
     from streamlog.client.reading.record_decoder import Spelling
+    from streamlog.client.topics.overwrites import Overwrites
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.runtime import Lock
 
+READS_MAX: Final = 1_000
+BATCHES_MAX: Final = 32
+"""The limits for one table of the check for overwritten changes. A transaction with more batches is not checked."""
+_REMEDY: Final = (
+    "A transaction does not protect its reads. Change one row with update(). To change several together, send the "
+    "request to a topic, and return the rows from a process() handler"
+)
 declared_tables: Final[set[str]] = set()
 """The names that this process has declared as tables, in any cluster. Other topics cannot have lookups."""
 
 
 class _Batches:
-    """The batches for one table. One that has been sent is replaced by its keys, to free its values."""
+    """The batches for one table. Once they are many, the sent ones are replaced by their keys, to free their values."""
 
     def __init__(self, topic: str) -> None:
         self.topic = topic
@@ -33,6 +42,8 @@ class _Batches:
 
     def add(self, batch: ProducerBatch | list[bytes | None]) -> None:
         self.items.append(batch)
+        if len(self.items) <= BATCHES_MAX:
+            return
         for index in range(self._replaced, len(self.items)):
             item = self.items[index]
             if not isinstance(item, list):
@@ -83,11 +94,13 @@ class SentKeys:
         self._lock = lock
         self._batches: dict[str, _Batches] = {}
         self._counts: dict[tuple[str, Hashable], _KeyCounts] = {}
+        self._reads: dict[Overwrites, dict[bytes, RowRead]] = {}
 
     def clear(self) -> None:
         """Forget the transaction."""
         self._batches = {}
         self._counts = {}
+        self._reads = {}
 
     def add(self, topic: TopicImage, batch: ProducerBatch | list[bytes | None]) -> None:
         """Note a new batch, or the keys of some records."""
@@ -108,6 +121,39 @@ class SentKeys:
             if count and is_lookup:
                 counts.missed.setdefault(key, count)
         return count > 0
+
+    def note_read(self, read: RowRead) -> None:
+        """Remember the last lookup of a key."""
+        if (table := read.table()) is not None:
+            read.is_taken = True
+            reads = self._reads.setdefault(table, {})
+            if len(reads) < READS_MAX or read.key in reads:
+                reads[read.key] = read
+
+    def take_recent_reads(self) -> None:
+        """Remember the lookups that the caller made just before the transaction began."""
+        for read in filter(take_read, recent_reads.get().values()):
+            self.note_read(read)
+
+    def written_rows(self, topic: str) -> Iterator[Record]:
+        """Yield the keys and offsets of a table's batches, if all of them were kept."""
+        for batches in self._batches.values():
+            kept = [batch for batch in batches.items if not isinstance(batch, list) and batch.settle()]
+            if batches.topic == topic and len(kept) == len(batches.items):
+                for batch in kept:
+                    for index, key in enumerate(batch.keys):
+                        yield Record(topic, batch.partition, batch.metadata(index).offset, key=key)
+
+    def on_commit(self, written_rows: Callable[[str], Iterable[Record]]) -> None:
+        """Forget the transaction, and warn if it has overwritten changes that followed its reads."""
+        try:
+            self._warn_of_overwrites(written_rows)
+        finally:
+            self.clear()
+
+    def _warn_of_overwrites(self, written_rows: Callable[[str], Iterable[Record]]) -> None:
+        for table, reads in list(self._reads.items()):
+            table.warn(table.changes(reads, written_rows(table.topic)), "a transaction", _REMEDY)
 
     def warn_of_lost_updates(self) -> None:
         """Warn of the keys that were sent again after a lookup had missed them."""

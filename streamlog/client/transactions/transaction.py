@@ -156,6 +156,7 @@ class Transaction:
         try:
             self._wait_in_queue(entry)
             backend.exclusively(self._begin, self._ongoing)
+            backend.sent_keys.take_recent_reads()
         except BaseException:
             self._undo_begin(entry)
             raise
@@ -297,7 +298,6 @@ class Transaction:
             self._backend.commit(self._ongoing)
             self._ongoing.check_not_aborted_by_close()  # by a signal handler, just before the commit
             self._ongoing.is_committed = True
-            self._backend.sent_keys.clear()
             self._notify_consumers()
         except BaseException as error:
             try:
@@ -309,6 +309,7 @@ class Transaction:
                 raise translated from error
             raise
         self._has_ended = True
+        self._backend.sent_keys.on_commit(self._backend.written_rows)
 
     def abort(self) -> None:
         """Abort the transaction.

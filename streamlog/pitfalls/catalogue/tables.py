@@ -31,10 +31,10 @@ PITFALLS: Final = (
     ),
     Pitfall(
         "lost-update",
-        "A row is read with `get` and written back, which can undo a change by another `process` worker, by the same "
+        "A row was read with `get` and written back, which undid a change by another writer, by the same "
         "transaction or by a later version of its class.",
-        "Change the row with `update`. In `process`, give the input records the key of their row. In a transaction, "
-        "keep the changed rows in a dict.",
+        "Change the row with `update`, or return it from a `process` handler whose class has all its fields. In a "
+        "transaction, keep the changed rows in a dict.",
         "row",
     ),
     Pitfall(

@@ -1,0 +1,223 @@
+"""Find the changes that a caller overwrites when it reads a row with `get` and writes it back.
+
+    records of one key:    the row that was read ... a rival ... the caller's last write
+
+A rival is another writer's record between those two that is not aborted, and whose value is not the one that was
+read. Nothing can be added to that range once the write is in the log, so a transaction can check it before it commits.
+The log is read only if the partition has gained records that are not the caller's.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
+
+from streamlog import pitfalls
+from streamlog.client.groups.row_claims import ticket_of
+from streamlog.client.reading.decided_offsets import DecidedOffsets, joined_ranges
+from streamlog.client.reading.log_follower import LogFollower
+from streamlog.client.reading.record_decoder import AS_STORED, Spelling, records_in
+from streamlog.client.services.internals import runtime_of
+from streamlog.client.topics.table_replica import replica_of
+from streamlog.errors import StreamlogError
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.transactions.row_reads import RowRead
+    from streamlog.core.replica.replica import ReplicaState
+    from streamlog.record import Record
+
+CHECK_MS_PER_SECOND: Final = 20
+"""The time that a table may spend on reading its log only to warn. Beyond it, writes are not checked."""
+KAFKA_REMEDY: Final = "Send each change to a topic with the row's key, and apply it with one process() group, as the only writer"
+Progress = dict[tuple[str, int], DecidedOffsets]
+"""By topic ID and partition, what a caller's earlier checks have learned about open transactions."""
+
+
+class Change(Struct):
+    """A row that was read, and its last write."""
+
+    read: RowRead
+    written: Record
+
+    def is_rival(self, record: Record) -> bool:
+        """Apply the rule to another writer's record of this key and partition."""
+        if record.offset > self.written.offset or record.value == self.read.value:
+            return False
+        seen = self.read.found.records
+        return not any(row.partition == record.partition and row.offset >= record.offset for row in seen)
+
+
+class PartitionChanges(Struct):
+    """One caller's changes in one partition."""
+
+    number: int
+    own_offsets: Collection[int]
+    """The offsets of all its records, including those of rows that it has not read."""
+    changes: list[Change]
+
+
+class Rivals(Struct):
+    """The result of a check."""
+
+    committed: list[tuple[Change, Record]] = []
+    undecided: list[tuple[Change, Record]] = []
+    tickets: set[bytes] = set()
+    """The tickets of the open claims on the rows. A claim is no rival, because it is never committed."""
+
+
+class Overwrites:
+    """The checks of one declared table. Thread-safe."""
+
+    def __init__(self, cluster: Cluster, topic: str, spelling: Spelling) -> None:
+        self._cluster = cluster
+        self._follower = LogFollower(cluster, topic)
+        self._spelling = spelling
+        self._busy_until_ns = 0
+        self._clock = runtime_of(cluster).clock
+        self.topic = topic
+        self.is_remote = self._follower.is_remote
+        self.now_ms = self._clock.monotonic_ms
+
+    def changes(self, reads: Mapping[bytes, RowRead], written: Iterable[Record]) -> list[PartitionChanges]:
+        """Match a caller's reads with its records, which have offsets and are in the order of sending."""
+        by_partition = defaultdict(list)
+        for record in written:
+            by_partition[record.partition].append(record)
+        parts = []
+        for number, records in by_partition.items():
+            changes = []
+            for key, record in {record.key: record for record in records}.items():
+                if key is not None and (read := reads.get(key) or reads.get(self._spelling.identify(record))):
+                    changes.append(Change(read, record))
+            if changes:
+                parts.append(PartitionChanges(number, {record.offset for record in records}, changes))
+        return parts
+
+    def has_moved(self, parts: list[PartitionChanges]) -> bool:
+        """Return whether the topic was recreated or has gained partitions since one of the reads."""
+        topic_id, views = self._follower.views()
+        lookups = (change.read.found for part in parts for change in part.changes)
+        return any(found.topic_id != topic_id or len(found.views) != len(views) for found in lookups)
+
+    def rivals(self, parts: list[PartitionChanges], progress: Progress) -> Rivals:
+        """Return the records that some changes overwrite."""
+        rivals = Rivals()
+        for part in parts:
+            if (before := _contested_view(part)) is not None:
+                self._add_rivals(rivals, part, before, progress)
+        return rivals
+
+    def warn(
+        self, parts: list[PartitionChanges], writer: str, remedy: str, *, may_be_cache: bool = False
+    ) -> None:
+        """Warn if changes that are stored for good have overwritten others.
+
+        With `may_be_cache`, it is no loss if two callers have filled an absent row with the same value.
+        """
+        if not any(map(_contested_view, parts)):
+            return
+        started_ns = self._clock.monotonic_ns()
+        if self._busy_until_ns > started_ns + 10**9 or pitfalls.is_ignored("lost-update"):
+            return
+        rivals = Rivals()
+        with suppress(StreamlogError):  # the write has succeeded
+            rivals = self.rivals(parts, {})
+        spent_ns = self._clock.monotonic_ns() - started_ns
+        self._busy_until_ns = max(self._busy_until_ns, started_ns) + spent_ns * 1000 // CHECK_MS_PER_SECOND
+        keys = {
+            change.read.key
+            for change, rival in rivals.committed + rivals.undecided
+            if not (may_be_cache and change.read.value is None and rival.value == change.written.value)
+        }
+        if keys:
+            pitfalls.warn(
+                "lost-update",
+                f"{writer} on topic {self.topic!r}",
+                f"it overwrote a change that another writer made to the row {min(keys)!r:.80} after get() had read it",
+                count=len(keys),
+                remedy=KAFKA_REMEDY if self.is_remote else remedy,
+            )
+
+    def open_records(self, records: Sequence[Record], progress: Progress) -> Iterator[Record]:
+        """Yield what open transactions have written to the keys of some records. This needs a directory."""
+        topic_id, views = self._follower.views()
+        keys = {record.key for record in records}
+        for number in {record.partition for record in records if record.partition < len(views)}:
+            offsets = self._offsets_at(progress, topic_id, number, views[number])
+            yield from self._read(number, _open_ranges(offsets), keys)
+
+    def _add_rivals(
+        self, rivals: Rivals, part: PartitionChanges, before: ReplicaState, progress: Progress
+    ) -> None:
+        number = part.number
+        topic_id, views = self._follower.views()
+        by_key = {
+            record.key: change
+            for change in part.changes
+            if change.read.found.topic_id == topic_id
+            for record in (change.written, *change.read.found.records)
+        }
+        if not by_key:
+            return
+        if self.is_remote:
+            decided = [range(before.last_stable_offset, views[number].last_stable_offset)]
+            undecided = []
+        else:
+            offsets = self._offsets_at(progress, topic_id, number, before)
+            decided = self._advance(offsets, number, views[number])
+            undecided = [batch for batch in _open_ranges(offsets) if batch.start not in part.own_offsets]
+        for ranges, found in (decided, rivals.committed), (undecided, rivals.undecided):
+            for record in self._read(number, ranges, by_key):
+                change = by_key[record.key]
+                if ranges is undecided and (ticket := ticket_of(record)):
+                    rivals.tickets.add(ticket)
+                elif record.offset not in part.own_offsets and change.is_rival(record):
+                    found.append((change, record))
+
+    def _offsets_at(
+        self, progress: Progress, topic_id: str, number: int, view: ReplicaState
+    ) -> DecidedOffsets:
+        """Return a reader that has reached a view. Reusing one avoids a rescan from the oldest open transaction."""
+        offsets = progress.get((topic_id, number))
+        if offsets is None or not view.last_stable_offset < offsets.next_offset <= view.high_watermark:
+            offsets = progress[topic_id, number] = DecidedOffsets(view.last_stable_offset)
+        self._advance(offsets, number, view)
+        return offsets
+
+    def _advance(self, offsets: DecidedOffsets, number: int, view: ReplicaState) -> list[range]:
+        start = max(view.last_stable_offset, offsets.next_offset)
+        headers = self._follower.headers(number, start, view.high_watermark)
+        return offsets.advance(view.last_stable_offset, view.high_watermark, headers)
+
+    def _read(self, number: int, ranges: list[range], keys: Collection[bytes | None]) -> list[Record]:
+        """Return the records of some stored keys that are not aborted."""
+        spans = [(number, offsets) for offsets in joined_ranges(ranges)]
+        if self.is_remote:
+            parts = replica_of(self._cluster, self.topic).select(spans, keys)
+        else:
+            parts = [AS_STORED.select(part, keys) for part in self._follower.read_spans(spans)]
+        return [record for part in parts for record in records_in(part)]
+
+
+def _contested_view(part: PartitionChanges) -> ReplicaState | None:
+    """Return the partition's offsets at the earliest read, or None if only the caller has written to it since."""
+    earliest = None
+    for change in part.changes:
+        views = change.read.found.views
+        if part.number < len(views):
+            view = views[part.number]
+            if earliest is None or view.high_watermark < earliest.high_watermark:
+                earliest = view
+    if earliest is None:
+        return None
+    start = min(earliest.last_stable_offset, *part.own_offsets)
+    return earliest if max(part.own_offsets) - start >= len(part.own_offsets) else None
+
+
+def _open_ranges(offsets: DecidedOffsets) -> list[range]:
+    return [batch for transaction in offsets.open.values() for batch in transaction.batches]
