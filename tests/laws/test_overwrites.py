@@ -11,10 +11,12 @@ import pytest
 import streamlog
 from streamlog import Record, aio
 from streamlog.client.groups.row_claims import RowClaims
+from streamlog.client.services.internals import runtime_of
 from streamlog.client.topics.row_update import RowUpdate
+from streamlog.client.topics.topic import records_of
 from streamlog.client.transactions import row_reads
 from tests.laws.cells import cells
-from tests.laws.test_updates import (
+from tests.laws.rivals import (
     KEY,
     before_next_call,
     compressed_batch,
@@ -128,6 +130,18 @@ def test_others_wait_for_the_second_attempt(cluster, table, rival, monkeypatch):
     assert table.get(KEY) == 31
 
 
+def test_update_does_not_wait_for_a_later_claim(cluster, table, monkeypatch):
+    claims = RowClaims(runtime_of(cluster), lambda: cluster.producer(transactional_id="claims"))
+    rows = {records_of(table).rows.overwrites: [Record(table.name, key=b"7", value=b"0")]}
+    before_next_call(monkeypatch, RowUpdate, "step", lambda: claims.claim(rows))
+    before_next_call(monkeypatch, RowUpdate, "_pause", claims.release)
+    update(cluster, table)
+    assert claims.ticket is not None
+    update(cluster, table)
+    assert claims.ticket is None
+    assert table.get(KEY) == 30
+
+
 def test_process_that_loses_every_attempt_ends_with_a_warning(cluster, table, warned):
     def incremented(record):
         old = table.get(KEY)
@@ -187,12 +201,15 @@ def test_cache_that_two_callers_fill_is_not_reported(table):
     table.write(64, key=8)
 
 
-@pytest.mark.parametrize("reason", ["long_ago", "another_key", "read_again", "items"])
+@pytest.mark.parametrize("reason", ["long_ago", "another_key", "read_again", "items", "in"])
 def test_write_that_is_unrelated_to_a_read_is_not_reported(table, reason, monkeypatch):
     table.get(KEY)
     Context().run(table.write, 20, KEY)
     if reason == "long_ago":
         monkeypatch.setattr(row_reads, "RECENT_MS", 0)
+    elif reason == "in":
+        assert KEY in table
+        Context().run(table.write, 25, KEY)
     elif reason == "items":
         table.items()
     else:

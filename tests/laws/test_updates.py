@@ -11,9 +11,16 @@ from streamlog.client.services.appender import Appender
 from streamlog.client.topics.row_update import RowUpdate
 from streamlog.errors import IllegalStateError
 from tests.laws.cells import cells
+from tests.laws.rivals import (
+    KEY,
+    before_next_call,
+    compressed_batch,
+    in_a_directory,
+    partition_of,
+    transaction,
+)
 from tests.support.open_transactions import OtherTransaction
 
-KEY = 7
 SELECTED_ON_KAFKA = ["test_transaction_that_misses_its_own_record_is_reported"]
 
 
@@ -22,25 +29,8 @@ def declare(cluster, value=int, **options):
     return cluster.declare_topic("counts", key=int, value=value, table=True, **options)
 
 
-def in_a_directory(backend, **names):
-    return backend != "kafka"
-
-
 def increment(count):
     return count + 1
-
-
-def partition_of(table):
-    return next(table.read(key=KEY)).partition
-
-
-def transaction(commits):
-    def write(cluster, table):
-        with OtherTransaction(cluster) as other:
-            other.send(table, 20, KEY)
-            other.end(commits)
-
-    return write
 
 
 def cleaned_tombstone(cluster, table):
@@ -67,11 +57,6 @@ def moved(cluster, table):
     assert table.write(20, key=KEY, timestamp=old.timestamp + 60_000).partition != old.partition
 
 
-def compressed_batch(cluster, table):
-    with cluster.producer(compression_type="gzip") as producer:
-        producer.send_many(table, [(key, 20) for key in range(20)])
-
-
 # Something that happens to a row of 10 during an update, and the values that the function must then get.
 RIVALS = {
     "write": (lambda cluster, table: table.write(20, key=KEY), [10, 20]),
@@ -88,17 +73,6 @@ RIVALS = {
 }
 # The method before which it happens. Only the leader can notice what happens just before the batch is sent.
 STAGES = {"in_function": (RowUpdate, "propose"), "before_sending": (Appender, "append")}
-
-
-def before_next_call(monkeypatch, owner, name, action):
-    original = getattr(owner, name)
-
-    def intercept(*arguments):
-        monkeypatch.setattr(owner, name, original)
-        action()
-        return original(*arguments)
-
-    monkeypatch.setattr(owner, name, intercept)
 
 
 @cells(

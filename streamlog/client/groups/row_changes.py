@@ -142,6 +142,8 @@ class RowChanges:
             for table, parts in self._changes.items()
         }
         self.claims.claim(rows)
+        if 0 < self._losses < LOSSES_MAX:
+            self.claims.back_off(self._losses)
 
     @contextmanager
     def other_partitions_paused(self) -> Iterator[None]:

@@ -1,8 +1,8 @@
 """Let a `process` worker that has lost a conflict go first when it handles the records again.
 
 Without this, a slow handler would never succeed among fast writers. The worker sends its aborted rows again, in a
-second transaction that it never commits. `update` waits for that as for any other. These claims have a ticket in a
-header, and a worker yields to a lower ticket than its own, so no two workers wait for each other.
+second transaction that it never commits. These claims have a ticket in a header. Other workers and calls of `update`
+wait for a lower ticket than their own, so each gets its turn, and no two wait for each other.
 
 Claims affect only the order of writers. If one fails or expires, the check before the commit still finds each conflict.
 """
@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from contextvars import Context
+from struct import Struct
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -22,10 +23,12 @@ if TYPE_CHECKING:
     from streamlog.client.producing.producer import Producer
     from streamlog.client.topics.overwrites import Overwrites, Progress
     from streamlog.client.transactions.transaction import Transaction
-    from streamlog.record import Record
+    from streamlog.core.replica.key_claims import Ticket
+    from streamlog.record import Headers, Record
     from streamlog.runtime import Runtime
 
 HEADER: Final = "streamlog.claim"
+_TICKET: Final = Struct(">qI")
 CLAIM_TIMEOUT_MS: Final = 10_000
 """The time after which the claims of a stuck or dead worker end."""
 WAIT_MS: Final = 250
@@ -33,9 +36,10 @@ WAIT_MS: Final = 250
 PAUSE_MS_MAX: Final = 16
 
 
-def ticket_of(record: Record) -> bytes | None:
+def ticket_of(headers: Headers) -> Ticket | None:
     """Return the ticket of a claim, or None for any other record."""
-    return dict(record.headers).get(HEADER)
+    data = dict(headers).get(HEADER)
+    return _TICKET.unpack(data) if data and len(data) == _TICKET.size else None
 
 
 class RowClaims:
@@ -47,31 +51,33 @@ class RowClaims:
         self._producer: Producer | None = None
         self._transaction: Transaction | None = None
         self._rows: Mapping[Overwrites, list[Record]] = {}
-        self.ticket: bytes | None = None
+        self.ticket: Ticket | None = None
         """The time of the first conflict, and a number that distinguishes this worker."""
 
     def claim(self, rows: Mapping[Overwrites, list[Record]]) -> None:
         """Replace the claims with copies of some aborted records. An earlier ticket is kept."""
         runtime = self._runtime
-        ticket = self.ticket or b"%020d-%d" % (runtime.clock.wall_ns(), runtime.random.getrandbits(32))
+        ticket = self.ticket or (runtime.clock.wall_ns(), runtime.random.getrandbits(32))
         self.release()
         self.ticket = ticket
         self._rows = rows
         try:
-            Context().run(self._send)  # the handler must not appear to be in this transaction
+            Context().run(self._send, ticket)  # the handler must not appear to be in this transaction
         except StreamlogError:
             self.close()
 
-    def _send(self) -> None:
+    def _send(self, ticket: Ticket) -> None:
         if self._producer is None:
             self._producer = self._make_producer()
         self._transaction = self._producer.transaction().__enter__()
         for table, records in self._rows.items():
-            claims = [replace(row, headers=(*row.headers, (HEADER, self.ticket))) for row in records]
+            claims = [
+                replace(row, headers=(*row.headers, (HEADER, _TICKET.pack(*ticket)))) for row in records
+            ]
             self._producer.send_many(table.topic, claims)
         self._producer.flush()
 
-    def yields_to(self, ticket: bytes) -> bool:
+    def yields_to(self, ticket: Ticket) -> bool:
         return self.ticket is None or ticket < self.ticket
 
     def is_first(self, progress: Progress) -> bool:
@@ -79,7 +85,7 @@ class RowClaims:
         for table, records in self._rows.items():
             offsets = {record.key: record.offset for record in records}
             for other in table.open_records(records, progress):
-                ticket = ticket_of(other)
+                ticket = ticket_of(other.headers)
                 goes_first = self.yields_to(ticket) if ticket else other.offset < offsets[other.key]
                 if goes_first:
                     return False
@@ -93,6 +99,10 @@ class RowClaims:
                 return False
             waited_ms += self._pause(waited_ms)
         return True
+
+    def back_off(self, losses: int) -> None:
+        """Leave time for the calls of `update` that began before the claim, and for a burst of plain writes."""
+        self._runtime.waiter().wait(min(2**losses, WAIT_MS))
 
     def _pause(self, waited_ms: int) -> int:
         pause_ms = min(1 + waited_ms // 2, PAUSE_MS_MAX)

@@ -9,6 +9,7 @@ from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING
 
+from streamlog.client.groups.row_claims import ticket_of
 from streamlog.client.reading.decided_offsets import DecidedOffsets, OpenTransaction, joined_ranges
 from streamlog.client.reading.log_follower import ALL_FIELDS, LogFollower, Span
 
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.reading.record_decoder import Spelling
     from streamlog.columns import Columns
+    from streamlog.core.replica.key_claims import Ticket
     from streamlog.core.replica.replica import ReplicaState
 
 
@@ -53,11 +55,12 @@ class CommittedRecords:
         progress.next_offset += 1
         return True
 
-    def is_undecided(self, key: bytes, spelling: Spelling) -> bool:
-        """Return whether a canonical key has a record that was passed over, because its transaction was open."""
+    def is_undecided(self, key: bytes, ticket: Ticket, spelling: Spelling) -> bool:
+        """Return whether an update must wait for an open transaction on its canonical key, or for an earlier claim."""
         for number, progress in self._partitions.items():
             for transaction in progress.open.values():
-                if key in self._keys_of(number, transaction, spelling):
+                has_key = key in self._keys_of(number, transaction, spelling)
+                if has_key and (transaction.ticket is None or transaction.ticket < ticket):
                     return True
         return False
 
@@ -66,6 +69,7 @@ class CommittedRecords:
         spans = [(number, offsets) for offsets in joined_ranges(transaction.batches[count:])]
         for part in self._follower.read_spans(spans):
             keys.update(spelling.canonical_keys(part))
+            transaction.ticket = ticket_of(part.headers[0]) if part.headers else None
         transaction.keys[spelling.name] = len(transaction.batches), keys
         return keys
 

@@ -25,6 +25,8 @@ class OpenTransaction(msgspec.Struct):
     batches: list[range] = []
     keys: dict[Hashable, tuple[int, set[bytes | None]]] = {}
     """A cache for the reader: by the name of a spelling, a number of batches and their canonical keys."""
+    ticket: tuple[int, int] | None = None
+    """Set with `keys` if the transaction only claims them, and so will be aborted (see `groups/row_claims.py`)."""
 
 
 class DecidedOffsets:

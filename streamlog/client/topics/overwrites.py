@@ -28,12 +28,15 @@ from streamlog.errors import StreamlogError
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.transactions.row_reads import RowRead
+    from streamlog.core.replica.key_claims import Ticket
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.record import Record
 
 CHECK_MS_PER_SECOND: Final = 20
 """The time that a table may spend on reading its log only to warn. Beyond it, writes are not checked."""
-KAFKA_REMEDY: Final = "Send each change to a topic with the row's key, and apply it with one process() group, as the only writer"
+KAFKA_REMEDY: Final = (
+    "Send each change to a topic with the row's key, and let one process() group write the table"
+)
 Progress = dict[tuple[str, int], DecidedOffsets]
 """By topic ID and partition, what a caller's earlier checks have learned about open transactions."""
 
@@ -66,7 +69,7 @@ class Rivals(Struct):
 
     committed: list[tuple[Change, Record]] = []
     undecided: list[tuple[Change, Record]] = []
-    tickets: set[bytes] = set()
+    tickets: set[Ticket] = set()
     """The tickets of the open claims on the rows. A claim is no rival, because it is never committed."""
 
 
@@ -115,7 +118,7 @@ class Overwrites:
     def warn(
         self, parts: list[PartitionChanges], writer: str, remedy: str, *, may_be_cache: bool = False
     ) -> None:
-        """Warn if changes that are stored for good have overwritten others.
+        """Warn if changes that are stored for good have overwritten committed ones.
 
         With `may_be_cache`, it is no loss if two callers have filled an absent row with the same value.
         """
@@ -131,7 +134,7 @@ class Overwrites:
         self._busy_until_ns = max(self._busy_until_ns, started_ns) + spent_ns * 1000 // CHECK_MS_PER_SECOND
         keys = {
             change.read.key
-            for change, rival in rivals.committed + rivals.undecided
+            for change, rival in rivals.committed
             if not (may_be_cache and change.read.value is None and rival.value == change.written.value)
         }
         if keys:
@@ -174,7 +177,7 @@ class Overwrites:
         for ranges, found in (decided, rivals.committed), (undecided, rivals.undecided):
             for record in self._read(number, ranges, by_key):
                 change = by_key[record.key]
-                if ranges is undecided and (ticket := ticket_of(record)):
+                if ranges is undecided and (ticket := ticket_of(record.headers)):
                     rivals.tickets.add(ticket)
                 elif record.offset not in part.own_offsets and change.is_rival(record):
                     found.append((change, record))

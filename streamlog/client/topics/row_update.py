@@ -7,7 +7,7 @@ The second read keeps the range that the leader checks short, however slow the f
 other partitions and spellings, which the leader does not.
 
 Invariants:
- 1. A batch is sent only if no record of its key that the caller has read past is undecided.
+ 1. A batch is sent only if no record of its key that the caller has read past is undecided, except for claims.
  2. Only a conflict leads to another batch. After any other error, the `Appender` resends the same one or raises.
  3. After `add_partitions`, the key's former partition may have accepted an update that is not visible yet. The caller
     first gets a conflict from that leader, which reports one only when its whole log is replicated.
@@ -131,7 +131,7 @@ class RowUpdate:
             self._attempt_ms = self._runtime.clock.monotonic_ms() - self._called_ms
         self.needs_call = False
         self.pause_ms = 0
-        current = self._rows.for_update(self.key)
+        current = self._rows.for_update(self.key, self._ticket)
         if current.found.is_undecided:
             self._pause("a transaction that is still open has written to it")
             return False

@@ -39,6 +39,7 @@ from streamlog.runtime.nonblocking import NeedsThread, may_block
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
+    from streamlog.core.replica.key_claims import Ticket
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.record import Record
 
@@ -110,10 +111,10 @@ class TableReplica:
         keys: Collection[bytes | None],
         spelling: Spelling,
         check: Check | None = None,
-        updated_key: bytes | None = None,
+        update: tuple[bytes, Ticket] | None = None,
     ) -> Found:
-        """Look up some canonical keys. An update also passes its key as `updated_key`."""
-        if not may_block() and check is None and updated_key is None:
+        """Look up some canonical keys. An update also passes its key and ticket."""
+        if not may_block() and check is None and update is None:
             return self._find_if_current(
                 keys,
                 spelling,
@@ -126,7 +127,7 @@ class TableReplica:
             if rows is not None:
                 records = rows.find(keys, spelling)
                 passes = check is None or rows.passes(check)
-                is_undecided = updated_key is not None and self._progress.is_undecided(updated_key, spelling)
+                is_undecided = update is not None and self._progress.is_undecided(*update, spelling)
         if rows is None:
             if self._limit_bytes:
                 message = (
@@ -135,7 +136,7 @@ class TableReplica:
                 pitfalls.warn("table-too-large", f"topic {self._topic!r}", message, count=0)
             rows, passes, progress = self._scanned(views, {*keys, None}, spelling, check)
             records = rows.find(keys, spelling)
-            is_undecided = updated_key is not None and progress.is_undecided(updated_key, spelling)
+            is_undecided = update is not None and progress.is_undecided(*update, spelling)
         if self.hidden_writes is not None:
             self.hidden_writes.check(views, keys, spelling)
         is_regular = passes and not rows.has_keyless_records

@@ -39,6 +39,7 @@ from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.core.replica.key_claims import Ticket
     from streamlog.core.replica.replica import ReplicaState
 
 _REMEDY: Final = "write a new value for its key, {key!r:.80}, or None to delete the row"
@@ -98,7 +99,7 @@ class TableRows:
 
     def contains(self, key: Any) -> bool:
         """Return whether a key has a row, which need not be readable."""
-        return self._look_up(key)[1] is not None
+        return self._look_up(key, reads_value=False)[1] is not None
 
     def items(self) -> Iterator[Batch]:
         """Return the decoded rows, and the errors of those that cannot be decoded."""
@@ -152,10 +153,10 @@ class TableRows:
                 if was_returned and change.read.value and change.written.value:
                     self._versions.check_replacement(change.read.value, change.written.value, _ADD_FIELD)
 
-    def for_update(self, canonical: bytes) -> CurrentRow:
+    def for_update(self, canonical: bytes, ticket: Ticket) -> CurrentRow:
         """Read a row. Raise IllegalStateError if the update would have to wait for its own caller."""
         check_open(self._cluster)
-        current = CurrentRow(*self._stored(canonical, canonical))
+        current = CurrentRow(*self._stored(canonical, (canonical, ticket)))
         worker = current_worker.get()
         is_pending = isinstance(worker, ProcessWorker) and canonical in self._pending(worker)
         for transaction in context_transactions():
@@ -184,7 +185,7 @@ class TableRows:
         value = self._versions.merged(old.value, new.value)
         return new if value is new.value else replace(new, value=value)
 
-    def _look_up(self, key: Any) -> tuple[bytes, Record | None]:
+    def _look_up(self, key: Any, reads_value: bool = True) -> tuple[bytes, Record | None]:
         """Return the canonical key and the row, as the caller sees it."""
         if self._decoder.may_block:
             check_may_block()
@@ -196,12 +197,13 @@ class TableRows:
         if isinstance(worker := current_worker.get(), ProcessWorker):
             return canonical, self._row_in_handler(worker, canonical)
         row, _, found = self._stored(canonical)
-        read = RowRead(
-            self._reference, canonical, None if row is None else row.value, found, self.overwrites.now_ms()
-        )
+        value = None if row is None else row.value
+        read = RowRead(self._reference, canonical, value, found, self.overwrites.now_ms())
+        read.is_taken = row is not None and not reads_value  # a new value cannot depend on this one
         for transaction in context_transactions():
             transaction.sent_keys.has(found.topic_id, canonical, self.spelling, is_lookup=True)
-            transaction.sent_keys.note_read(read)
+            if reads_value or row is None:
+                transaction.sent_keys.note_read(read)
         remember_read(self.topic, read)
         return canonical, row
 
@@ -217,11 +219,11 @@ class TableRows:
         return None if row is None or row.value is None else row
 
     def _stored(
-        self, canonical: bytes, updated_key: bytes | None = None
+        self, canonical: bytes, update: tuple[bytes, Ticket] | None = None
     ) -> tuple[Record | None, Record | None, Found]:
         """Return the fields of a `CurrentRow`."""
         replica = replica_of(self._cluster, self.topic)
-        found = replica.find([canonical], self.spelling, None, updated_key)
+        found = replica.find([canonical], self.spelling, None, update)
         records = found.records
         if not records:
             return None, None, found

@@ -79,7 +79,7 @@ def test_each_attempt_gets_a_new_default(cluster):
 def test_copy_of_the_table_has_the_stored_record(cluster, options):
     table = declare(cluster, **options)
     table.update("a", increment, default=0)
-    assert [records_of(table).rows.for_update(b"a").row] == list(cluster.topic("t").read())
+    assert [records_of(table).rows.for_update(b"a", (0, 0)).row] == list(cluster.topic("t").read())
 
 
 @pytest.mark.parametrize("partition", [0, 1])
