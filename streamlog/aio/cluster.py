@@ -59,6 +59,7 @@ from streamlog.client.producing.awaiting import CallersLoop
 from streamlog.client.producing.failures import attach
 from streamlog.client.queues.share_group import ShareGroup as BlockingShareGroup
 from streamlog.client.report import Report
+from streamlog.client.row_reads import adopt_reads
 from streamlog.client.services.internals import (
     AsyncCluster,
     backend_of,
@@ -75,7 +76,6 @@ from streamlog.client.topics.topic import Partition as BlockingPartition
 from streamlog.client.topics.topic import PartitionInfo, TopicInfo, records_of
 from streamlog.client.topics.topic import Topic as BlockingTopic
 from streamlog.client.topics.topic_reading import DecodingPolicy
-from streamlog.client.transactions.row_reads import adopt_reads
 from streamlog.metrics import Metrics
 from streamlog.record import HeadersLike, Record, RecordMetadata
 from streamlog.runtime.nonblocking import NeedsThread, attempt

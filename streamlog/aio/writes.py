@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from streamlog.aio.waiting import Workers
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.producer_batch import SendFuture
+    from streamlog.client.row_reads import RowRead
     from streamlog.client.topics.topic_records import TopicRecords
-    from streamlog.client.transactions.row_reads import RowRead
     from streamlog.record import HeadersLike, Record, RecordMetadata
 
 IDLE_SECONDS: Final = 0.05

@@ -10,11 +10,11 @@ import pytest
 
 import streamlog
 from streamlog import Record, aio
+from streamlog.client import row_reads
 from streamlog.client.groups.row_claims import RowClaims
 from streamlog.client.services.internals import runtime_of
 from streamlog.client.topics.row_update import RowUpdate
 from streamlog.client.topics.topic import records_of
-from streamlog.client.transactions import row_reads
 from tests.laws.cells import cells
 from tests.laws.rivals import (
     KEY,

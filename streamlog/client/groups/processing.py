@@ -41,8 +41,8 @@ from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
 from streamlog.client.producing.producer import backend_of
 from streamlog.client.record_serdes import RecordSerializer
+from streamlog.client.row_reads import forget_reads
 from streamlog.client.serde import to_bytes
-from streamlog.client.transactions.row_reads import forget_reads
 from streamlog.config import ProducerConfig
 from streamlog.errors import (
     CommitFailedError,

@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from streamlog.client.groups.processing import Output
     from streamlog.client.groups.row_claims import RowClaims
     from streamlog.client.producing.producer_batch import SentMany
+    from streamlog.client.row_reads import RowRead
     from streamlog.client.topics.overwrites import Overwrites, PartitionChanges, Progress
     from streamlog.client.topics.table_rows import TableRows
-    from streamlog.client.transactions.row_reads import RowRead
 
 LOSSES_MAX: Final = 10
 """The number of consecutive conflicts of a single record, after which the worker overwrites the rows."""

@@ -32,10 +32,10 @@ from streamlog.client.producing.gate import Gate
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, Outgoing, headers_bytes
 from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture, SentMany, joined
 from streamlog.client.producing.topic_buffer import TopicBuffer
+from streamlog.client.row_reads import forget_reads
 from streamlog.client.serde import to_bytes
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
-from streamlog.client.transactions.row_reads import forget_reads
 from streamlog.config import ProducerConfig
 from streamlog.errors import IllegalStateError, StreamlogError
 from streamlog.record import Headers, HeadersLike, K_contra, Record, RecordLike, V_contra

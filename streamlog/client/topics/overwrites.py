@@ -27,7 +27,7 @@ from streamlog.errors import StreamlogError
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.transactions.row_reads import RowRead
+    from streamlog.client.row_reads import RowRead
     from streamlog.core.replica.key_claims import Ticket
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.record import Record

@@ -18,6 +18,13 @@ from streamlog.client.reading.latest import LatestRecords
 from streamlog.client.reading.log_follower import ALL_FIELDS
 from streamlog.client.reading.record_decoder import AS_STORED, RecordDecoder, records_in
 from streamlog.client.record_serdes import needs_record
+from streamlog.client.row_reads import (
+    RowRead,
+    forget_reads,
+    recent_reads,
+    remember_read,
+    take_read,
+)
 from streamlog.client.services.internals import backend_of, check_open
 from streamlog.client.topics.class_versions import ClassVersions
 from streamlog.client.topics.overwrites import Change, Overwrites, PartitionChanges
@@ -25,13 +32,6 @@ from streamlog.client.topics.stale_reads import QueryCheck
 from streamlog.client.topics.table_replica import Found, replica_of
 from streamlog.client.topics.topic_reading import Batch, decoded_singly
 from streamlog.client.transactions.queue import context_transactions
-from streamlog.client.transactions.row_reads import (
-    RowRead,
-    forget_reads,
-    recent_reads,
-    remember_read,
-    take_read,
-)
 from streamlog.columns import columns_of
 from streamlog.errors import IllegalStateError
 from streamlog.record import Record, RecordMetadata

@@ -14,6 +14,7 @@ from streamlog.client.reading.record_decoder import RecordDecoder
 from streamlog.client.record_serdes import (
     RecordSerializer,
 )
+from streamlog.client.row_reads import RowRead, forget_reads
 from streamlog.client.services.appender import Appender
 from streamlog.client.services.internals import (
     backend_of,
@@ -28,7 +29,6 @@ from streamlog.client.topics.row_update import RowUpdate
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.client.topics.topic_reading import TopicReading
 from streamlog.client.transactions.queue import warn_if_in_transaction
-from streamlog.client.transactions.row_reads import RowRead, forget_reads
 from streamlog.errors import RecordTooLargeError, SerializationError, UnsupportedOperationError
 from streamlog.errors.wording import invalid_argument
 from streamlog.format.batch import seal_columnar

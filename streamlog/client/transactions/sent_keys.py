@@ -10,7 +10,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.transactions.row_reads import RowRead, recent_reads, take_read
+from streamlog.client.row_reads import RowRead, recent_reads, take_read
 from streamlog.record import Record
 from streamlog.runtime.nonblocking import check_may_block
 
