@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from streamlog.streams.steps.aggregates import Aggregates
     from streamlog.streams.steps.joins.global_table import GlobalTable
     from streamlog.values.descriptions import Description, Encoding
+    from streamlog.values.output_types import OutputTypes
 
 
 class Options(Struct, frozen=True, kw_only=True):
@@ -99,6 +100,10 @@ class Program:
         """The steps that emit table updates, and their windows."""
         self.result_encodings: dict[Node, Callable[[], Encoding | None]] = {}
         """For each aggregation, the function that describes its results."""
+        self.result_types: dict[Node, Callable[[], object]] = {}
+        """For the steps whose results may have a known Python type, the function that finds it."""
+        self.output_types: dict[str, list[Callable[[Cluster], OutputTypes]]] = {}
+        """For each sink of an output topic, the function that finds the types of its records."""
         self.output_descriptions: dict[str, list[Description]] = {}
         """For each output, what each of its sinks writes."""
         self.table_topics: set[str] = set()

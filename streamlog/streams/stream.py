@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain, compress, repeat
 from operator import not_
 from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeAlias, TypeVar, overload
@@ -37,6 +38,7 @@ from streamlog.streams.steps.joins.join_keys import (
     merged_format,
     with_new_keys,
 )
+from streamlog.streams.steps.result_types import output_types, result_type
 from streamlog.values.descriptions import TABLE, Description
 
 if TYPE_CHECKING:
@@ -236,6 +238,7 @@ class Stream(SuggestsNames, Generic[K, V]):
             key_format=self.program.key_format(format),
         )
         stream.is_moved, stream.key_format.numbers = True, numbers
+        stream.key_format.key_type = partial(result_type, key, self)
         return stream
 
     def _column_step(
@@ -299,6 +302,8 @@ class Stream(SuggestsNames, Generic[K, V]):
                 arguments=described(key=key_format, value=format, with_key=with_key),
             )
         )
+        if kind == "map":
+            self.program.result_types[node] = partial(result_type, given, self)
         format = self.value_format if keeps else format
         return self.program.stream(node, key_format or self.key_format, format, self.is_moved)
 
@@ -679,6 +684,7 @@ class Stream(SuggestsNames, Generic[K, V]):
             self.program.outputs.setdefault(topic, partitions)
             description = self._as_output(node.key_format, format, value is not None)
             self.program.output_descriptions.setdefault(topic, []).append(description)
+            self.program.output_types.setdefault(topic, []).append(partial(output_types, self, node))
 
     def _as_output(self, key_format: Format, format: Format | None, is_converted: bool) -> Description:
         """Describe the records that this stream writes to a topic."""

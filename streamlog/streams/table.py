@@ -6,6 +6,7 @@ aggregates can retract it.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeVar, overload
 
 from streamlog.client.handles import Handle
@@ -19,6 +20,7 @@ from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
 from streamlog.streams.steps.evaluation import all_computed
 from streamlog.streams.steps.joins.join_keys import aligned, guarded
+from streamlog.streams.steps.result_types import result_type
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -165,6 +167,8 @@ class Table(SuggestsNames, Generic[K, V]):
                 arguments=described(value=format if kind == "map" else None, with_key=with_key),
             )
         )
+        if kind == "map":
+            self.program.result_types[node] = partial(result_type, column.given, self)
         return self.program.table(node, self.key_format, format, self.windows)
 
     def _plain_key(self, key: bytes) -> Any:

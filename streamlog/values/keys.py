@@ -50,6 +50,14 @@ def text_of(key: bytes) -> bytes:
     return key
 
 
+def windowed_text_of(key: bytes) -> bytes:
+    """Return the text of a computed key that may be followed by a window, which is kept."""
+    if key[:1] != b'"' or key[-1:] == b'"':
+        return text_of(key)
+    quoted, separator, window = key.rpartition(b"@")
+    return text_of(quoted) + separator + window
+
+
 def plain_forms(value: Any) -> tuple[bytes, ...]:
     """Return the keys that a lookup tries, so that a UUID, date or enum and its text find each other."""
     key = written_key(value)

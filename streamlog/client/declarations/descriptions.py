@@ -4,6 +4,7 @@ The topic of `flow_registry` has these records for each topic ID and distinct de
 
     topic:NAME:ID:DIGEST           its outline as JSON, which is all that earlier releases read and write
     topic:NAME:ID:DIGEST:DIGEST    an array with the accepted types of its keys and values, which they skip
+    topic:NAME:ID:output:DIGEST    the `values.output_types` of one application, which they skip too
 
 Several classes can have one outline. Their accepted types count only while that outline is stored.
 
@@ -36,12 +37,14 @@ from streamlog.errors import (
 )
 from streamlog.values.accepted_types import Accepted
 from streamlog.values.descriptions import Description, contradiction, merged
+from streamlog.values.output_types import OutputTypes, common_types
 from streamlog.values.stored_defaults import with_stored_defaults
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 TIMEOUT_MS: Final = 30_000
+_OUTPUT: Final = b"output:"
 
 
 class _Details(msgspec.Struct, array_like=True):
@@ -72,6 +75,8 @@ class _Stored:
         self.by_key: dict[bytes, Description] = {}
         """The outlines of the descriptions, oldest first."""
         self._details: dict[bytes, _Details] = {}
+        self.outputs: dict[bytes, OutputTypes] = {}
+        """The types of each application, by the digest of its name."""
         self._outdated: list[bytes] = []
         """The keys that belong to deleted topics of the same name."""
         self._prefix = f"topic:{topic}:{backend_of(cluster).topic(topic).topic_id}:".encode()
@@ -79,7 +84,9 @@ class _Stored:
         for key, value in self._records().items():
             if key and value and key.startswith(self._prefix):
                 with suppress(msgspec.DecodeError):
-                    if value.startswith(b"["):
+                    if key.startswith(self._prefix + _OUTPUT):
+                        self.outputs[key.rpartition(b":")[2]] = msgspec.json.decode(value, type=OutputTypes)
+                    elif value.startswith(b"["):
                         self._details[key] = msgspec.json.decode(value, type=_Details)
                     else:
                         self.by_key[key] = msgspec.json.decode(value, type=Description)
@@ -92,8 +99,7 @@ class _Stored:
         except UnknownTopicOrPartitionError:
             return {}
         except AuthorizationError as error:
-            if self._warns:
-                self._warn("read", error)
+            self._warn("read", error)
             return {}
 
     def key_of(self, description: Description) -> bytes:
@@ -138,6 +144,19 @@ class _Stored:
             key: None for key in present if key.startswith(prefixes) and key not in wanted
         }
         changes |= {key: value for key, value in wanted.items() if key not in present}
+        return self._store(changes)
+
+    def write_outputs(self, outputs: dict[bytes, OutputTypes]) -> None:
+        """Store the types of some applications, if they have changed."""
+        self._store(
+            {
+                self._prefix + _OUTPUT + writer: msgspec.json.encode(types)
+                for writer, types in outputs.items()
+                if types != self.outputs.get(writer, OutputTypes())
+            }
+        )
+
+    def _store(self, changes: dict[bytes, bytes | None]) -> bool:
         if not changes:
             return False
         try:
@@ -153,6 +172,8 @@ class _Stored:
         return True
 
     def _warn(self, action: str, error: Exception, remedy: str | None = None) -> None:
+        if not self._warns:
+            return
         message = f"its description cannot be {action}, so SQL and sinks infer what it holds: {error}"
         pitfalls.warn("description-unavailable", f"topic {self._topic!r}", message, count=0, remedy=remedy)
 
@@ -216,6 +237,19 @@ def describe_output(cluster: Cluster, topic: str, description: Description, *, i
         is_needed = bool(stored) and not any(earlier.is_declared for earlier in stored)
     if is_needed:
         describe(cluster, topic, description, replaces_own=True)
+
+
+def store_output_types(cluster: Cluster, topic: str, application: str, types: OutputTypes) -> None:
+    """Store the types that an application writes to an existing topic, in place of its earlier ones."""
+    _Stored(cluster, topic, warns=False).write_outputs({_digest(application.encode()): types})
+
+
+def output_types_of(cluster: Cluster, topic: str) -> OutputTypes:
+    """Return the types that applications write to a topic."""
+    try:
+        return common_types(list(_Stored(cluster, topic, warns=False).outputs.values()))
+    except (UnknownTopicOrPartitionError, AuthorizationError):
+        return OutputTypes()
 
 
 class Declared(NamedTuple):
@@ -285,10 +319,12 @@ def _check(stored: _Stored, topic: str, declaration: Description) -> None:
 
 def copy_description(source: Cluster, topic: str, target: Cluster, target_topic: str) -> None:
     """Give the copy of a topic the descriptions of the original, in place of declarations that contradict them."""
-    descriptions = descriptions_of(source, topic)
-    if not descriptions:
+    original = _Stored(source, topic)
+    descriptions = original.descriptions()
+    if not descriptions and not original.outputs:
         return
     stored = _Stored(target, target_topic)
+    stored.write_outputs(original.outputs)
     replaced = [
         key
         for key, old in stored.by_key.items()

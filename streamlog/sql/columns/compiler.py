@@ -33,6 +33,7 @@ from streamlog.sql.columns.counted_casts import PARSING_FUNCTIONS, Conversion, r
 from streamlog.sql.columns.fast_forms import Variable, fast_form
 from streamlog.sql.columns.in_values import InValues
 from streamlog.sql.columns.scope import CompiledExpression, ParameterValues, Scope
+from streamlog.sql.columns.text_comparisons import ORDERS, TextComparison, between_text, may_order_text
 from streamlog.sql.columns.time_strings import is_time_string, normalized_time
 from streamlog.sql.columns.vectors import operate
 from streamlog.sql.execution import warn
@@ -252,6 +253,12 @@ class Compiler:
             self._check_comparable(node, left.type, right.type)
             if sign not in ("=", "<>"):
                 self.coercion.check_ordered(nodes, both)
+                if may_order_text(nodes, both, self.scope.parameters):
+                    is_native = _is_same_kind(left.type, right.type)
+                    check = self.value(TextComparison(nodes, ORDERS[sign] if is_native else OPERATORS[sign]))
+                    return self._made(
+                        both, f"{check}.compare({{}}, {{}})".format, BOOLEAN, makes_null=not is_native
+                    )
             if sign in ("=", "<>") and node.semantics.nan_equals_nan and all(map(_can_be_nan, nodes, both)):
                 equal = f"{'not ' * (sign == '<>')}{self.value(equal_doubles)}({{}}, {{}})"
                 return self._made(both, equal.format, BOOLEAN)
@@ -383,6 +390,10 @@ class Compiler:
         self.coercion.check_ordered(nodes, operands)
         for limit in (low, high):
             self._check_comparable(node, operand.type, limit.type)
+        if may_order_text(nodes, operands, self.scope.parameters):
+            check = self.value(TextComparison(nodes, between_text))
+            sources = f"{operand.source}, {low.source}, {high.source}"
+            return CompiledExpression(f"{check}.compare({sources}, {node.is_not})", BOOLEAN)
         if _is_same_kind(operand.type, low.type) and _is_same_kind(operand.type, high.type):
             has_limits = not (low.has_null or high.has_null)
             if has_limits:

@@ -22,6 +22,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -75,6 +76,8 @@ if TYPE_CHECKING:
     from streamlog.streams.app import Streams
     from streamlog.streams.steps.processor import Batch
     from streamlog.streams.stream import Stream
+    from streamlog.values.output_types import OutputTypes
+    from streamlog.values.shapes import TypeShape
 
 
 Read = Callable[[set[str]], Iterator[Columns]]
@@ -154,6 +157,11 @@ class TopicSource:
         self.reading = reading
         self.check_times: Callable[[Columns], None] | None = None
         """A check of the event times in each batch that is decoded."""
+        self.check_keys: Callable[[list[bytes | None]], None] | None = None
+        """A check of the keys in each batch of a persistent or push query."""
+        self.output_types: OutputTypes | None = None
+        """The types that an application writes to the topic, as far as the query uses them."""
+        self._entire_values: ValueDecoder | None = None
         self.described_keys = None if reading is None else reading.key_layout()
         """The layout that decodes the pseudo-column `key`, if the description gives it one."""
         self.current_rows: list[Columns] | None = None
@@ -225,7 +233,8 @@ class TopicSource:
         if columns_win:
             lower = {name.lower() for name in regular}
             taken |= lower if self.is_declared else lower.intersection(OVERRIDABLE)
-        pseudo = OF_RECORDS | dict.fromkeys(("value", "rowvalue"), layout.values.entire_type)
+        entire_type = (self._entire_values or layout.values).entire_type
+        pseudo = OF_RECORDS | dict.fromkeys(("value", "rowvalue"), entire_type)
         if self.reading is not None:
             pseudo |= dict.fromkeys(("key", "rowkey"), self.reading.key_type)
         self._pseudo = {name: type for name, type in pseudo.items() if name not in taken}
@@ -393,6 +402,39 @@ class TopicSource:
     def has_described_columns(self) -> bool:
         """Whether the topic's description gives the type of every field that the sample has."""
         return self.reading is not None and self.reading.describes(self._layout.values)
+
+    # -- outputs of applications -------------------------------------------------------------------------
+
+    @property
+    def has_value_format(self) -> bool:
+        """Whether a definition or a description states how to read the values."""
+        described = None if self.reading is None else self.reading.description.value
+        return self.is_declared or (described is not None and described.format != "bytes")
+
+    @property
+    def output_shape(self) -> TypeShape | None:
+        """The type of the values in `output_types`, unless they have a format."""
+        return None if self.output_types is None or self.has_value_format else self.output_types.value
+
+    def first_stored(self, field: str) -> list[bytes]:
+        """Return the bytes of the first keys or values. `field` is "key" or "value"."""
+        columns = (
+            part.keys if field == "key" else part.values for part in self._parts({field}, SAMPLE_RECORDS)
+        )
+        stored = (data for column in columns for data in column or ())
+        return list(filter(None, islice(stored, SAMPLE_RECORDS)))
+
+    def use_keys(self, keys: KeyLayout) -> None:
+        """Replace `key_layout`."""
+        if self.key_layout is self.described_keys:
+            self.described_keys = keys
+        else:
+            self._use(replace(self._layout, keys=keys))
+
+    def use_entire_values(self, decoder: ValueDecoder) -> None:
+        """Replace the decoder of the pseudo-column `value`."""
+        self._entire_values = decoder
+        self._use(self._layout)
 
     # -- inference ---------------------------------------------------------------------------------------
 
@@ -679,7 +721,7 @@ class TopicSource:
             elif name in layout.headers:
                 block[name] = header_column(original, name, *layout.headers[name], report)
             elif _RECORD_FIELDS[name] == "value":
-                block[name] = layout.values.entire(part.values or [], report)
+                block[name] = (self._entire_values or layout.values).entire(part.values or [], report)
             elif _RECORD_FIELDS[name] == "key" and self.described_keys is not None:
                 block[name] = self.described_keys.read(part.keys or (), ["key"], report)["key"]
             elif _RECORD_FIELDS[name] == "key" and self.registered is not None and self.registered.has_keys:

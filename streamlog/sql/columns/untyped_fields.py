@@ -25,7 +25,10 @@ _ORDERED_ARGUMENTS: Final = {
 def check_untyped_fields(source: TopicSource, alias: str, query: syntax.Query) -> None:
     """Check the fields of one source that a query orders."""
     value = source.reading and source.reading.description.value
-    if not value or not value.shape.contains("any"):
+    shape = value.shape if value else None
+    if (output := source.output_shape) is not None and output.fields:
+        shape = TypeShape("any", written=output)
+    if shape is None or not shape.contains("any"):
         return
     parts = list(parts_of(query))
     computed = {(part.alias or "").upper() for part in parts if isinstance(part, syntax.Selected)}
@@ -37,7 +40,7 @@ def check_untyped_fields(source: TopicSource, alias: str, query: syntax.Query) -
         for path in filter(None, paths):
             if (is_sort or has_subquery) and path[0].upper() in computed:
                 continue
-            is_time = _untyped_kind(value.shape, path) == "timestamp"
+            is_time = _untyped_kind(shape, path) == "timestamp"
             # A comparison with a constant parses the times.
             if is_time and all(paths) and _has_several_offsets(source, path):
                 subject = f"field {'.'.join(path)!r} of topic {source.name!r}"

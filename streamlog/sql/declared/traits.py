@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.sql.functions.types import UNKNOWN
 from streamlog.values.descriptions import Description
 from streamlog.values.shapes import TypeShape
 
@@ -71,6 +72,19 @@ def described_traits(source: TopicSource, description: Description) -> Traits:
         return PLAIN
     key = PLAIN if description.key is None else traits_of_shape(description.key.shape)
     value = PLAIN if description.value is None else traits_of_shape(description.value.shape)
+    return _row_traits(source, key, value)
+
+
+def output_traits(source: TopicSource, shape: TypeShape) -> Traits:
+    """Return the traits of the rows of an application's output, whose values have a shape."""
+    if source.columns.get("rowvalue") != UNKNOWN:
+        return PLAIN
+    if shape.kind in ("long", "double"):  # SQL reads a number without fields as its text
+        return _row_traits(source, PLAIN, Traits(DECIMAL))
+    return _row_traits(source, PLAIN, traits_of_shape(shape, is_untyped=True))
+
+
+def _row_traits(source: TopicSource, key: Traits, value: Traits) -> Traits:
     if not key and not value:
         return PLAIN
     columns = {"key": key, "rowkey": key, "value": value, "rowvalue": value}

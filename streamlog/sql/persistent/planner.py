@@ -28,6 +28,7 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
 from streamlog.sql.parsing.tree_transforms import parts_of, with_semantics
 from streamlog.sql.persistent.catalogue import entries as catalogue
+from streamlog.sql.persistent.catalogue.application_outputs import OUTPUT_TYPES, apply_output_types
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
@@ -185,9 +186,11 @@ class Planner:
         topic.keeps_copies = (
             COPY_PREFIX in statements
         )  # A query that names their headers handles them itself.
+        query = use.query or (query_of(before) if before is not None and before.query else None)
+        is_stored = before is not None and before.query and topic.name in self.inputs(before)
+        apply_output_types(topic, query, before if is_stored else None)
         if use.query is not None:
             check_untyped_fields(topic, source.alias or source.name, use.query)
-        query = use.query or (query_of(before) if before is not None and before.query else None)
         if query is not None and (check := event_time_check(self._cluster, query, topic.event_time)):
             topic.check_times = None if self.feeding([source.name]) else check  # queries write times in UTC
         return known, topic
@@ -497,6 +500,8 @@ def _found(sources: Sequence[TopicSource]) -> dict[str, str | dict[str, str]]:
             found[source.name + _VALUE_VERSION] = str(source.registered.value_version)
         if source.reading is not None:
             found[source.name + _READING] = msgspec.json.encode(source.reading).decode()
+        if source.output_types is not None:
+            found[source.name + OUTPUT_TYPES] = msgspec.json.encode(source.output_types).decode()
     return found
 
 

@@ -50,6 +50,7 @@ _CLASSES: Final = {"STRING": str, ANY: str, "INTEGER": int, "BIGINT": int, "DATE
 """The types of key columns, each with the class whose values are equal in SQL only if they are in Python."""
 _INTEGERS: Final = {"INTEGER": range(-(2**31), 2**31), "BIGINT": range(-(2**63), 2**63)}
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
+_WINDOW: Final = re.compile(r"@[-\d]+$")
 _TEXT: Final = KeyLayout((("key", STRING),))
 
 
@@ -128,6 +129,7 @@ class KeyLookup:
             name = self._topic.name
             message = "SQL reads a key that is valid UTF-8 as a string, which equals no bytes"
             warn_by_name("key-never-matches", f"topic {name!r}", message, name, "Pass key.decode() instead")
+        self._check_windows(columns[0])
         if prod(map(len, columns)) > KEYS_MAX or any(
             is_time_string(value) for some in columns for value in some
         ):
@@ -137,6 +139,18 @@ class KeyLookup:
             return None
         check_pending_outputs(self._cluster, self._topic.name, keys, self.spelling)
         return {*keys, None}
+
+    def _check_windows(self, wanted: list[Any]) -> None:
+        """Warn if the topic's keys end with a window, and none of the wanted ones does."""
+        reading = self._topic.reading
+        if reading is None or reading.description.key is None or reading.description.key.window_ms is None:
+            return
+        if wanted and not any(_WINDOW.search(str(value)) for value in wanted):
+            name = self._topic.name
+            message = "each of its keys ends with @ and a window"
+            prefix = str(wanted[0]).replace("'", "''")
+            remedy = f"Write {self._topic.key_name} LIKE '{prefix}@%'"
+            warn_by_name("key-never-matches", f"topic {name!r}", message, name, remedy)
 
     def indexed(self, keys: set[bytes | None], fields: set[str], check: Check | None) -> list[Columns] | None:
         """Return the records of some keys. Return None if a table's other rows matter, as when they fail `check`."""

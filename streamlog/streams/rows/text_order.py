@@ -19,8 +19,8 @@ DURATION_REMEDY: Final = (
     "In SQL, call that in a user-defined function."
 )
 _DATE_ORDERS: Final = ("dmy", "mdy")
-_is_number: Final = re.compile(r"-?\d+(\.\d+)?").fullmatch
-_is_duration: Final = re.compile(
+is_number_text: Final = re.compile(r"-?\d+(\.\d+)?").fullmatch
+is_duration_text: Final = re.compile(
     r"-?P(?=.)(\d{1,8}D)?(T(?=.)(\d{1,8}H)?(\d{1,8}M)?(\d{1,8}(\.\d+)?S)?)?", re.ASCII
 ).fullmatch
 _may_be_date: Final = re.compile(
@@ -41,12 +41,12 @@ def check_text_order(subject: object, *columns: Sequence[object]) -> None:
     strings: list[str] = []
     for column in columns:
         for value in column[:SAMPLE_VALUES]:
-            if type(value) is str and _is_number(value):
+            if type(value) is str and is_number_text(value):
                 strings.append(value)
             elif value is not None:
                 if type(value) is str and _may_be_date(value):
                     _check_dates(subject, columns)
-                elif type(value) is str and _is_duration(value):
+                elif type(value) is str and is_duration_text(value):
                     _check_durations(subject, columns)
                 return
     for lower, higher in pairwise(sorted(strings)):
@@ -59,7 +59,7 @@ def check_text_order(subject: object, *columns: Sequence[object]) -> None:
 def _check_durations(subject: object, columns: Sequence[Sequence[object]]) -> None:
     """Warn if ISO 8601 durations, as JSON stores a `timedelta`, are out of order as text."""
     sample = {value for column in columns for value in column[:SAMPLE_VALUES] if type(value) is str}
-    for lower, higher in pairwise(sorted(filter(_is_duration, sample))):
+    for lower, higher in pairwise(sorted(filter(is_duration_text, sample))):
         if msgspec.convert(lower, timedelta) > msgspec.convert(higher, timedelta):
             message = (
                 f"it orders durations that are stored as strings, so {higher!r} is greater than {lower!r}"

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.declarations.descriptions import describe_output
+from streamlog.client.declarations.descriptions import describe_output, store_output_types
 from streamlog.client.services.derived_topics import COMPACTED, EVENT_TIME, DerivedTopics
 from streamlog.errors import TopologyChangedError
 from streamlog.errors.wording import plural
@@ -30,6 +30,7 @@ from streamlog.streams.rows.topology import (
     stores_topic,
 )
 from streamlog.values.descriptions import Description
+from streamlog.values.output_types import common_types
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -149,6 +150,8 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
         sinks = program.output_descriptions.get(topic, [])  # the keys of two sinks may collide
         description = replace(sinks[0] if len(sinks) == 1 else Description(), source=program.subject)
         describe_output(cluster, topic, description, is_created=topic in missing)
+        types = [find_types(cluster) for find_types in program.output_types.get(topic, [])]
+        store_output_types(cluster, topic, program.name, common_types(types))
 
 
 def widen_repartition(program: Program, cluster: Cluster, topic: str) -> bool:

@@ -26,6 +26,7 @@ from streamlog.streams.steps.global_aggregate import AggregationSpec, GlobalAggr
 from streamlog.streams.steps.key_window_operators import aggregate_by_key
 from streamlog.streams.steps.local_aggregate import LocalAggregate, LocalTableAggregate
 from streamlog.streams.steps.partials import receive_partials, send_partials
+from streamlog.streams.steps.result_types import reduced_type, result_type
 from streamlog.streams.steps.sessions import KeyWindows
 
 if TYPE_CHECKING:
@@ -63,6 +64,7 @@ def add_aggregation(
     numbers = of.key_format.numbers if key is None else KeyNumbers(f"the aggregation {name!r}", program)
     if key is not None:
         key_format.numbers, key_format.key_shape = numbers, partial(key_shape, key, of.value_format)
+        key_format.key_type = partial(result_type, key.given, of)
     spec = AggregationSpec(
         aggregates, key, windows, late, StoreSpec(name, format, key_format, windows), start, counter, numbers
     )
@@ -101,6 +103,7 @@ def add_aggregation(
         )
     )
     program.result_encodings[last] = partial(result_encoding, aggregates, of.value_format)
+    program.result_types[last] = partial(reduced_type, aggregates, of)
     return program.table(last, key_format, aggregates.state_format, windows, aggregates.results)
 
 

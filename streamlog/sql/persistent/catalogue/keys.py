@@ -46,6 +46,7 @@ from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.catalogue.row_encoding import delimited_line
 from streamlog.sql.typedefs import Block, Column, SqlValue
 from streamlog.values.calendars import Calendar
+from streamlog.values.keys import windowed_text_of
 from streamlog.values.numbers import with_finite_numbers
 
 if TYPE_CHECKING:
@@ -67,6 +68,8 @@ _AS_JSON: Final = {
 """The usual values of some types, as the PLAIN format writes them."""
 EITHER: Final = "PLAIN OR JSON"
 """The key format under `format='JSON'`, which reads JSON keys too but writes PLAIN ones."""
+QUOTED: Final = "QUOTED"
+"""The format of one STRING column that an application writes in quotes; see `application_outputs`."""
 
 
 class KeyLayout(msgspec.Struct, frozen=True):
@@ -105,7 +108,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
         """Whether the keys are registered data, or JSON or delimited text that differs from the PLAIN format."""
         if self.format in SCHEMA_TYPES or self.captured_table is not None:
             return bool(self.columns)
-        if self.format not in ("JSON", "DELIMITED", EITHER) or not self.columns:
+        if self.format not in ("JSON", "DELIMITED", EITHER, QUOTED) or not self.columns:
             return False
         return len(self.columns) > 1 or self.columns[0][1].name not in ("INTEGER", "BIGINT", "BOOLEAN")
 
@@ -156,6 +159,8 @@ class KeyLayout(msgspec.Struct, frozen=True):
                 None if key is None or key == NULL_KEY else _cells(line_of(key), self.delimiter)
                 for key in keys
             ]
+        elif self.format == QUOTED:
+            return [strings([key and windowed_text_of(key) for key in keys])]
         elif size == 1:
             return [self._json_scalars(keys, is_exact)]
         else:

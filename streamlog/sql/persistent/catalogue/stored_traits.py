@@ -11,7 +11,7 @@ from streamlog.client.declarations.descriptions import description_of
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.declared.rewriting import with_declared_values
-from streamlog.sql.declared.traits import PLAIN, Traits, described_traits
+from streamlog.sql.declared.traits import PLAIN, Traits, described_traits, output_traits
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
 from streamlog.sql.typedefs import Parameters
 
@@ -55,8 +55,10 @@ class StatementTraits:
             self.found[key] = msgspec.json.encode(traits).decode()
 
     def _of_source(self, name: str, topic: TopicSource) -> Traits:
-        if topic.reading is not None:
+        if topic.reading is not None and topic.reading.description.is_declared:
             return described_traits(topic, topic.reading.description)
+        if topic.output_shape is not None:
+            return output_traits(topic, topic.output_shape)
         if not topic.is_declared:
             return PLAIN
         key = name.upper() + _TRAITS

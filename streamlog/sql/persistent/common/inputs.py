@@ -142,6 +142,7 @@ def side_of(
             is_table,
             source.key_name,
             has_plain_key=not source.has_registered_keys,
+            keys=source.described_keys or KeyLayout(),
             event_time=source.event_time,
         )
     key = known.key_column
@@ -153,7 +154,7 @@ def side_of(
         key,
         type,
         type.name in _KEYS and (known.keys.format != "KAFKA" or type == STRING),
-        known.keys,
+        (known.keys.columns and source.key_layout) or known.keys,
         () if key is not None else known.keys.names,
         known.value_format != "NONE",
         event_time_of(known, query, source.semantics),
@@ -431,6 +432,8 @@ class RowDecoder:
             provenance.BlockOrigin(lambda: self._columns(rows), lambda index: _position(batch, index))
         )
         keys = batch.stored_keys
+        if self._side.source.check_keys is not None:
+            self._side.source.check_keys(keys)
         if self._side.checks_keys:
             self._check_keys(batch, keys)
         if self._side.checks_versions:
