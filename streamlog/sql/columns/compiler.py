@@ -640,10 +640,11 @@ class Compiler:
     def _check_comparable(self, node: syntax.Node, left: SqlType, right: SqlType) -> None:
         if ANY in (left.name, right.name) or left.name == right.name or (left.is_number and right.is_number):
             return
-        if {left.name, right.name} <= {"STRING", *MOMENTS, "TIME", "BIGINT", "INTEGER"} and (
-            {left.name, right.name} & {"DATE", "TIME", "TIMESTAMP"}
-        ):
-            return  # Dates and times can be compared with strings and epoch milliseconds.
+        names = {left.name, right.name}
+        if names <= {"STRING", *MOMENTS, "TIME"}:
+            return
+        if names.intersection(MOMENTS) and names & {"BIGINT", "INTEGER"}:
+            return  # The integers are epoch milliseconds, which a time of day lacks.
         raise self.scope.error(node, f"{left} and {right} cannot be compared; CAST one of them")
 
 

@@ -33,16 +33,16 @@ _EXACTLY: Final[dict[Any, Callable[[Any, Any], Decimal]]] = {
 
 
 def _comparable(left: SqlValue, right: SqlValue) -> tuple[SqlValue, SqlValue]:
-    """Coerce DECIMAL and DOUBLE, or a date or time and a string or epoch milliseconds, to one type."""
+    """Coerce DECIMAL and DOUBLE, a date or time and a string, or a date and epoch milliseconds, to one type."""
     if type(left) is type(right):
         return left, right
     if type(left) is Decimal or type(right) is Decimal:
         return (float(left), float(right)) if {type(left), type(right)} == {Decimal, float} else (left, right)
     for first, other, is_swapped in ((left, right, False), (right, left, True)):
-        if isinstance(first, (date, time)) and isinstance(other, (str, int)):
-            other = time_of(other) if isinstance(first, time) else to_timestamp(other)  # type: ignore[arg-type]
-            first = first if isinstance(first, time) else to_timestamp(first)
-            return (other, first) if is_swapped else (first, other)
+        if isinstance(first, time) and isinstance(other, str):
+            return (time_of(other), first) if is_swapped else (first, time_of(other))
+        if isinstance(first, date) and isinstance(other, (str, int)):
+            return to_timestamp(left), to_timestamp(right)
     if type(left) is date or type(right) is date:
         return to_timestamp(left), to_timestamp(right)
     return left, right

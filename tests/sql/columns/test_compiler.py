@@ -34,6 +34,11 @@ def result(expression, *parameters, types=TYPES):
     return found
 
 
+def test_time_of_day_and_an_undeclared_integer_are_incomparable():
+    assert result("CAST('10:00' AS TIME) > n", types={}) is None
+    assert result("n = CAST('10:00' AS TIME)", types={}) is False
+
+
 CASES = [
     # NULL propagates
     ("none + 1", None), ("none = none", None), ("none <> 1", None), ("NOT none", None), ("-none", None),
@@ -107,6 +112,9 @@ def test_long_chains_do_not_exceed_the_nesting_limit():
     ("expression", "message"),
     [
         ("s + 1", "+ takes numbers, not STRING; use || to concatenate"),
+        ("CAST('10:00' AS TIME) > 9", "TIME and INTEGER cannot be compared"),
+        ("n BETWEEN CAST('10:00' AS TIME) AND 9", "BIGINT and TIME cannot be compared"),
+        ("CAST('10:00' AS TIME) IN (9, 10)", "TIME and INTEGER cannot be compared"),
         ("s > 1", "STRING and INTEGER cannot be compared; CAST one of them"),
         ("n AND b", "expected BOOLEAN, not BIGINT"),
         ("m + 1", "there is no column 'm'; the columns are n, d, s, b, none, u"),
