@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from streamlog.client.declarations.descriptions import description_of
+from streamlog.client.declarations.descriptions import description_of, descriptions_of
 from streamlog.client.services.internals import runtime_of
 from streamlog.errors import AuthorizationError, SqlError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import closest
@@ -32,7 +32,7 @@ from streamlog.sql.persistent.catalogue.application_outputs import OUTPUT_TYPES,
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
-from streamlog.sql.persistent.catalogue.readings import reading_of
+from streamlog.sql.persistent.catalogue.readings import follows_tables, reading_of
 from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.persistent.common.inputs import (
     QuerySource,
@@ -57,6 +57,7 @@ from streamlog.streams.deployment.manifest import read_recorded
 from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.hooks import Hooks
 from streamlog.values.calendars import Calendar
+from streamlog.values.descriptions import TABLE
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -374,12 +375,31 @@ class Planner:
     ) -> QuerySource:
         side = side_of(node, *self._resolve(text, node, use), query)
         entry = self._catalogue.find(node.name)
-        if kind == "TABLE" and side.is_table and self._is_aggregated(node.name):
-            side.aggregated_view = node.name
+        if kind == "TABLE" and side.is_table and self._may_expect_changes(node.name, query):
+            side.checked_view = node.name
         return side if entry is None else replace(side, grace_ms=entry.grace_ms)
 
-    def _is_aggregated(self, name: str) -> bool:
-        return any(combines_rows(query_of(writer)) for writer in self.feeding([name]))
+    def _may_expect_changes(self, name: str, query: syntax.Query) -> bool:
+        """Return whether a query that looks up a table may be meant to follow it.
+
+        That applies to an aggregate, to the output of an application, and to the views of a table that the same
+        join would follow. A table that only SQL has described is always looked up, as in ksqlDB.
+        """
+        writers = self.feeding([name])
+        if any(combines_rows(query_of(writer)) for writer in writers):
+            return True
+        if not follows_tables(query):
+            return False
+        origins = self.made_of([self.topic_of(name)]) - set(map(self.output, writers))
+        sources: list[str] = []
+        for topic in origins:
+            with suppress(UnknownTopicOrPartitionError, AuthorizationError):
+                sources += [
+                    found.source for found in descriptions_of(self._cluster, topic) if found.kind == TABLE
+                ]
+        if writers:
+            return any(not source.startswith("sql:") for source in sources)
+        return any(source.startswith("application ") for source in sources)
 
     def query(self, entry: CatalogueEntry) -> Continuous:
         """Plan the query of a catalogue entry, which must have one.

@@ -103,6 +103,11 @@ def _has_windows(parts: list[syntax.Node]) -> bool:
     )
 
 
+def follows_tables(query: syntax.Query) -> bool:
+    """Return whether a query that fills a table would follow the current rows of a described table."""
+    return not _has_windows(list(parts_of(query))) and not asks_for_changes(query)
+
+
 def reading_of(description: Description, name: str, query: syntax.Query, wants_rows: bool) -> Reading:
     """Return how a query reads the undeclared source `name`. `wants_rows` is true unless its result is a stream."""
     if description.kind != TABLE:
@@ -110,7 +115,7 @@ def reading_of(description: Description, name: str, query: syntax.Query, wants_r
     parts = list(parts_of(query))
     joins = [part for part in parts if isinstance(part, syntax.Join)]
     references = [part for part in parts if isinstance(part, syntax.TableReference)]
-    if wants_rows and not _has_windows(parts) and not asks_for_changes(query):
+    if wants_rows and follows_tables(query):
         return Reading(description, is_table=True)
     # Joined with every version of a row, each record of a stream would be repeated. Other tables must still be read
     # in that way, because programs did so before the tables had descriptions.

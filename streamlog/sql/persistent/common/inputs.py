@@ -96,8 +96,8 @@ class QuerySource(msgspec.Struct):
     """Whether the keys are compared as bytes, so that another spelling needs a warning."""
     checks_versions: bool = False
     """Whether an aggregate adds up the changes of a described table, so that a replaced row needs a warning."""
-    aggregated_view: str | None = None
-    """Its name, if queries aggregate it and this one fills a table, so that a change after a lookup needs a warning."""
+    checked_view: str | None = None
+    """Its name, if it is a view in which a change after a lookup needs a warning."""
 
     @property
     def has_current_rows(self) -> bool:

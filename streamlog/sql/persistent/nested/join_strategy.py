@@ -88,7 +88,7 @@ def joined(
 
 def _lookup_rule(step: StepContext, relation: Join, stream: RowFlow, table: Scan | None) -> LookupRule:
     if relation.clause.source.as_of is None:
-        return LookupRule(view=None if table is None else table.side.aggregated_view)
+        return LookupRule(view=None if table is None else table.side.checked_view)
     times = (
         None if relation.time is None else lifetime_of(step, stream, ExpiryTime(relation.time, 0, 0)).until
     )

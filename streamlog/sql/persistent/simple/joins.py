@@ -137,7 +137,7 @@ class JoinedSources:
             of = getattr(of, word)(other, joiner, **options)
             if right.is_table:
                 tables = self.sides[:number] if step.is_swapped else [side]
-                views = [table.aggregated_view for table in tables if table.aggregated_view]
+                views = [table.checked_view for table in tables if table.checked_view]
                 of.node.rule = LookupRule(view=" or ".join(views) or None)
         partitions = (
             (first.is_key and left.partitions)
