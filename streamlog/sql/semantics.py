@@ -49,6 +49,7 @@ class Semantics(Struct, frozen=True, eq=False):
     rounds_near_halves: bool = False  # ROUND takes the DOUBLE 0.11499999999999999 for 0.115
     versioned_lookups: bool = False  # FOR SYSTEM_TIME AS OF gives a late record the row of its time
     compares_declared_values: bool = False  # UUIDs, durations and decimals; see `declared`
+    having_deletes_only_results: bool = False  # no tombstone for a group that was not in the result
 
 
 VERSION_1: Final = Semantics(1)
@@ -97,6 +98,7 @@ VERSION_11: Final = replace(
     version=11,
     versioned_lookups=True,
     compares_declared_values=True,
+    having_deletes_only_results=True,
 )
 RELEASED: Final = {
     semantics.version: semantics

@@ -32,6 +32,11 @@ def units_sold(shop):
     return totals((key, units) for key, units, _ in shop.sold if units > shop.threshold)
 
 
+def odd_totals(shop):
+    sums = totals((key, units) for key, units, _ in shop.sold)
+    return {key: units for key, units in sums.items() if units % 2 and units > shop.threshold}
+
+
 def revenue_then(shop):
     sold = [(units, product) for _, units, product in shop.sold if product and units > shop.threshold]
     return totals((product.shelf, units * product.price) for units, product in sold)
@@ -150,6 +155,10 @@ PIPELINES = {
     "sql_table_sum": Query(shelf_prices, sql_sum("products")),
     "sql_view_sum": Query(shelf_prices, sql_sum("listed")),
     "sql_join": Query(revenue_now, sql_join("products")),
+    "sql_view_join": Query(revenue_now, sql_join("(SELECT * FROM listed)")),
+    "sql_having": Query(
+        odd_totals, "SELECT key, SUM(units) AS n FROM sales GROUP BY key HAVING n % 2 = 1 AND n > {}"
+    ),
     "sql_lookup": Query(revenue_then, sql_join("products FOR SYSTEM_TIME AS OF s.rowtime")),
     "sql_view_lookup": Query(revenue_then, sql_join("listed FOR SYSTEM_TIME AS OF s.rowtime")),
 }

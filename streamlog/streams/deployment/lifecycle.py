@@ -27,7 +27,11 @@ from streamlog.streams.deployment.manifest import (
     read_recorded,
     write_recorded,
 )
-from streamlog.streams.deployment.outdated_outputs import delete_stale_rows, note_outdated
+from streamlog.streams.deployment.outdated_outputs import (
+    delete_stale_rows,
+    note_outdated,
+    note_unknown_groups,
+)
 from streamlog.streams.deployment.parts import Parts, parts_of
 from streamlog.streams.deployment.replay_limits import (
     Obstacle,
@@ -179,6 +183,8 @@ class Deployment:
         recorded = self.facts.recorded
         if not self.parts.has_state and recorded.manifest is None and not recorded.signatures:
             return
+        if not self.facts.committed:  # the output may have the rows of a dropped query
+            note_unknown_groups(self._program, self._cluster)
         delete_stale_rows(self._program, self._cluster)
         manifest = next_manifest(self.parts, self.facts)
         for name in self.parts.stores:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from streamlog.errors import AuthorizationError
 from streamlog.streams.deployment.manifest import OUTDATED, read_recorded, write_recorded
 from streamlog.streams.deployment.survey import read_committed
-from streamlog.streams.rows.topology import Node, reached, stores_topic, upstream_of
+from streamlog.streams.rows.topology import HAVING, Node, reached, stores_topic, upstream_of
 from streamlog.streams.tasks.stale_rows import StaleRowDeletion
 from streamlog.streams.tasks.store_signatures import stored_entries
 from streamlog.values.keys import text_of
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.program import Program
 
-_OMITTING: Final = ("filter", "map", "join", "left_join", "outer_join")
+_OMITTING: Final = ("filter", "map", "join", "left_join", "outer_join", HAVING)
 """The kinds of table steps that omit the changes of rows without a result."""
 _CHANGING_KEYS: Final = ("union", "process", "convert_keys", "as_declared")
 
@@ -36,6 +36,15 @@ def note_outdated(program: Program, cluster: Cluster, stores: Iterable[str]) -> 
         if nodes & upstream_of([sink]) and not _has_other_writer(program, cluster, sink)
     ]
     write_recorded(cluster, program.name, {OUTDATED + topic: "true" for topic in topics})
+
+
+def note_unknown_groups(program: Program, cluster: Cluster) -> None:
+    """Record that the state of a query with HAVING may no longer show which groups are in its output."""
+    if not any(node.kind == HAVING for node in program.topology.nodes):
+        return
+    outputs = map(cluster.topic, program.outputs.keys() & set(cluster.topics))
+    if any(partition.high_watermark for output in outputs for partition in output):
+        note_outdated(program, cluster, program.topology.stores)
 
 
 def note_published(program: Program, topics: Iterable[str]) -> None:

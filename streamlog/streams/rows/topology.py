@@ -53,6 +53,8 @@ _ADDRESS: Final = re.compile(" at 0x[0-9a-f]+")
 PROCESS: Final = "process"
 EVERY: Final = "every"
 """The kinds of nodes that can share a store: a `process` step and its timers."""
+HAVING: Final = "having"
+"""The kind of node that filters the groups of a simple SQL query."""
 CLOCK: Final = "processing_time"
 """The kind of node that replaces timestamps with wall-clock times."""
 
@@ -296,9 +298,11 @@ class Topology:
             if owner is not None and owner.kind == EVERY and node.kind == PROCESS:
                 self._attach_timer(owner, node)
             elif owner is not None:
+                is_same_table = owner.kind == "table" and repr(owner) == repr(node)
+                hint = " with store=..., or call table() once and reuse its result" if is_same_table else ""
                 raise ConfigError(
                     f"two stores are called {node.store.name!r}: {owner!r} and {node!r}; "
-                    "give one of them another name",
+                    f"give one of them another name{hint}",
                     option="store",
                     value=node.store.name,
                     allowed="a name of its own for each store",

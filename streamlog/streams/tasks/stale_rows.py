@@ -20,11 +20,14 @@ class StaleRowDeletion:
         """Wrap an operator. `output_keys` has the `text_of` each key in the output, or is None if they are unknown."""
         self._operate = operate
         self._output_keys = output_keys
-        self._deleted: set[bytes] = set()
+        self._corrected: set[bytes] = set()
+        """The keys whose earlier rows have been replaced or deleted."""
 
     def __call__(self, *inputs: RowBatch | None) -> RowBatch | None:
         results: RowBatch | None = self._operate(*inputs)
         emitted = set(results.keys if results else ())
+        if self._output_keys is not None:
+            self._corrected.update(key for key in emitted if key and text_of(key) in self._output_keys)
         parts = []
         for rows in filter(None, inputs):
             stale = rows.where([key not in emitted and self._needs_tombstone(key) for key in rows.keys])
@@ -44,7 +47,7 @@ class StaleRowDeletion:
     def _needs_tombstone(self, key: bytes | None) -> bool:
         if self._output_keys is None:
             return True
-        if key is None or key in self._deleted or text_of(key) not in self._output_keys:
+        if key is None or key in self._corrected or text_of(key) not in self._output_keys:
             return False
-        self._deleted.add(key)
+        self._corrected.add(key)
         return True

@@ -24,6 +24,7 @@ from streamlog.sql.persistent.workers.worker import QueryHooks
 from streamlog.streams.deployment.backfills import Backfills
 from streamlog.streams.deployment.changes import grace_period_ms
 from streamlog.streams.deployment.findings import ACCEPT, Finding, Kind
+from streamlog.streams.deployment.outdated_outputs import note_unknown_groups
 from streamlog.streams.deployment.replay_limits import Obstacle, find_obstacle, has_lost_rows
 from streamlog.streams.rows.topology import upstream_of
 from streamlog.streams.running.engine import Engine
@@ -99,6 +100,8 @@ class StoredState:
     def accept(self, *kinds: Kind) -> None:
         """Accept the findings of some kinds, as far as they allow it."""
         findings = [finding for finding in self.refusals() if finding.kind in kinds]
+        if findings:
+            note_unknown_groups(self.program, self._cluster)
         for name in dict.fromkeys(finding.name for finding in findings if ACCEPT in finding.remedies):
             accept_finding(self.program, name, None)
 
@@ -113,6 +116,7 @@ class StoredState:
         stores = list(self.deployment().parts.stores)
         if not stores and not self.owns_table:
             return False
+        note_unknown_groups(self.program, self._cluster)  # until all results have been published
         self._problems = HEALTHY
         with collecting(self._faults.nulls):
             is_whole = rebuild(self.program, stores, publish=self.owns_table, include_late=include_late)

@@ -7,6 +7,7 @@ ksqlDB does not support on tables, such as MAX, the group is deleted instead, as
 from __future__ import annotations
 
 from decimal import Decimal
+from itertools import compress
 from typing import TYPE_CHECKING, Any
 
 from streamlog.sql import syntax
@@ -17,13 +18,15 @@ from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.common.group_states import GroupStates, retraction_error, with_null_key
 from streamlog.sql.persistent.common.row_expressions import RowExpressions
+from streamlog.sql.persistent.common.volatility import is_deterministic
 from streamlog.sql.persistent.common.windows import windows_of
+from streamlog.sql.persistent.simple.having import add_having
 from streamlog.sql.semantics import note_outdated
-from streamlog.sql.typedefs import Column
+from streamlog.sql.typedefs import Block, Column
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.copies import read_only
 from streamlog.streams.rows.expressions import ColumnFunction
-from streamlog.streams.rows.typedefs import AggregateState, AnyTable, StreamOrTable
+from streamlog.streams.rows.typedefs import AggregateState, AnyStream, AnyTable, StreamOrTable
 from streamlog.streams.steps.aggregation import add_aggregation
 from streamlog.streams.table import Table
 
@@ -42,9 +45,9 @@ class GroupBy:
         # A legacy entry selects its window bounds only once it has been migrated.
         self._values = [by_name[name].expression for name in target.value_names if name in by_name]
         self._drops_null_keys = target.drops_null_keys
-        having = [] if plan.having is None else [plan.having]
-        self._used = plan.results.used([*self._values, *having])
-        """The grouping values and aggregates that the result columns and HAVING refer to."""
+        self._used = plan.results.used(self._values)
+        """The grouping values and aggregates that the result columns refer to."""
+        self._used_by_having = [] if plan.having is None else plan.results.used([plan.having])
 
     # -- rows to states --------------------------------------------------------------------------------------
 
@@ -93,25 +96,61 @@ class GroupBy:
 
     # -- states to results -----------------------------------------------------------------------------------
 
+    def changes(self, of: StreamOrTable) -> AnyStream:
+        """Group and aggregate a stream or table, and return the serialized changes of the result."""
+        table = self.table(of)
+        condition = self._plan.having
+        if (
+            condition is not None
+            and self._rows.semantics.having_deletes_only_results
+            # A function that can give another result for an old state does not show whether that was written.
+            and (is_deterministic(condition) or self._plan.query.emit == "FINAL")
+        ):
+            return add_having(table, self._satisfied).to_stream().batches(self.selected, value="bytes")
+        return table.to_stream().batches(self.results, value="bytes")
+
     @read_only
     def results(self, batch: Batch) -> list[bytes | None]:
-        """Convert a batch of states to serialized result rows. None is a tombstone."""
-        plan, states = self._plan, batch.records
+        """Convert a batch of states to serialized result rows, applying HAVING. None is a tombstone."""
+        values = self.selected(batch)
+        if self._plan.having is None:
+            return values
+        included = self._satisfied(batch.stored_keys, batch.records)
+        return [value if is_in else None for value, is_in in zip(values, included, strict=True)]
+
+    @read_only
+    def selected(self, batch: Batch) -> list[bytes | None]:
+        """Convert a batch of states like `results`, but without HAVING."""
+        keys = batch.stored_keys
+        states = batch.records
+        if not has_none(states):
+            return self._serialized(keys, states)
+        exists = [state is not None for state in states]
+        values = iter(self._serialized(list(compress(keys, exists)), list(compress(states, exists))))
+        return [next(values) if has_state else None for has_state in exists]
+
+    def _serialized(self, keys: list[bytes | None], states: list[AggregateState]) -> list[bytes | None]:
+        if not states:
+            return []
         size = len(states)
-        found = self._states.key_columns(batch.stored_keys, self._used)
-        found |= self._states.state_columns(states, self._used)
+        found = self._columns(keys, states, self._used)
         values = self._encode([self._result(value, found, size) for value in self._values], size)
-        if plan.having is not None:
-            chosen = plan.results.compute(plan.having, found, size)
-            values = [
-                value if condition is True else None for value, condition in zip(values, chosen, strict=True)
-            ]
-        if plan.query.is_distinct:  # Over a table, the last row with these values may have been deleted.
+        if (
+            self._plan.query.is_distinct
+        ):  # Over a table, the last row with these values may have been deleted.
             counts = self._states.row_counts(states)
             values = [value if count else None for value, count in zip(values, counts, strict=True)]
-        if has_none(states):
-            return [None if state is None else value for value, state in zip(values, states, strict=True)]
         return values
+
+    def _satisfied(self, keys: list[bytes | None], states: list[AggregateState]) -> list[bool]:
+        """Return whether each group satisfies HAVING."""
+        plan = self._plan
+        assert plan.having is not None
+        found = self._columns(keys, states, self._used_by_having)
+        return [result is True for result in plan.results.compute(plan.having, found, len(states))]
+
+    def _columns(self, keys: list[bytes | None], states: list[AggregateState], names: list[str]) -> Block:
+        return self._states.key_columns(keys, names) | self._states.state_columns(states, names)
 
     def _result(self, expression: syntax.Expression, found: dict[str, Any], size: int) -> Column:
         """Compute a result column. The average of decimals is written as a string, or as a number if rounded."""

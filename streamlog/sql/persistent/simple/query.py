@@ -347,7 +347,7 @@ class SimpleQuery:
             of = of.map(_or_none(where), value=flow.schema.type)
         if plan.is_grouped:
             self.groups = groups = GroupBy(plan, rows, target, is_by_key)
-            results = groups.table(of).to_stream().batches(groups.results, value="bytes")
+            results = groups.changes(of)
             if not self._source.is_table and limits_count(query.having):
                 results.node.asks |= {EACH}
             write_results(results, target, has_final_keys=False, sets_time=True)
