@@ -35,7 +35,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "replaced-table-keeps-rows",
-        "After CREATE OR REPLACE, a table's topic has the rows of the earlier query until their keys are updated.",
+        "After CREATE OR REPLACE, a table has the rows of the earlier query until their keys are updated.",
         "Run `REBUILD name` to compute all rows again.",
     ),
     Pitfall(
@@ -75,7 +75,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "lookup-misses-changes",
-        "A table looks up an aggregated view, in which a row appears or changes after its lookup.",
+        "A table looks up a view, in which a row appears or changes after its lookup.",
         "To follow the changes, DROP the table with DELETE TOPIC and create it with `JOIN (SELECT * FROM name)`. "
         "To keep the row of each record's time, create it with `FOR SYSTEM_TIME AS OF`.",
     ),

@@ -50,8 +50,7 @@ if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
 _EARLIER_ROWS: Final = (
-    "its topic keeps the rows of its earlier query until their keys are updated, so it can differ from a SELECT "
-    "that reads the state"
+    "its topic keeps the rows of its earlier query until their keys are updated, and a SELECT can return them"
 )
 
 
@@ -219,12 +218,12 @@ def _start(
             sentences.append("The records that it has written stay as they are")
         if replacement.is_edited and not replacement.rebuilds:
             sentences[0] = "; ".join([sentences[0], *replacement.notes])
-            if made.kind == "TABLE" and replacement.changes_rows:
-                subject, remedy = (
-                    f"table {entry.name}",
-                    f"Run REBUILD {entry.name} to compute all rows again.",
-                )
-                pitfalls.warn("replaced-table-keeps-rows", subject, _EARLIER_ROWS, count=0, remedy=remedy)
+        entry.has_earlier_rows = replacement.keeps_earlier_rows
+        if replacement.needs_warning:
+            remedy = f"Run REBUILD {entry.name} to compute all rows again."
+            pitfalls.warn(
+                "replaced-table-keeps-rows", f"table {entry.name}", _EARLIER_ROWS, count=0, remedy=remedy
+            )
     context.catch_up_queries.note_history(entry)
     before = context.catalogue.find(entry.name)
     if before is not None and made.kind == "STREAM":

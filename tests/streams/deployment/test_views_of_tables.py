@@ -261,10 +261,55 @@ def test_row_leaves_a_narrowed_query(cluster, name, key):
             office.define(FILTERS[name], 6, "WITH (on_change='accept')")
         return
     for least in (4, 6, 6):
-        office.define(FILTERS[name], least)
+        office.define(FILTERS[name], least, "WITH (on_change='accept')")
     change_excluded_rows(office)
     assert office.result() == office.selected(6)
     assert len(latest(cluster, "result")) == 6
+
+
+@pytest.mark.parametrize("name", ["filter", "subquery", "having", "rank"])
+def test_edited_view_of_declared_tables_equals_its_select(office, name):
+    office.work()
+    office.fill()
+    for least in (2, 6, 4):
+        office.define(FILTERS[name], least)
+        assert office.result() == office.selected(least)
+        office.compact()
+    if name == "filter":
+        office.define(FILTERS[name] + " AND project < 9", 7)
+        assert office.result() == office.selected(7)
+    assert not warned()
+
+
+@pytest.mark.parametrize(
+    ("name", "remedy"), [("view", "option"), ("simple_having", "option"), ("simple_join", "statement")]
+)
+def test_rebuild_after_the_edit(office, cluster, name, remedy):
+    office.fill()
+    for least in (2, 6, 6):
+        office.define(FILTERS[name], least)
+        office.result()
+    assert "replaced-table-keeps-rows" in warned()
+    assert len(latest(cluster, "result")) == 10
+    with_option = f"CREATE OR REPLACE TABLE result WITH (on_change='rebuild') AS {FILTERS[name].format(6)}"
+    cluster.sql(with_option if remedy == "option" else "REBUILD result")
+    assert office.result() == office.selected(6)
+    assert len(latest(cluster, "result")) == 6
+    assert cluster.sql(with_option).message.startswith("replaced")
+
+
+def test_edited_view_of_a_trimmed_table_keeps_its_rows(office, cluster):
+    office.fill()
+    office.define(FILTERS["filter"], 2)
+    office.result()
+    office.entries.alter_config(cleanup_policy="compact,delete")
+    expire(cluster, "entries")
+    for options in ("", "WITH (on_change='rebuild')"):
+        office.define(FILTERS["filter"], 6, options)
+        assert "replaced-table-keeps-rows" in warned()
+        assert office.result() == office.selected(2)
+    office.define(FILTERS["filter"], 6, "WITH (on_change='rebuild', allow_loss=true)")
+    assert not office.result()
 
 
 @pytest.mark.parametrize("options", ["key_format='JSON'", "kafka_topic='typed'"])
@@ -274,7 +319,9 @@ def test_row_leaves_a_query_that_converts_its_keys(cluster, options):
     office.fill()
     for least in (2, 6):
         office.define(
-            "SELECT key, id, project, hours FROM entries WHERE hours > {}", least, f"WITH ({options})"
+            "SELECT key, id, project, hours FROM entries WHERE hours > {}",
+            least,
+            f"WITH ({options}, on_change='accept')",
         )
     change_excluded_rows(office)
     assert office.result() == office.selected(6)
@@ -284,7 +331,7 @@ def test_row_leaves_a_query_that_filters_by_another_column(office):
     office.fill()
     office.define(FILTERS["filter"], 2)
     office.result()
-    office.define(FILTERS["filter"] + " AND project < 9", 6)
+    office.define(FILTERS["filter"] + " AND project < 9", 6, "WITH (on_change='accept')")
     change_excluded_rows(office)
     assert office.result() == office.selected(6)
 

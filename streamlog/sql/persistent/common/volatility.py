@@ -21,7 +21,7 @@ VOLATILE: Final = (*CLOCKS, "RANDOM", "UUID")
 """The functions whose result changes from call to call if they have no arguments."""
 
 
-def volatile_call(*expressions: syntax.Expression, among: Collection[str] = VOLATILE) -> syntax.Call | None:
+def volatile_call(*expressions: syntax.Node, among: Collection[str] = VOLATILE) -> syntax.Call | None:
     """Return the first call whose result can differ when the expressions are evaluated again."""
     calls = (
         part for expression in expressions for part in parts_of(expression) if isinstance(part, syntax.Call)
@@ -31,7 +31,7 @@ def volatile_call(*expressions: syntax.Expression, among: Collection[str] = VOLA
     )
 
 
-def is_deterministic(expression: syntax.Expression) -> bool:
+def is_deterministic(expression: syntax.Node) -> bool:
     """Return whether an expression calls neither a volatile function nor a user-defined one, which could be."""
     called = (FUNCTIONS.get(part.name) for part in parts_of(expression) if isinstance(part, syntax.Call))
     return volatile_call(expression) is None and not any(

@@ -2,7 +2,8 @@
 
 The state is compared as that of any streams application, and is kept wherever that would keep it. A table that is
 only looked up is read again if other columns are needed. Any other change needs a decision in the option `on_change`:
-'accept' keeps the state, and 'rebuild' computes it and the query's table again.
+'accept' keeps the state, and 'rebuild' computes it and the query's table again. A nested view of tables is
+rebuilt without that option if its rows change, because it is meant to equal its SELECT.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from streamlog.sql import syntax
 from streamlog.sql.functions.types import UNKNOWN
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of
+from streamlog.sql.persistent.common.volatility import is_deterministic
 from streamlog.sql.persistent.edits.rebuilding import (
     ALLOW_LOSS,
     StoredState,
@@ -29,11 +31,11 @@ from streamlog.sql.persistent.edits.results import (
     row_clauses,
 )
 from streamlog.sql.persistent.nested.query import NestedQuery
-from streamlog.sql.persistent.planner import query_of
+from streamlog.sql.persistent.planner import query_of, sources_of
 from streamlog.streams.deployment.changes import has_other_columns_only
 from streamlog.streams.deployment.comparison import known_manifest
 from streamlog.streams.deployment.findings import ACCEPT, REBUILD, Finding, Kind
-from streamlog.streams.deployment.outdated_outputs import note_outdated
+from streamlog.streams.deployment.outdated_outputs import note_outdated, note_unknown_groups
 from streamlog.streams.running.reset import rebuild
 
 if TYPE_CHECKING:
@@ -84,6 +86,7 @@ class Replacement:
     Attributes:
         changes_rows: Whether the new query could give other rows for the input that has been processed.
         rebuilds: Whether the state and the table are computed again.
+        keeps_earlier_rows: Whether the table still has rows of an earlier query afterwards.
         notes: The effects on state that is kept.
     """
 
@@ -113,11 +116,40 @@ class Replacement:
         """The columns to rename in the table's topic, by their new names."""
         self.changes_rows = self.is_edited
         conflicts = [*self._column_conflicts(), *self._state_conflicts(), *self._compare_results()]
-        self.rebuilds = decision.on_change == REBUILD and bool(
-            conflicts or self.changes_rows or (self.is_edited and self._new.obstacle() is None)
-        )
+        self.rebuilds = self._should_rebuild(conflicts)
+        is_outdated = self.changes_rows or before.has_earlier_rows
+        self.keeps_earlier_rows = after.declared.kind == "TABLE" and is_outdated and not self.rebuilds
         if conflicts or self.rebuilds:
             self._check_decision(conflicts)
+
+    @property
+    def needs_warning(self) -> bool:
+        """Whether earlier rows remain after an edit, or although a rebuild was requested."""
+        return self.keeps_earlier_rows and (self.changes_rows or self._decision.on_change == REBUILD)
+
+    def _should_rebuild(self, conflicts: list[Finding]) -> bool:
+        if self._decision.on_change is None:
+            return self.changes_rows and not conflicts and self._is_repeatable_view()
+        if self._decision.on_change != REBUILD:
+            return False
+        if conflicts or self.changes_rows:
+            return True
+        if self._before.has_earlier_rows:
+            obstacle = self._new.obstacle()
+            return obstacle is None or (self._decision.allow_loss and obstacle.topic is not None)
+        return self.is_edited and self._new.obstacle() is None
+
+    def _is_repeatable_view(self) -> bool:
+        """Return whether the result depends only on the current rows of tables, so that a rebuild loses nothing."""
+        query = query_of(self._after)
+        return (
+            isinstance(self._queries[1], NestedQuery)
+            and self._new.owns_table
+            and all(self._context.planner.is_table(self._after, source) for source in sources_of(query))
+            and is_deterministic(query)
+            and all(finding.name in self._reloaded for finding in self._new.refusals())
+            and self._new.obstacle() is None
+        )
 
     def apply(self) -> bool:
         """Stop the old query, and prepare its state for the new one. Return whether anything was computed again."""
@@ -128,9 +160,11 @@ class Replacement:
             if any(finding.kind is Kind.WAITING for finding in self._new.refusals()):
                 self._old.drain()
             self._new.note_shorter_grace(self._before)
+            program = self._new.program
             if self.changes_rows and self._new.owns_table:
-                program = self._new.program
                 note_outdated(program, program.cluster, program.topology.stores)
+            elif self.changes_rows:
+                note_unknown_groups(program, program.cluster)
             if self.rebuilds:
                 return self._new.rebuild(self._decision.allow_loss)
             if self._old_names:
