@@ -538,6 +538,11 @@ class SharedDirectory:
         guest = self.connect()
         return (self._staying_brokers() or guest).topic(name)
 
+    @property
+    def has_replicas(self) -> bool:
+        """Forwarded without `__getattr__`, which is slow for something that every asyncio write needs."""
+        return self.connect().has_replicas
+
     def topic_views(self, name: str) -> Any:
         """Forward the call without `__getattr__`, which is slow for something that every key lookup needs."""
         guest = self.connect()
