@@ -35,13 +35,14 @@ from streamlog.storage.keys import (
     pack_key,
     unpack_key,
 )
+from streamlog.storage.log import iterate_values
 
 if TYPE_CHECKING:
     from streamlog.storage.env import Environment
 
 BLOCK_ENTRIES: Final = 128
-STEP_BATCHES: Final = 32
-"""The number of batches that are measured together, to find where a read ends."""
+SAMPLE_BATCHES: Final = 32
+"""The number of batches from which the end of a read is estimated."""
 
 
 class _Block(NamedTuple):
@@ -87,47 +88,46 @@ def put_aborted(transaction: WriteTransaction, log_id: int, aborted: AbortedTran
 
 
 def aborted_between(
-    reader: Reader,
-    log_id: int,
-    start_offset: int,
-    end_offset: int = OFFSET_BITS_MAX,
-    bytes_max: int | None = None,
+    reader: Reader, log_id: int, start_offset: int, end_offset: int = OFFSET_BITS_MAX
 ) -> list[AbortedTransaction]:
-    """Return the aborted transactions that overlap [start_offset, end_offset), in marker order.
+    """Return the aborted transactions that overlap [start_offset, end_offset), in marker order."""
+    return aborted_within(reader, log_id, start_offset, end_offset, None)[0]
 
-    With `bytes_max`, the result may omit those that a read of that size cannot reach.
-    """
+
+def aborted_within(
+    reader: Reader, log_id: int, start_offset: int, end_offset: int, bytes_max: int | None
+) -> tuple[list[AbortedTransaction], int]:
+    """Like `aborted_between`, but also return the end of the range. A large index shortens it to about `bytes_max`."""
     transactions = _transactions(reader, log_id, start_offset)
     found = list(islice(transactions, BLOCK_ENTRIES))
-    if len(found) == BLOCK_ENTRIES:
-        if bytes_max is not None:
-            end_offset = _end_of_read(reader, log_id, start_offset, end_offset, bytes_max)
-        for aborted in transactions:
-            # A write transaction may be rolled back, so it must not leave a summary.
-            if aborted.last_offset >= end_offset and isinstance(reader, Snapshot):
-                found += _later_candidates(reader, log_id, aborted.last_offset, end_offset)
-                break
-            found.append(aborted)
-    return [aborted for aborted in found if aborted.first_offset < end_offset]
+    if len(found) == BLOCK_ENTRIES and bytes_max is not None:
+        end_offset = _end_of_read(reader, log_id, start_offset, end_offset, bytes_max)
+    for aborted in transactions:
+        # A write transaction may be rolled back, so it must not leave a summary.
+        if aborted.last_offset >= end_offset and isinstance(reader, Snapshot):
+            found += _later_candidates(reader, log_id, aborted.last_offset, end_offset)
+            break
+        found.append(aborted)
+    return [aborted for aborted in found if aborted.first_offset < end_offset], end_offset
 
 
 def _end_of_read(reader: Reader, log_id: int, start_offset: int, end_offset: int, bytes_max: int) -> int:
-    """Return an offset that a read of whole batches totaling `bytes_max` does not pass."""
-    try:
-        cursor = reader.cursor()
-        if not cursor.set_range(pack_key(log_id, start_offset)):
-            return end_offset
-        sizes = map(len, cursor.iternext(keys=False))
-        while True:
-            bytes_max -= sum(islice(sizes, STEP_BATCHES)) - STEP_BATCHES * BATCH_START
-            key = bytes(cursor.key())
-            if not key or key >= pack_key(log_id, end_offset):  # the store or the range has ended
-                return end_offset
-            if bytes_max <= 0:
-                last_offset: int = unpack_key(key)[1]
-                return last_offset + 1
-    except EngineError as error:
-        raise reader.environment.named(error) from error
+    """Return where a read of about `bytes_max` should end.
+
+    The result is `end_offset` or the end of an earlier batch. It is an estimate, because measuring every batch
+    takes half as long as reading it. A wrong one only changes the size of the read.
+    """
+    size_bytes = 0
+    offsets = 0
+    for last_offset, value in islice(iterate_values(reader, log_id, start_offset), SAMPLE_BATCHES):
+        size_bytes += len(value) - BATCH_START
+        offsets = last_offset + 1 - start_offset
+        if size_bytes >= bytes_max:
+            return min(end_offset, last_offset + 1)
+    estimate = start_offset + offsets * bytes_max // max(size_bytes, 1)
+    for last_offset, _ in iterate_values(reader, log_id, min(estimate, end_offset)):
+        return min(end_offset, last_offset + 1)
+    return end_offset
 
 
 def _later_candidates(

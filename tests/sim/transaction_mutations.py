@@ -81,7 +81,9 @@ def apply_offsets_of_aborted_transactions() -> list[Patch]:
 
 def read_aborted_records() -> list[Patch]:
     """Hide the list of aborted transactions from `read_committed` consumers."""
-    return [(assigned_partition, "aborted_of", lambda *_: [])]
+    return [
+        (assigned_partition, "aborted_in_read", lambda partition, snapshot, offset, end, bytes_max: ([], end))
+    ]
 
 
 def forget_to_hold_offsets() -> list[Patch]:

@@ -11,7 +11,7 @@ import pytest
 import streamlog
 from streamlog.errors import CorruptStoreError
 from streamlog.storage import aborted, log
-from streamlog.storage.aborted import aborted_between, delete_aborted, put_aborted
+from streamlog.storage.aborted import aborted_between, aborted_within, delete_aborted, put_aborted
 from streamlog.storage.checkpoints import LogCheckpoint, put_checkpoint
 from streamlog.storage.cleaned_transactions import AbortedTransaction
 from streamlog.storage.env import Environment
@@ -95,7 +95,7 @@ def append_history(environment, rng, offsets, long_share=0.02, leader_epoch=0):
 @pytest.fixture
 def small_blocks(monkeypatch):
     monkeypatch.setattr(aborted, "BLOCK_ENTRIES", 4)
-    monkeypatch.setattr(aborted, "STEP_BATCHES", 3)
+    monkeypatch.setattr(aborted, "SAMPLE_BATCHES", 3)
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -122,8 +122,11 @@ def test_lookups_equal_a_full_scan_while_the_log_changes(environment, small_bloc
                     entry for entry in model if entry.last_offset >= start and entry.first_offset < end
                 ]
                 assert aborted_between(snapshot, 7, start, end) == expected
-                limited = aborted_between(snapshot, 7, start, log_end, bytes_max)
-                assert [entry for entry in limited if entry.first_offset < end] == expected
+                limited, stop = aborted_within(snapshot, 7, start, log_end, bytes_max)
+                assert start < stop <= log_end
+                assert limited == [
+                    entry for entry in model if entry.last_offset >= start and entry.first_offset < stop
+                ]
 
 
 @pytest.mark.parametrize("history", ["older snapshot", "copied again from a leader"])
@@ -168,3 +171,21 @@ def test_fetches_do_not_scan_the_rest_of_the_index(tmp_path, monkeypatch, small_
             group("g", [topic]).run(lambda record: values.append(record.value), stop_at_end=True, **options)
             assert values == ["kept"]
     assert 300 <= len(visited) < 300 * 6
+
+
+def test_reads_are_complete_although_their_ends_are_misjudged(small_blocks):
+    rng = random.Random(0)
+    expected = []
+    with streamlog.open(":memory:") as cluster:
+        topic = cluster.declare_topic("t", key=int, value=str, table=True, partitions=2)
+        with cluster.producer(transactional_id="p") as producer:
+            for first in range(0, 1_500, 10):
+                keys = range(first, first + rng.randrange(1, 10))
+                value = "x" * rng.choice([1, 1, 1, 1, 10_000])
+                with suppress(LookupError), producer.transaction():
+                    producer.send_many(topic, [(key, value) for key in keys]).result()
+                    if rng.random() < 0.5:
+                        raise LookupError
+                    expected += keys
+        assert sorted(record.key for record in topic.read()) == expected
+        assert sorted(key for key, _ in topic.items()) == expected

@@ -127,15 +127,24 @@ def settled_view_of(partition: PartitionLog) -> ReplicaState:
 
 
 def aborted_of(
-    partition: Partition, snapshot: Snapshot, offset: int, end_offset: int, bytes_max: int | None = None
+    partition: Partition, snapshot: Snapshot, offset: int, end_offset: int
 ) -> list[AbortedTransaction]:
     """Return the aborted transactions that `read_committed` consumers skip between two offsets.
 
-    The partition must have producer states. A read that has a size limit passes it as `bytes_max`.
+    The partition must have producer states. A read that has a size limit uses `aborted_in_read`.
     """
     from streamlog.storage.aborted import aborted_between
 
-    return aborted_between(snapshot, partition.log_id, offset, end_offset, bytes_max)
+    return aborted_between(snapshot, partition.log_id, offset, end_offset)
+
+
+def aborted_in_read(
+    partition: Partition, snapshot: Snapshot, offset: int, end_offset: int, bytes_max: int
+) -> tuple[list[AbortedTransaction], int]:
+    """Return the aborted transactions for a read of `bytes_max`, and the offset that the read must not pass."""
+    from streamlog.storage.aborted import aborted_within
+
+    return aborted_within(snapshot, partition.log_id, offset, end_offset, bytes_max)
 
 
 def same_log(before: ReplicaState, after: ReplicaState | None) -> bool:

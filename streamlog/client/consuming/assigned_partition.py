@@ -25,7 +25,7 @@ from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.partitions.reading import (
     READ_UNCOMMITTED,
     LogReader,
-    aborted_of,
+    aborted_in_read,
     check_range,
     corrupt_at,
 )
@@ -212,10 +212,10 @@ class AssignedPartition:
             if next_bytes < bytes_max:
                 bytes_max, next_bytes = next_bytes, 4 * next_bytes
             aborted: Sequence[AbortedTransaction] = ()
+            stop = end
             if partition.producers is not None and isolation_level != READ_UNCOMMITTED:
-                aborted = aborted_of(partition, snapshot, offset, end, bytes_max)
-            topic, number = self.tp
-            arguments = snapshot, partition.log_id, topic, number, offset, end, bytes_max, check_crcs, aborted
+                aborted, stop = aborted_in_read(partition, snapshot, offset, end, bytes_max)
+            arguments = snapshot, partition.log_id, *self.tp, offset, stop, bytes_max, check_crcs, aborted
             records: Any
             if fields is None:
                 records, next_offset, size_bytes = read_records(*arguments)
@@ -234,7 +234,7 @@ class AssignedPartition:
         self.fetched_bytes, self.next_fetch_bytes = size_bytes, next_bytes
         took_us = meters.fetched(len(records), size_bytes, begun_ns)
         if self.traffic is not None:
-            self.traffic.fetched(topic, len(records), size_bytes, took_us / 1_000)
+            self.traffic.fetched(self.tp.topic, len(records), size_bytes, took_us / 1_000)
         self.epochs, self.epochs_end = partition.epochs, view.high_watermark
         if next_offset is None:
             next_offset = end  # compaction removed every record up to the end

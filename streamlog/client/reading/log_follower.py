@@ -8,7 +8,7 @@ from functools import cached_property
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from streamlog.broker.partitions.reading import aborted_of, check_end_known, corrupt_at
+from streamlog.broker.partitions.reading import aborted_in_read, check_end_known, corrupt_at
 from streamlog.client.retrying import TRANSIENT_ERRORS, retried
 from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.columns import FIELDS, Columns
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.format.batch import BatchHeader
+    from streamlog.storage.cleaned_transactions import AbortedTransaction
 
 EMPTY_POLLS_MAX: Final = 30
 """A read fails after this many consecutive polls, of one second each, that return no records."""
@@ -155,11 +156,9 @@ class LogFollower:
         end = max(end, view.high_watermark)
         try:
             with snapshot:
-                aborted = (
-                    ()
-                    if partition.producers is None
-                    else aborted_of(partition, snapshot, start, end, bytes_max)
-                )
+                aborted: Sequence[AbortedTransaction] = ()
+                if partition.producers is not None:
+                    aborted, end = aborted_in_read(partition, snapshot, start, end, bytes_max)
                 return read_columns(
                     snapshot, partition.log_id, *tp, start, end, bytes_max, True, aborted, fields
                 )

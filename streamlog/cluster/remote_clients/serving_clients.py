@@ -117,9 +117,8 @@ def read_encoded(
         size_bytes = sum([len(batch) for batch in batches])
         aborted = None
         if isolation_level != READ_UNCOMMITTED:
-            aborted = (
-                [] if partition.producers is None else aborted_of(partition, snapshot, offset, end, bytes_max)
-            )
+            end = _offset_after(batches[-1]) if batches else offset
+            aborted = [] if partition.producers is None else aborted_of(partition, snapshot, offset, end)
         if batches:  # a waiting fetch rereads often, so empty reads are not counted (as for local consumers)
             messages = sum([int.from_bytes(batch[57:61], "big") for batch in batches])
             meters.fetched(messages, size_bytes, begun_ns)
@@ -129,6 +128,11 @@ def read_encoded(
         raise
     finally:
         snapshot.close()
+
+
+def _offset_after(batch: bytes) -> int:
+    """Return the offset that follows an encoded batch, from its base offset and its last offset delta."""
+    return int.from_bytes(batch[:8], "big") + int.from_bytes(batch[23:27], "big") + 1
 
 
 def _encoded(
