@@ -130,6 +130,16 @@ def test_others_wait_for_the_second_attempt(cluster, table, rival, monkeypatch):
     assert table.get(KEY) == 31
 
 
+def test_second_attempt_waits_for_a_record_just_before_its_claim(cluster, table, monkeypatch):
+    seen = []
+    with OtherTransaction(cluster) as other:
+        before_next_call(monkeypatch, RowClaims, "claim", lambda: other.send(table, 30, KEY))
+        before_next_call(monkeypatch, RowClaims, "_pause", lambda: other.end(True))
+        process(cluster, table, interrupted_increment(cluster, table, update, seen))
+    assert seen == [10, 30]
+    assert table.get(KEY) == 31
+
+
 def test_update_does_not_wait_for_a_later_claim(cluster, table, monkeypatch):
     claims = RowClaims(runtime_of(cluster), lambda: cluster.producer(transactional_id="claims"))
     rows = {records_of(table).rows.overwrites: [Record(table.name, key=b"7", value=b"0")]}

@@ -117,6 +117,8 @@ class RowChanges:
             return
         if self._losses < LOSSES_MAX:
             self._losses = 0
+        if self.records_max is not None:  # many small commits would keep the others waiting
+            self.records_max = min(4 * self.records_max, self._consumer.config.max_poll_records)
         for record in records:
             if self._repeated.get((record.topic, record.partition)) == record.offset:
                 del self._repeated[record.topic, record.partition]
@@ -131,7 +133,7 @@ class RowChanges:
 
     def on_conflict(self, records: list[Record]) -> None:
         """Prepare to handle the records of an aborted transaction again."""
-        if self._repeated and not self._must_yield:
+        if self._repeated and self._has_lost and not self._must_yield:
             if len(records) == 1:
                 self._losses += 1
             self.records_max = max(1, len(records) // 4) if self._losses < LOSSES_MAX else None

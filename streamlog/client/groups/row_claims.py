@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from contextvars import Context
+from math import inf
 from struct import Struct
 from typing import TYPE_CHECKING, Final
 
@@ -83,10 +84,11 @@ class RowClaims:
     def is_first(self, progress: Progress) -> bool:
         """Return whether the earlier claims and transactions on the rows have ended."""
         for table, records in self._rows.items():
-            offsets = {record.key: record.offset for record in records}
-            for other in table.open_records(records, progress):
-                ticket = ticket_of(other.headers)
-                goes_first = self.yields_to(ticket) if ticket else other.offset < offsets[other.key]
+            undecided = [(other, ticket_of(other.headers)) for other in table.open_records(records, progress)]
+            claimed = {other.key: other.offset for other, ticket in undecided if ticket == self.ticket}
+            for other, ticket in undecided:
+                # A record that precedes the claim may be committed, because its writer need not have seen the claim.
+                goes_first = self.yields_to(ticket) if ticket else other.offset < claimed.get(other.key, inf)
                 if goes_first:
                     return False
         return True
