@@ -25,6 +25,7 @@ import msgspec
 from streamlog import pitfalls
 from streamlog.client.declarations.descriptions import description_of
 from streamlog.connectors.databases.databases import Database
+from streamlog.connectors.databases.dated_snapshots import check_snapshot
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.imported_rows import ImportedRows
 from streamlog.connectors.databases.postgres_changes import DELETED, READ, TABLE, UPDATED
@@ -285,6 +286,9 @@ class TableSource(Source):
                 return (msgspec.msgpack.decode(spool.read(size), type=list[_Change]) for size in sizes)
 
             self._describe(table, topic, is_by_id)
+            if is_first and self.destination is not None:
+                digests = (change[:2] for page in spooled() for change in page)
+                check_snapshot(self.destination, topic, self._dialect.location(), digests)
             if is_first and sizes and not is_by_id:
                 missing = self._left_over(topic, spooled())
             if self._has_newly_hidden_rows(table, topic, position, is_first and not missing):

@@ -6,6 +6,7 @@
 A log is the content that was read from a file. A file continues the longest log that it begins with, unless
 another file still holds that log. A file that only repeats the beginning of a log is a copy and is not read.
 Any other file is a new log. Names count only where content proves too little; see `Logs._may_continue`.
+An export that is downloaded again is an exception; see `Logs._earlier_download`.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import os
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from copy import deepcopy
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
@@ -44,6 +46,7 @@ from streamlog.connectors.files.file_names import (
 )
 from streamlog.connectors.running.positions import TrackedPosition
 from streamlog.errors import StreamlogError
+from streamlog.files.dated_names import DatedName
 
 MARKS_MAX: Final = 4
 HEAD_STEP: Final = 16
@@ -300,8 +303,15 @@ class Logs:
 
     # -- identification --------------------------------------------------------------------------------------
 
-    def identify(self, file: ListedFile) -> tuple[str | None, ListedFile | None]:
+    def identify(
+        self, file: ListedFile, is_export: bool = False, reuses_names: bool = False
+    ) -> tuple[str | None, ListedFile | None]:
         """Decide which log a file holds.
+
+        Args:
+            file: A file of the current scan.
+            is_export: Whether the file may be a second download of an earlier one.
+            reuses_names: Whether the user has said that new rows arrive under the names of earlier files.
 
         Returns:
             The number of the log to read from the file, or None if it has nothing to read. If the file is a
@@ -320,6 +330,13 @@ class Logs:
             self._attach(own, file)  # it may become a copy, so it is identified again before it is read
             return None, None
         number, is_complete = self._longest(file, head, own)
+        continued_bytes = 0 if number is None else self[number].last_mark.position
+        if is_export and (number != own or not continued_bytes):
+            earlier = self._earlier_download(file, reuses_names)
+            if earlier is not None and self[earlier].last_mark.position >= continued_bytes:
+                return self._attach(
+                    earlier if earlier in self._homeless else self._duplicate(earlier), file
+                ), None
         log = self[number] if number is not None and self[number].last_mark.position else None
         is_known = log is not None and number == own and (is_complete or log.path == file.path)
         original = None if is_known else self._original(file)
@@ -340,6 +357,32 @@ class Logs:
         if self[number].line_sums is None:
             self.edit(number).set_head(head[: self[number].last_mark.position])
         return None if self[number].is_copy else number, None
+
+    def _earlier_download(self, file: ListedFile, reuses_names: bool) -> str | None:
+        """Return the last log at a file's path if the file repeats it, even if that is short or was archived."""
+        homeless = self._by_name.get((os.path.dirname(file.path), stem_of(file.path)), ())
+        numbers = [
+            number
+            for number in (*homeless, *self._rotated.get(file.path, ()))
+            if self[number].name == file.path and self[number].last_mark.position
+        ]
+        if not numbers:
+            return None
+        number: str = max(numbers, key=int)
+        log = self[number]
+        if log.is_copy or _is_rotation_of(log.path, log) or not holds(file, log):
+            return None
+        if DatedName.of(os.path.basename(file.path)).dates:
+            return number
+        # A name such as today.csv may have the rows of another day, which happen to begin in the same way.
+        return number if not reuses_names and end_of(file) == log.last_mark else None
+
+    def _duplicate(self, number: str) -> str:
+        """Add a log with the progress of one that keeps its own file, and return its number."""
+        self._last_number += 1
+        duplicate = str(self._last_number)
+        self.by_number[duplicate] = msgspec.structs.replace(deepcopy(self[number]), inode=0, written=())
+        return duplicate
 
     def may_hold(self, file: ListedFile, number: str) -> bool:
         """Return whether a file outside the scan continues a homeless log, or is its short copy."""

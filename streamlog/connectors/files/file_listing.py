@@ -5,9 +5,12 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from collections import deque
 from glob import escape, glob, has_magic
 from stat import S_ISDIR, S_ISREG, S_ISSOCK
 from typing import Final, NamedTuple
+
+from streamlog.files.dated_names import DatedName
 
 INODES: Final = 1 << 64
 """An upper bound on inode numbers, used to combine a device and an inode into one integer."""
@@ -37,6 +40,15 @@ def reading_order(file: ListedFile) -> tuple[int, str]:
     File times are coarse, so both have the same time just after a rotation.
     """
     return file.modified_ns, file.path + chr(sys.maxunicode)
+
+
+def in_date_order(files: list[ListedFile]) -> list[ListedFile]:
+    """Sort the files whose paths differ only in their dates. Each such series keeps its positions in the list."""
+    names = [DatedName.of(file.path) for file in files]
+    by_series: dict[str, deque[ListedFile]] = {}
+    for name, file in sorted(zip(names, files, strict=True), key=lambda pair: pair[0].dates):
+        by_series.setdefault(name.series, deque()).append(file)
+    return [by_series[name.series].popleft() for name in names]
 
 
 class Listing:

@@ -14,6 +14,8 @@ from typing import Final
 
 CSV_NAME: Final = re.compile(r"\.(csv|tsv)(\.[^/]*)?$", re.IGNORECASE)
 COMPRESSED: Final = (".gz", ".zst", ".bz2", ".xz")
+_DATA_EXTENSIONS: Final = (".csv", ".tsv", ".json", ".jsonl", ".ndjson")
+_LOG_WORD: Final = re.compile(r"(?<![a-z])logs?(?![a-z])", re.IGNORECASE)
 _NUMBERS: Final = re.compile(r"(?<![0-9a-f])[0-9a-f]+(?![0-9a-f])(?<=[0-9a-f]{4})|\d+")
 _BOUNDARY: Final = re.compile(r"[\W_]")
 _SUFFIX: Final = re.compile(r"(?=[._-]\d[\d._T-]*$)")
@@ -48,6 +50,16 @@ def series_of(path: str, original: str) -> str | None:
 
 def _uncompressed(name: str) -> str:
     return os.path.splitext(name)[0] if name.endswith(COMPRESSED) else name
+
+
+def has_data_extension(path: str) -> bool:
+    """Return whether a path is named like a CSV or JSON file."""
+    return _uncompressed(path.lower()).endswith(_DATA_EXTENSIONS)
+
+
+def is_log_path(path: str) -> bool:
+    """Return whether a path has the word `log` or `logs`, as app.log and logs/app.jsonl do."""
+    return _LOG_WORD.search(path) is not None
 
 
 def has_rotation_suffix(path: str) -> bool:

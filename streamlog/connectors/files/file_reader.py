@@ -40,7 +40,7 @@ class Rules(NamedTuple):
     """Whether a last line without a newline is a record."""
     is_quiet: bool
     """Whether the file has stopped growing, so that its last multiline record is complete."""
-    skips_holes: bool
+    is_csv: bool
     needs_whole_documents: bool = False
     """Whether a JSON document of more than `bytes_max` is an error. Otherwise it is divided at a line."""
 
@@ -75,7 +75,12 @@ class Segment(NamedTuple):
         at = self.content.find(value, start)
         if at >= 0:
             return self.reader.origin(self.lines_before + self.content.count(b"\n", 0, at))
-        return self.reader.origin(self.lines_before, self.content.count(b"\n", 0, self.size - 1))
+        line_count = self.content.count(b"\n", 0, self.size - 1) + 1
+        if self.reader.is_csv and line_count >= len(self.records):
+            # Each row has a line. The other lines, such as a header or an empty one, may come before or after it.
+            index = next(index for index, other in enumerate(self.records) if other is record)
+            return self.reader.origin(self.lines_before + index, line_count - len(self.records))
+        return self.reader.origin(self.lines_before, line_count - 1)
 
 
 class FileReader:
@@ -85,6 +90,7 @@ class FileReader:
         start: The position at which the pass began.
         position: The number of bytes consumed, counted from the beginning of the file.
         splits_lines: Whether each record is one unchanged line.
+        is_csv: Whether each record is a CSV row. Holes are not skipped then.
         continues_line: Whether the pass began in the middle of a line.
     """
 
@@ -95,6 +101,7 @@ class FileReader:
         """Created once, because the garbage collector ignores records whose headers it has already seen."""
         self._rules = rules
         self.splits_lines = rules.split is lines
+        self.is_csv = rules.is_csv
         self.continues_line = False
         self._reports = reports
         self.start = self.position = logs[number].last_mark.position
@@ -142,7 +149,7 @@ class FileReader:
                     reject_known_formats(self._buffer)
                 # Compressed files are never appended to.
                 is_complete = self._rules.is_complete or "decompressed" in "".join(conversions)
-                if self._rules.skips_holes and b"\0" in self._buffer:
+                if not self.is_csv and b"\0" in self._buffer:
                     yield from self._pass_holes(is_final=is_complete and not has_more)
                 takes_line = is_complete and not has_more
                 takes_record = takes_line or (self._rules.is_quiet and not has_more)

@@ -29,10 +29,17 @@ from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.connectors.files.csv_records import FINISHED_MS, CsvRecords
 from streamlog.connectors.files.earlier_reads import EarlierReads
 from streamlog.connectors.files.excluded_fields import ExcludedFields
+from streamlog.connectors.files.export_changes import RenamedColumns, check_rewritten_folders
 from streamlog.connectors.files.file_content import CHUNK_BYTES, is_prefix, open_listed
 from streamlog.connectors.files.file_identity import Log, Logs
-from streamlog.connectors.files.file_listing import ListedFile, Listing, reading_order, reason_of
-from streamlog.connectors.files.file_names import CSV_NAME, stem_of
+from streamlog.connectors.files.file_listing import (
+    ListedFile,
+    Listing,
+    in_date_order,
+    reading_order,
+    reason_of,
+)
+from streamlog.connectors.files.file_names import CSV_NAME, has_data_extension, is_log_path, stem_of
 from streamlog.connectors.files.file_reader import FileReader, Rules, Segment
 from streamlog.connectors.files.file_records import (
     DOCUMENT_BYTES_MAX,
@@ -103,6 +110,14 @@ class FileOptions(NamedTuple):
             return bool(self.key or self.items or re.search(r"\.json\b", path, re.IGNORECASE))
         return self.format is not None
 
+    def holds_data(self, path: str) -> bool:
+        """Return whether a file's records are probably data to keep, as opposed to the lines of a log."""
+        if self.format == "parquet" or (self.holds_table(path) and has_data_extension(path)):
+            return True
+        if self.first_line or self.pattern or is_log_path(path):
+            return False
+        return self.format is not None or has_data_extension(path)
+
     @property
     def parsing(self) -> str:
         """A description of the options that decide what a record is."""
@@ -130,9 +145,14 @@ class FileSource(Source):
         self.has_cells = options.format == "csv" or options.pattern is not None
         self.reporter = self
         self._repeated_keys: RepeatedKeys | None = None
-        self.topic_config = TABLE_TOPIC if options.format else None
         self._paths = paths
         self._hidden = LAKE_HIDDEN if options.format == "parquet" else "."
+        found = [file.path for file in Listing(paths, self._hidden).files]
+        self._has_data = all(map(options.holds_data, found or paths))
+        self.topic_config = TABLE_TOPIC if options.format or self._has_data else None
+        self._renamed_columns: RenamedColumns | None = None
+        self._new_paths: set[str] = set()
+        """The files that were read from their start since the source was last idle."""
         csv = options.csv._replace(declared_kind=self._declared_kind, earlier_order=self._earlier_order)
         self._options = options._replace(csv=csv)
         self._seen_types: set[tuple[str, str]] = set()
@@ -182,6 +202,9 @@ class FileSource(Source):
             raise ConnectorError(
                 f"topic {topic!r} was imported with --replace (replace=True); repeat its options, or use a new topic"
             )
+        if self._has_data:
+            destination.open_table(topic)
+        self._compare_columns_with(destination)
         described = described_files(key, is_table=table is not None)
         if has_rows and key and table is None and not destination.is_transformed:
             described = replace(described, has_row_keys=has_row_keys(cluster, topic))
@@ -192,6 +215,13 @@ class FileSource(Source):
         if self.has_cells and takes_cell_types(cluster, topic):
             self._topic_types = TopicTypes.of(cluster, topic)
             self._start_from(ColumnStates(self._topic_types.state, key))
+
+    def _compare_columns_with(self, destination: Destination | None) -> None:
+        """Start to check for renamed columns, among the next files and against the topic of `destination`."""
+        options = self._options
+        if options.format in ("csv", "parquet"):
+            confirmed = [*(options.csv.types or ()), *(options.csv.columns or ())]
+            self._renamed_columns = RenamedColumns(confirmed, destination)
 
     def _start_from(self, states: ColumnStates | None) -> None:
         """Set the column types from which the next files start."""
@@ -271,7 +301,10 @@ class FileSource(Source):
         self._last_rows.start_scan()
         listing = Listing(self._paths, self._hidden)
         rotated = self._rotated_files.scan(listing, self._logs, self._done, self._clock.wall_ms())
-        self._files = {file.path: file for file in sorted([*listing.files, *rotated], key=reading_order)}
+        files = sorted([*listing.files, *rotated], key=reading_order)
+        if self._options.key and any(self._done.get(file.path) != file for file in files):
+            files = in_date_order(files)  # the last row of a key wins, and downloads finish in any order
+        self._files = {file.path: file for file in files}
         paths = self._files.keys()
         self._reports.keep_files(paths | listing.unreadable.keys())
         self.unfinished &= paths
@@ -323,6 +356,9 @@ class FileSource(Source):
         if is_idle and is_stable and not self._missing:
             if self._repeated_keys is not None and not self._options.append:
                 self._repeated_keys.report()
+            if self._options.format and self._may_repeat_rows():
+                check_rewritten_folders(self._new_paths, self._logs.by_number.values())
+            self._new_paths.clear()
             self._logs.evict(unreadable=tuple(listing.unreadable))
             yield [], self._position()
 
@@ -402,8 +438,12 @@ class FileSource(Source):
         is_export = self._options.holds_table(log.path) and not log.path.endswith(".log")
         return self._options.complete or (is_export and len(set(log.written)) == 1)
 
+    def _may_repeat_rows(self) -> bool:
+        """Return whether neither an option nor the keys show if a file that replaces another has new rows."""
+        return not (self._options.append or (self._repeated_keys and self._repeated_keys.knows_rows))
+
     def _report_new_export(self, path: str) -> None:
-        if not (self._options.append or (self._repeated_keys and self._repeated_keys.knows_rows)):
+        if self._may_repeat_rows():
             effect = "it is copied from its start, and the topic also keeps the earlier rows"
             warn_of_new_export(path, effect, has_key=bool(self._options.key))
 
@@ -452,7 +492,7 @@ class FileSource(Source):
         path = file.path
         options = self._options
         self.unfinished.discard(path)
-        number, original = self._logs.identify(file)
+        number, original = self._logs.identify(file, options.holds_data(path), options.append)
         if number is None:
             self._reports.clear_file(path)
             if original is not None:
@@ -461,8 +501,8 @@ class FileSource(Source):
                 self._done[path] = file
             return
         log = self._logs[number]
-        if self._repeated_keys is not None and not log.last_mark.position:
-            self._repeated_keys.start_file(path)
+        if not log.last_mark.position:
+            self._start_file(path)
         refine = partial(self._refined, path, log)
         if options.format == "parquet":
             for row_segment in parquet_segments(file, self._logs, number, refine):
@@ -487,7 +527,7 @@ class FileSource(Source):
             bytes_max,
             options.complete or is_closed,
             is_quiet,
-            skips_holes=options.format != "csv",
+            is_csv=options.format == "csv",
             needs_whole_documents=self._needs_whole_documents and options.format == "json",
         )
         reader = FileReader(file, self._logs, number, rules, self._reports)
@@ -517,6 +557,12 @@ class FileSource(Source):
         if not reader.remainder or not may_wait or (is_finished if options.format == "csv" else is_quiet):
             self._done[path] = file
 
+    def _start_file(self, path: str) -> None:
+        """Note that a file is read from its start."""
+        self._new_paths.add(path)
+        if self._repeated_keys is not None:
+            self._repeated_keys.start_file(path)
+
     def _note_rows(self, path: str, number: str, records: list[Record]) -> None:
         """Check the columns of a file's next records, and mark an export as unfinished until its end is reached."""
         options = self._options
@@ -531,6 +577,12 @@ class FileSource(Source):
             declared.check_names(
                 records[0].value, options.key, is_header=options.format in ("csv", "parquet")
             )
+        if (
+            self._renamed_columns is not None
+            and path in self._new_paths
+            and not (declared and declared.has_fields)
+        ):
+            self._renamed_columns.check(path, records[0])
 
     def _refined(self, path: str, log: Log, records: list[Record]) -> list[Record]:
         """Return the next records of a file with their keys, and without the excluded columns."""

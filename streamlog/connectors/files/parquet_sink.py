@@ -303,7 +303,8 @@ class ParquetFormat:
                 refused[number] = error
         for number in fields.rows_with(DAY) if self._by_day else ():
             refused[number] = ValueError(
-                f"{DAY!r} is reserved for directory names; rename the field with transform="
+                f"{DAY!r} is reserved for directory names; to divide the files by this field, use "
+                f"partition_by={DAY!r} instead of by_day=True, or else rename the field with transform="
             )
         return folders
 

@@ -24,6 +24,7 @@ from streamlog.connectors.running.destination import Destination
 from streamlog.connectors.running.row_descriptions import file_of
 from streamlog.errors import SerializationError, StreamlogError
 from streamlog.errors.wording import plural
+from streamlog.files.dated_names import DatedName
 from streamlog.record import Record
 from streamlog.values.descriptions import EVENTS, Description
 
@@ -46,6 +47,8 @@ class RepeatedKeys:
         """The file from which each key came last."""
         self._corrected: dict[_Version, bytes | None] = {}
         """The files whose keys were repeated since the last report, each with the path of the later file."""
+        self._overwrites: set[tuple[bytes | None, bytes | None]] = set()
+        """The paths of each two files of which the second has repeated a key of the first, in this batch."""
         self._are_unique: bool | None = None
 
     @property
@@ -65,10 +68,32 @@ class RepeatedKeys:
             stored = islice(self._cluster.topic(self._topic).read(), KEYS_MAX)
             self._are_unique = self._add(stored, {}, may_repeat=self._rows.has_row_keys)
             self._corrected.clear()
+            self._overwrites.clear()
         if self._are_unique:
             self._are_unique = self._add(self._as_stored(records), self._versions, may_repeat=False)
             if self._are_unique and self._corrected:
                 self._destination.describe(self._topic, replace(self._rows, has_row_keys=True))
+                self._report_late_files()
+
+    def _report_late_files(self) -> None:
+        """Warn if a file has replaced rows of one that has a later date."""
+        pairs = sorted(
+            (os.fsdecode(first or b""), os.fsdecode(second or b"")) for first, second in self._overwrites
+        )
+        self._overwrites.clear()
+        for overwritten, path in pairs:
+            if not DatedName.of(path).precedes(DatedName.of(overwritten)):
+                continue
+            declared = declaration_of(self._cluster, self._topic)
+            if declared is None or declared.kind != EVENTS:
+                pitfalls.warn(
+                    "import-repeats-key",
+                    f"{path} arrived late in topic {self._topic!r}",
+                    f"its rows replace newer ones from {overwritten}",
+                    count=0,
+                    remedy="Import all files into a new topic in one run, which reads them by date. If the rows "
+                    "are events, declare that topic without table=True, and use --append (append=True)",
+                )
 
     def _as_stored(self, records: list[Record]) -> Iterator[Record]:
         """Yield the records with the keys that a declared topic stores for them."""
@@ -91,6 +116,7 @@ class RepeatedKeys:
                 return False
             if earlier is not None:
                 self._corrected[earlier] = path
+                self._overwrites.add((earlier[0], path))
             if record.key is not None and (earlier is not None or len(self._files) < KEYS_MAX):
                 self._files[record.key] = version
         return True

@@ -101,6 +101,8 @@ class TableFiles(FileSource):
         self._excluded.has_found = bool(earlier)
         destination.refresh_declarations()
         self._start_from(self._shared_states(destination, listing))
+        self._compare_columns_with(None)
+        self._new_paths.clear()
         misfits: list[Refusal] = []
         keys: set[bytes] = set()
         with TemporaryFile() as spool:

@@ -28,6 +28,7 @@ class DeclaredRows:
 
     Attributes:
         holds_rows: Whether the declared values can have fields, unlike text or bytes.
+        has_fields: Whether the declaration names the fields, as a class does.
         kind_of: Returns the kind of the field that a column fills, or `"any"`.
         check_names: Warns if the columns of a sample row seem to miss a field.
     """
@@ -39,6 +40,7 @@ class DeclaredRows:
         self._topic = topic
         self._is_checked = is_checked
         self.holds_rows = value.format in ("json", "msgpack")
+        self.has_fields = bool(value.shape.fields)
         values = [declaration.value for declaration in declarations]
         self._keys = DeclaredInput(topic, key, [declaration.key for declaration in declarations], is_key=True)
         self._cells = DeclaredInput(topic, value, values, has_cells=True, keeps_uuids=not is_checked)

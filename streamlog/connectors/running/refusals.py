@@ -121,11 +121,18 @@ class Refusals:
             if made is not None:
                 yield _in_place_of(record, made), record
 
-    def check(self, refused: list[Refusal], stage: str) -> None:
-        """Raise `RefusedRecordError` for the first rejected record, unless errors are tolerated."""
+    def check(
+        self, refused: list[Refusal], stage: str, origin: Callable[[Record], str] | None = None
+    ) -> None:
+        """Raise `RefusedRecordError` for the first rejected record, unless errors are tolerated.
+
+        `origin` returns the location of a record in a source's input.
+        """
         if refused and self.policy.stops(refused[0][1]):
             record, error = refused[0]
             where = f"{record.topic}-{record.partition}@{record.offset}" if record.offset >= 0 else "a record"
+            if origin is not None:
+                where = f"the record at {origin(record)}"
             raise RefusedRecordError(
                 f"{where} was rejected ({stage}): {describe_error(error)}. To skip such records, set a dead-letter "
                 "topic (errors_deadletterqueue_topic_name or --dead-letters)"

@@ -144,7 +144,8 @@ class SourcePart:
             records = self._converted(self.source.destination, records, refused)
         elif (destination := self.source.destination) and destination.misfits:
             refused, destination.misfits = refused + destination.misfits, []
-        self._refusals.check(refused, TRANSFORMATION)
+        knows_origins = self._reporter is not None and self.source.needs_conversion
+        self._refusals.check(refused, TRANSFORMATION, self._origin if knows_origins else None)
         changes = self._positions.changes(position)
         if not (records or refused or changes):
             self._positions.stored(position)
@@ -184,8 +185,13 @@ class SourcePart:
         if misfits and destination.refresh_declarations():  # a newer class may read them
             return self._converted(destination, records, refused)
         refused += misfits
-        self._originals = originals
+        self._originals |= originals
         return converted
+
+    def _origin(self, record: Record) -> str:
+        """Return the location in the input of a record, which may have been transformed or converted."""
+        assert self._reporter is not None
+        return self._reporter.origin(self._originals.get(id(record), record))
 
     def _oversized(self, records: list[Record]) -> list[Refusal]:
         """Find the values that exceed the producer's limit, which is much cheaper than bisecting."""
@@ -201,7 +207,7 @@ class SourcePart:
     def _reject(self, record: Record, error: Exception) -> Refusal:
         """Apply the error policy to a record that the topic rejects. Raise if it is not tolerated."""
         if self._reporter is not None and isinstance(error, RecordTooLargeError):
-            origin = self._reporter.origin(self._originals.get(id(record), record))
+            origin = self._origin(record)
             reason = (
                 f"{len(record.value or b'')} bytes are too large for topic {self._topic!r}; its "
                 f"max.message.bytes sets the limit, up to {REQUEST_BYTES_MAX >> 20} MiB"

@@ -44,8 +44,9 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "import-starts-over",
-        "`connect` identifies a SQLite database by its path, so the topic receives a moved database's rows twice.",
-        "If it is the same database, import it into a new topic with a relative path, which survives a move.",
+        "`connect` identifies a SQLite database by its path, so the topic receives the rows of a moved database or "
+        "a dated snapshot twice.",
+        "If it is the same database, import it into a new topic and always use the same relative path.",
     ),
     Pitfall(
         "import-keeps-old-rows",

@@ -115,8 +115,9 @@ class Scope:
             message = f"there is no column {name.name!r}; use single quotes for a string"
         elif names and not near and set(names) == set(OF_RECORDS):
             message += (
-                ". More columns are inferred once the topic has JSON objects or log lines in a known format. "
-                "For CSV, write CREATE STREAM name (column type, ...) WITH (kafka_topic='...', value_format='DELIMITED')"
+                ". More columns are inferred once the topic has imported rows, JSON objects or log lines in a known "
+                "format. For raw lines of CSV, write CREATE STREAM name (column type, ...) "
+                "WITH (kafka_topic='...', value_format='DELIMITED')"
             )
         return self.error(name, message)
 

@@ -67,7 +67,7 @@ def test_wrong_key_column_can_be_corrected(cli, store):
     with streamlog.open(store) as cluster:
         assert [record.key for record in cluster.topic("t")[0].read()] == [b"1", None]
         assert (
-            cluster.topic("t").config["retention.ms"] == "-1" != cluster.topic("lines").config["retention.ms"]
+            cluster.topic("t").config["retention.ms"] == "-1" == cluster.topic("lines").config["retention.ms"]
         )
 
 

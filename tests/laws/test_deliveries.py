@@ -1,0 +1,283 @@
+"""Laws 5 and 7 for the ways in which daily exports arrive: twice, late, rewritten or with another header."""
+
+import json
+import os
+import re
+import shutil
+from itertools import count, permutations
+from pathlib import Path
+
+import pytest
+
+from streamlog import connectors
+from streamlog.errors import ConnectorError
+from tests.connectors.importing import copy
+from tests.laws.cells import cells
+from tests.laws.copies import FILE_FORMATS, Pipeline, Row, as_text, exported, named
+from tests.promises.archives import execute
+from tests.support.extras import HAS_ARROW
+
+if HAS_ARROW:
+    import pyarrow.parquet
+
+SELECTED_ON_KAFKA = ["test_dated_database_is_reported_if_it_repeats_rows"]
+ROWS = [(1, 10), (2, 20)]
+MANY_ROWS = [(number, 1) for number in range(1, 1201)]
+MODIFICATION_TIMES = count(1_700_000_000, 60)
+
+
+def axis(*names):
+    return {name: name for name in names}
+
+
+def deliver(path, rows, columns=("id", "n")):
+    """Write a file as a download does, with a new inode and a later modification time."""
+    objects = [dict(zip(columns, row, strict=True)) for row in rows]
+    download = Path("download")
+    if path.endswith(".parquet"):
+        pyarrow.parquet.write_table(pyarrow.Table.from_pylist(objects), download)
+    elif path.endswith(".csv"):
+        download.write_text("".join(",".join(map(str, row)) + "\n" for row in [columns, *rows]))
+    else:
+        download.write_text("".join(json.dumps(row) + "\n" for row in objects))
+    modified = next(MODIFICATION_TIMES)
+    os.utime(download, (modified, modified))
+    Path(path).parent.mkdir(parents=True, exist_ok=True)
+    download.replace(path)
+
+
+def folder_import(cluster, format, sink=None, **options):
+    return Pipeline(cluster, (connectors.files, {"paths": "in", "format": format, **options}), sink)
+
+
+@cells(
+    format=FILE_FORMATS | {"jsonl": "jsonl"},
+    rows={"small": ROWS, "large": MANY_ROWS},
+    name={"dated": "sales-2026-01-01", "undated": "sales"},
+    options={"plain": {}, "keyed": {"key": "id"}, "append": {"append": True}},
+    between=axis("kept", "archived", "archived_and_run", "deleted_and_run"),
+    where=lambda format, name, options, between, **_: (
+        (name == "dated" or (options != "append" and format != "jsonl"))
+        and (format, between) != ("jsonl", "deleted_and_run")
+    ),
+)
+def test_second_download_adds_nothing(cluster, format, rows, name, options, between):
+    pipeline = folder_import(cluster, format.removesuffix("l"), **options)
+    path = f"in/{name}.{format}"
+    os.mkdir("done")
+    for _ in range(3):
+        deliver(path, rows)
+        pipeline.run()
+        if between.startswith("archived"):
+            os.replace(path, f"done/{name}.{format}")
+        elif between.startswith("deleted"):
+            os.remove(path)
+        if between.endswith("run"):
+            pipeline.run()
+    assert pipeline.queried() == as_text(rows)
+
+
+@cells(
+    paths={
+        "days": ["2026-01-01", "2026-01-02"],
+        "shards": ["north/2026-01-01", "south/2026-01-01"],
+        "one_name": ["today", "today"],
+    }
+)
+def test_equal_files_with_new_rows_are_all_appended(cluster, paths):
+    pipeline = folder_import(cluster, "csv", append=True)
+    for path in paths:
+        deliver(f"in/{path}.csv", ROWS)
+        pipeline.run()
+    assert pipeline.queried() == as_text(ROWS * 2)
+
+
+def test_new_column_that_an_option_names_gets_no_warning(cluster):
+    for name in ("n", "m"):
+        deliver(f"{name}/1.csv", ROWS, ("id", name))
+        copy(cluster, connectors.files(name, format="csv", types={name: "integer"}), name=name)
+
+
+def test_download_that_undoes_a_correction_is_imported(cluster):
+    pipeline = folder_import(cluster, "csv", "sqlite", key="id")
+    for version, price in enumerate([10, 11, 10]):
+        deliver("in/2026-01-01.csv", [(1, price)])
+        os.link("in/2026-01-01.csv", f".{version}")  # prevents the reuse of its inode
+        pipeline.run()
+    assert exported("sqlite", "first") == as_text([(1, 10)])
+
+
+@cells(
+    format=FILE_FORMATS,
+    name={"day": "p-2026-01-0{}", "month": "2026_0{}", "hour": "p20260101T0{}00", "folder": "2026/01/0{}/p"},
+    order={"".join(map(str, days)): days for days in permutations([1, 2, 3])},
+    runs=axis("one_run", "daily_runs"),
+)
+def test_latest_day_wins_or_a_late_file_is_reported(cluster, warned, format, name, order, runs):
+    pipeline = folder_import(cluster, format, "sqlite", key="id", append=True)
+    for day in order:
+        deliver(f"in/{name.format(day)}.{format}", [(1, day)])
+        if runs == "daily_runs":
+            pipeline.run()
+    pipeline.run()
+    if runs == "daily_runs" and order != (1, 2, 3):
+        assert "into a new topic in one run" in named(warned)["import-repeats-key"]
+        pipeline.topic = "second"
+        pipeline.run()
+    assert exported("sqlite", pipeline.topic) == as_text([(1, 3)])
+
+
+@cells(names={"numbers": ["p.2", "p.1", "p"], "dates": ["p-2026-01-01", "p-2026-01-02", "p"]})
+def test_rotated_files_keep_their_order(cluster, names):
+    for number, name in enumerate(names):
+        deliver(f"in/{name}.csv", [(1, number)])
+    folder_import(cluster, "csv", key="id").run()
+    assert [json.loads(record.value)["n"] for record in cluster.topic("first").read()] == ["0", "1", "2"]
+
+
+@cells(late_id={"other_row": 2, "event": 1})
+def test_late_file_that_replaces_nothing_gets_no_warning(cluster, late_id):
+    if late_id == 1:
+        cluster.declare_topic("first", key=int, value=Row, partitions=2, retention_ms=-1)
+    pipeline = folder_import(cluster, "csv", key="id", append=True)
+    rows = [(1, 2), (late_id, 1)]
+    for id, day in rows:
+        deliver(f"in/2026-01-0{day}.csv", [(id, day)])
+        pipeline.run()
+    assert pipeline.queried() == as_text(rows)
+
+
+@cells(second={"snapshot": ROWS[:1], "new_ids": [(3, 30)], "restarted_ids": [(1, 30)]})
+def test_dated_database_is_reported_if_it_repeats_rows(cluster, warned, second):
+    files = {"shop-2026-01-01.db": ROWS, "shop-2026-01-02.db": second}
+    for path, rows in files.items():
+        execute(path, "CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER)")
+        execute(path, f"INSERT INTO t VALUES {', '.join(map(str, rows))}")
+        copy(cluster, connectors.tables(f"sqlite:///{path}", "t"), name=path)
+    if second != ROWS[:1]:
+        assert as_text(cluster.sql("SELECT id, n FROM t")) == as_text(ROWS + second)
+        return
+    assert "to the same path" in named(warned)["import-starts-over"]
+    for path in files:
+        shutil.copy(path, "shop.db")
+        copy(cluster, connectors.tables("sqlite:///shop.db", "t"), to="one_path", name="path")
+        copy(cluster, connectors.tables(f"sqlite:///{path}", "t"), to="one_name", name="name")
+    for topic in ("one_path", "one_name"):
+        assert as_text(cluster.sql(f"SELECT id, n FROM {topic}")) == as_text(second)
+
+
+@cells(
+    file={"jsonl": ("a.jsonl", None), "csv_lines": ("a.csv", None), "csv": ("a.csv", "csv")},
+    topic=axis("new", "created", "chosen"),
+)
+def test_imported_rows_do_not_expire_silently(cluster, warned, file, topic):
+    name, format = file
+    deliver(f"in/{name}", ROWS)
+    if topic != "new":
+        cluster.create_topic("t", partitions=2, config={"retention.ms": 10**9} if topic == "chosen" else {})
+    copy(cluster, connectors.files("in", format=format))
+    if topic == "created":
+        assert "retention.ms" in named(warned)["imported-rows-expire"]
+        cluster.topic("t").alter_config(retention_ms=-1)
+        copy(cluster, connectors.files("in", format=format))
+    assert int(cluster.topic("t").config["retention.ms"]) == (10**9 if topic == "chosen" else -1)
+
+
+@cells(path={"extension": "app.log", "folder": "logs/app.jsonl", "name": "audit_log.jsonl"})
+def test_logs_expire_without_a_warning(cluster, path):
+    deliver(path, ROWS)
+    copy(cluster, connectors.files(path))
+    assert cluster.topic("t").config["retention.ms"] != "-1"
+    cluster.create_topic("created", partitions=2)
+    copy(cluster, connectors.files(path, format="json"), to="created", name="other")
+
+
+@cells(
+    format=axis("csv", "parquet"),
+    rows={"small": ROWS, "large": MANY_ROWS},
+    runs=axis("one_run", "daily_runs", "replace", "declared_json"),
+)
+def test_renamed_column_is_reported(cluster, warned, format, rows, runs):
+    pipeline = folder_import(cluster, format, replace=runs == "replace")
+    if runs == "declared_json":
+        cluster.declare_topic("first", value="json", partitions=2)
+    deliver(f"in/1.{format}", rows)
+    if runs in ("daily_runs", "declared_json"):
+        pipeline.run()
+    deliver(f"in/2.{format}", [(0, 100)], ("id", "n eur"))
+    pipeline.run()
+    both = re.search(r"COALESCE\(.*?\)", named(warned)["file-misread"])[0]
+    [total] = cluster.sql(f"SELECT SUM({both}) AS n FROM first")
+    assert total["n"] == 100 + sum(n for _, n in rows)
+
+
+@cells(
+    change={
+        "added": ("2", ("id", "n", "m"), {}),
+        "dropped": ("2", ("id",), {}),
+        "reordered": ("2", ("n", "id"), {}),
+        "other_table": ("people", ("id", "age"), {}),
+        "named": ("2", ("id", "m"), {"columns": ["id", "n"]}),
+        "replaced": ("1", ("id", "m"), {"replace": True}),
+    }
+)
+def test_other_changes_of_columns_get_no_warning(cluster, change):
+    name, columns, options = change
+    deliver("in/1.csv", ROWS)
+    folder_import(cluster, "csv", **options).run()
+    deliver(f"in/{name}.csv", [[7] * len(columns)], columns)
+    folder_import(cluster, "csv", **options).run()
+
+
+@cells(history=axis("rewritten", "emptied_first", "spark", "added", "pruned", "inbox", "append"))
+def test_rewritten_parquet_partition_is_reported(cluster, warned, history):
+    folder = "in" if history in ("inbox", "spark") else "in/day=2026-01-01"
+    first, second, third = (f"{folder}/{digits * 16}-0.parquet" for digits in ("a1", "2b", "c3"))
+    pipeline = folder_import(cluster, "parquet", append=history == "append")
+    deliver(first, ROWS[:1])
+    deliver(second, ROWS[1:])
+    if history == "spark":
+        Path("in/_SUCCESS").touch()
+    pipeline.run()
+    for path in {"added": [], "pruned": [first]}.get(history, [first, second]):
+        os.remove(path)
+    if history == "emptied_first":
+        pipeline.run()
+    deliver(third, [(1, 11)])
+    pipeline.run()
+    if history in ("rewritten", "emptied_first", "spark"):
+        assert "into a new topic with --replace" in named(warned)["import-keeps-old-rows"]
+        pipeline.topic = "second"
+        pipeline.options["replace"] = True
+        pipeline.run()
+        assert pipeline.queried() == as_text([(1, 11)])
+    else:
+        assert pipeline.queried() == as_text([*ROWS, (1, 11)])
+
+
+@cells(
+    file={"csv": ("csv", "one of lines 3 to 4"), "json": ("json", "line 3")},
+    options={"plain": {}, "transformed": {"transform": lambda record: type(record)(value=record.value)}},
+)
+def test_rejected_row_is_named_by_file_and_line(cluster, warned, file, options):
+    format, line = file
+    cluster.declare_topic("t", value=Row, partitions=2)
+    deliver(f"a.{format}", [*ROWS, (3, "oops"), *MANY_ROWS])
+    with pytest.raises(ConnectorError, match=f"a.{format}, {line} was rejected"):
+        copy(cluster, connectors.files(f"a.{format}", format=format), **options)
+    warned.take()
+
+
+def test_parquet_by_day_suggests_the_column_of_that_name(cluster, warned):
+    def export(name, **options):
+        with connectors.Worker(cluster) as worker:
+            worker.sink(name, connectors.parquet(name, **options), "t")
+            worker.run(stop_at_end=True)
+
+    deliver("a.csv", [(1, "2026-01-01")], ("id", "day"))
+    copy(cluster, connectors.files("a.csv", format="csv"))
+    with pytest.raises(ConnectorError, match="partition_by='day'"):
+        export("first", by_day=True)
+    warned.take()
+    export("second", partition_by="day")
+    assert os.listdir("second/day=2026-01-01")
