@@ -53,7 +53,10 @@ class Child:
 
     def submit(self, function, calls):
         """Start calling a function of `service` with each tuple of arguments. Each call has a `result`."""
-        self._connection.send((function, calls))
+        try:
+            self._connection.send((function, calls))
+        except ConnectionError:
+            raise AssertionError(self.describe("has exited")) from None
 
     def result(self):
         assert self._connection.poll(SECONDS_MAX), self.describe("does not respond")
