@@ -260,3 +260,34 @@ def test_process_keeps_a_field_that_was_added_to_its_class(cluster):
     table.write(New(1, "city"), key=KEY)
     edit_in_process(cluster, table, lambda price: replace(table.get(KEY), price=price))
     assert table.get(KEY) == New(2, "city")
+
+
+@cells(retention={"unlimited": -1, "limited": "1d"}, where=in_a_directory)
+def test_unchanged_row_is_written_only_to_renew_it(cluster, warned, retention):
+    def claim(holder):
+        if holder is not None:
+            raise LookupError(holder)
+        return 2
+
+    table = declare(cluster, retention_ms=retention)
+    assert table.update(KEY, lambda holder: None) is None
+    assert table.update(KEY, lambda holder: holder, default=1) == 1
+    with pytest.raises(LookupError):  # this follows the warning's advice
+        table.update(KEY, claim)
+    assert ([record.value for record in table.read()], warned.take()) == ([1], [])
+    assert table.update(KEY, lambda holder: holder or 2) == 1
+    if retention == -1:
+        assert [record.value for record in table.read()] == [1]
+        return
+    assert [record.value for record in table.read()] == [1, 1]
+    assert "[update-renews-row]" in warned.take()[0]
+    assert table.update(KEY, increment) == 2
+
+
+@cells(where=in_a_directory)
+def test_expired_row_is_replaced_by_an_equal_one(cluster):
+    table = declare(cluster)
+    table.write(1, key=KEY, timestamp=1_600_000_000_000)
+    table.alter_config(cleanup_policy="compact,delete", retention_ms="1d")
+    assert table.update(KEY, increment, default=0) == 1
+    assert table.get(KEY) == 1

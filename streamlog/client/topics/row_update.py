@@ -23,12 +23,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.broker.requests.update_batches import OUTDATED, RowCondition, update_batch
 from streamlog.client.producing.producer import place_alone
 from streamlog.client.services.appender import Appender
 from streamlog.client.services.internals import component_of, runtime_of
 from streamlog.client.services.record_sizes import explained
-from streamlog.client.topics.missing_returns import returns_nothing
+from streamlog.client.topics.missing_returns import omits_a_result, returns_nothing
 from streamlog.client.topics.table_replica import Found, replica_of
 from streamlog.errors import ConfigError, RecordTooLargeError, StreamlogTimeoutError, VersionConflictError
 from streamlog.errors.wording import invalid_argument
@@ -137,7 +138,7 @@ class RowUpdate:
             return False
         if basis is not None:
             if basis.row == current.row:
-                return self._send(current, is_outdated=False)
+                return not self._needs_write(current) or self._send(current, is_outdated=False)
             if not self._has_claimed:
                 if self.conflicts >= CLAIM_CONFLICTS:
                     return self._send(current, is_outdated=True)
@@ -153,19 +154,43 @@ class RowUpdate:
         return _fresh(self._default) if current.row is None else self._rows.value_of(current.row)
 
     def _check_deletion(self, basis: CurrentRow) -> None:
-        """Raise ConfigError if the function was meant to change the row."""
-        if not returns_nothing(self._function) or self._argument is self._default:
-            return
-        before = self._records.serialized(self._value_of(basis), self._given_key, None)
-        after = self._records.serialized(self._argument, self._given_key, None)
-        if before.value != after.value:
+        """Raise ConfigError if the function has returned None by accident."""
+        if returns_nothing(self._function, self._argument):
+            is_accident = self._has_changed_argument(basis)
+        else:
+            is_accident = basis.row is not None and omits_a_result(self._function)
+        if is_accident:
             raise ConfigError(
-                f"the function of update() changed the row {self._given_key!r:.80} of {self._rows.topic!r} in place "
-                "and has no result, so nothing was written; return the row, or write `return None` to delete it",
+                f"the function of update() ended without a result for the row {self._given_key!r:.80} of "
+                f"{self._rows.topic!r}, so nothing was written; return the row, or write `return None` to delete it",
                 option="function",
                 value=repr(self._function),
                 allowed="a function that returns the new value",
             )
+
+    def _has_changed_argument(self, basis: CurrentRow) -> bool:
+        if self._argument is self._default:
+            return False
+        before = self._records.serialized(self._value_of(basis), self._given_key, None)
+        after = self._records.serialized(self._argument, self._given_key, None)
+        return bool(before.value != after.value)
+
+    def _needs_write(self, current: CurrentRow) -> bool:
+        """Return whether storing the proposed record has an effect. Warn if it only postpones the row's expiry."""
+        assert self._proposed is not None
+        stored_value = None if current.latest is None else current.latest.value
+        if self._proposed.value != stored_value:
+            return True
+        if stored_value is None:
+            return False
+        if current.row is None:
+            return True  # the equal row has expired
+        if not replica_of(self._cluster, self._rows.topic).limits.expired_times(current.found.views):
+            return False
+        # Renewing a session and failing to take a lock look the same.
+        message = f"update() left the row {self._given_key!r:.80} unchanged, but restarted its retention"
+        pitfalls.warn("update-renews-row", f"topic {self._rows.topic!r}", message, count=0)
+        return True
 
     def _send(self, current: CurrentRow, *, is_outdated: bool) -> bool:
         """Send the proposed record, and return whether it is stored. An outdated one only claims the key."""

@@ -598,7 +598,7 @@ class Topic(TopicInfo[K, V]):
             key: The key, of the declared type.
             function: Takes the current value, and returns the new one, or None to delete the row. It is called
                 again if the row has changed meanwhile, so it should have no side effects. If it raises an
-                exception, nothing is written.
+                exception, nothing is written. Nor is an unchanged row, unless the table's rows expire.
             default: The function gets a copy of this if the key has no row.
 
         Returns:
@@ -607,7 +607,7 @@ class Topic(TopicInfo[K, V]):
         Raises:
             UnsupportedOperationError: The topic was not declared with `table=True`, the cluster is on `kafka://`,
                 or a process of streamlog 0.2.0 owns the directory.
-            ConfigError: The function changes the value in place, and has no result.
+            ConfigError: The function returns None, and its source shows that it has omitted a result.
             IllegalStateError: The caller's own open transaction has written to the key.
             StreamlogTimeoutError: The delivery timeout of two minutes has passed. If the error is `indefinite`,
                 the new value may have been stored.

@@ -50,6 +50,11 @@ PITFALLS: Final = (
         "Return `(record.key, row)`, with `None` as the row to delete it. To keep the row, return `[]`.",
     ),
     Pitfall(
+        "update-renews-row",
+        "In a table whose rows expire, `update` restarts the retention of a row that it leaves unchanged.",
+        "To leave the row alone, raise an exception in the function. To renew it, change a field such as a time.",
+    ),
+    Pitfall(
         "table-too-large",
         "A table's rows exceed the memory limit, so each lookup reads the whole topic.",
         "Set the environment variable STREAMLOG_TABLE_MEMORY_MB to a higher limit, or to 0 to scan on purpose.",

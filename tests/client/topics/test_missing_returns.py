@@ -12,6 +12,12 @@ from streamlog.errors import ConfigError
 class Cart:
     items: list[str]
 
+    def add_item(self, item):
+        self.items.append(item)
+
+    def remove(self):
+        return remove_last(self)
+
 
 def add(cart, item="jam"):
     cart.items.append(item)
@@ -25,6 +31,24 @@ def remove_last(cart):
 def add_and_delete(cart):
     cart.items.append("jam")
     return None  # noqa: RET501
+
+
+def guarded(cart):
+    if "tea" in cart.items:
+        return
+    return Cart(["tea"])
+
+
+def without_else(cart):
+    if cart and len(cart.items) > 5:
+        return Cart(cart.items[:5])
+
+
+def delegating(cart):
+    if cart.items:
+        return remove_last(cart)
+    else:
+        raise LookupError
 
 
 def only_read(cart):
@@ -45,6 +69,8 @@ def carts(cluster):
         add,
         partial(add, item="milk"),
         lambda cart: cart.items.append("jam"),
+        lambda cart: cart.add_item("jam"),
+        lambda cart: add(cart),
         lambda cart: setattr(cart, "items", ["jam"]),
     ],
 )
@@ -60,6 +86,8 @@ def test_change_without_a_result_is_rejected(carts, function, key):
         remove_last,
         add_and_delete,
         only_read,
+        delegating,
+        lambda cart: cart.remove(),
         lambda cart: None,
         lambda cart: remove_last(cart),
         lambda cart: [].append(cart),
@@ -69,3 +97,11 @@ def test_change_without_a_result_is_rejected(carts, function, key):
 def test_intended_deletion_is_accepted(carts, function):
     assert carts.update("alice", function) is None
     assert carts.items() == []
+
+
+@pytest.mark.parametrize("function", [guarded, without_else])
+def test_branch_without_a_result_is_rejected_if_there_is_a_row(carts, function):
+    with pytest.raises(ConfigError, match="return the row"):
+        carts.update("alice", function)
+    assert carts.update("absent", function, default=Cart(["tea"])) is None
+    assert carts.items() == [("alice", Cart(["tea"]))]
