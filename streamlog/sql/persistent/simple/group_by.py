@@ -135,9 +135,8 @@ class GroupBy:
         size = len(states)
         found = self._columns(keys, states, self._used)
         values = self._encode([self._result(value, found, size) for value in self._values], size)
-        if (
-            self._plan.query.is_distinct
-        ):  # Over a table, the last row with these values may have been deleted.
+        if self._plan.query.is_distinct:
+            # Over a table, the last row with these values may have been deleted.
             counts = self._states.row_counts(states)
             values = [value if count else None for value, count in zip(values, counts, strict=True)]
         return values
