@@ -438,18 +438,23 @@ class Topic(TopicInfo[K, V]):
         count = len(self._image().partitions)
         if isinstance(number, bool) or not isinstance(number, int):
             raise ConfigError(
-                f"invalid partition number {number!r}: expected an integer",
+                f"invalid partition number {number!r}: expected an integer{self._lookup_hint(number)}",
                 option="partition",
                 value=number,
                 allowed="an int",
             )
         if not -count <= number < count:
             raise UnknownTopicOrPartitionError(
-                f"topic {self.name!r} has no partition {number}; expected 0 to {count - 1}",
+                f"topic {self.name!r} has no partition {number}; expected 0 to {count - 1}"
+                + self._lookup_hint(number),
                 topic=self.name,
                 partition=number,
             )
         return Partition(self._backend, self.name, number % count)
+
+    def _lookup_hint(self, key: object) -> str:
+        is_table = self._formats is not None and self._formats.is_table
+        return f"; to look up a row, call get({key!r:.80})" if is_table else ""
 
     def __iter__(self) -> Iterator[Partition]:
         return iter(self.partitions)
