@@ -1,14 +1,12 @@
 """The results of `get` that a caller may write back. `topics/overwrites.py` compares them with the table's log.
 
 A `process` worker keeps those of its poll, and a transaction keeps its own. Elsewhere, nothing shows which `get` a
-`write` is based on, so only the last one of each table in the caller's context counts, and only briefly.
+`write` is based on, so only the last few in the caller's context count, and only briefly.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextvars import Context, ContextVar
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
@@ -20,7 +18,8 @@ if TYPE_CHECKING:
     from streamlog.client.topics.table_replica import Found
 
 RECENT_MS: Final = 1_000
-TABLES_MAX: Final = 8
+RECENT_READS_MAX: Final = 16
+_KEPT: Final = slice(RECENT_READS_MAX - 1)
 
 
 class RowRead(Struct, gc=False):
@@ -28,6 +27,7 @@ class RowRead(Struct, gc=False):
 
     table: ref[Overwrites]
     """The reference is weak, because a context must not keep a cluster open."""
+    topic: str
     key: bytes
     """The canonical key."""
     value: bytes | None
@@ -37,16 +37,19 @@ class RowRead(Struct, gc=False):
     """Set instead of removing the read from its context, of which an asyncio write has only a copy."""
 
 
-recent_reads: Final[ContextVar[Mapping[str, RowRead]]] = ContextVar(
-    "streamlog.recent_reads", default=MappingProxyType({})
-)
-"""The last read of each table. A mapping is never changed, because tasks inherit it."""
+recent_reads: Final[ContextVar[tuple[RowRead, ...]]] = ContextVar("streamlog.recent_reads", default=())
+"""The last reads, newest first. Only the newest of each row counts. The value is immutable, because tasks inherit it."""
 
 
-def remember_read(topic: str, read: RowRead) -> None:
-    """Replace the caller's last read of a table."""
-    reads = recent_reads.get()
-    recent_reads.set({**reads, topic: read} if len(reads) < TABLES_MAX else {topic: read})
+def remember_read(read: RowRead) -> None:
+    """Add to the caller's reads. Every `get` calls this, so it does not search for an earlier read of the row."""
+    recent_reads.set((read,) + recent_reads.get()[_KEPT])  # unpacking would build a list first
+
+
+def last_reads() -> list[RowRead]:
+    """Return the caller's newest read of each row."""
+    by_row = {(read.topic, read.key): read for read in reversed(recent_reads.get())}
+    return list(by_row.values())
 
 
 def adopt_reads(context: Context) -> None:
@@ -65,7 +68,7 @@ def take_read(read: RowRead) -> bool:
 
 
 def forget_reads(topic: str | None = None) -> None:
-    """Discard the caller's read of a table, or of all, because it has seen or changed the rows in another way."""
-    for name, read in recent_reads.get().items():
-        if topic in (None, name):
+    """Discard the caller's reads of a table, or of all, because it has seen or changed the rows in another way."""
+    for read in recent_reads.get():
+        if topic is None or read.topic == topic:
             read.is_taken = True

@@ -3,7 +3,6 @@
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
-from itertools import count
 from threading import Event
 
 import pytest
@@ -152,16 +151,47 @@ def test_update_does_not_wait_for_a_later_claim(cluster, table, monkeypatch):
     assert table.get(KEY) == 30
 
 
-def test_process_that_loses_every_attempt_ends_with_a_warning(cluster, table, warned):
+@pytest.fixture
+def no_back_off(monkeypatch):
+    monkeypatch.setattr(RowClaims, "back_off", lambda *_: None)
+
+
+@pytest.mark.usefixtures("no_back_off")
+def test_process_outlasts_many_updates_that_began_before_its_claim(cluster, table):
     def incremented(record):
         old = table.get(KEY)
-        Context().run(table.write, next(values), KEY)
+        if updates:
+            Context().run(updates.pop().run)
         return old + 1
 
-    values = count(100, 100)
-    process(cluster, table, incremented, keys=[KEY] * 5)
+    with cluster.producer() as producer:
+        updates = [
+            RowUpdate(cluster, records_of(table), producer, KEY, lambda old: old + 10, 0) for _ in range(20)
+        ]
+        process(cluster, table, incremented)
+    assert not updates
+    assert table.get(KEY) == 211
+
+
+@pytest.mark.usefixtures("no_back_off")
+def test_starved_process_logs_and_can_be_stopped(cluster, table, warned):
+    def incremented(record):
+        old = table.get(KEY)
+        Context().run(table.write, old + 10, KEY)
+        if old == 500:
+            group.stop()
+        return old + 1
+
+    sales = cluster.declare_topic("sales", key=int, value=int, partitions=2)
+    sales.write(1, key=KEY)
+    group = cluster.consumer_group("sales", [sales])
+    cluster.process(group, incremented, to=table, stop_at_end=True)
+    assert table.get(KEY) == 510
     [warning] = warned.take()
-    assert "lost-update" in warning
+    assert "starved" in warning and "'counts'" in warning
+
+    process(cluster, table, interrupted_increment(cluster, table, update, []), keys=[])
+    assert table.get(KEY) == 521
 
 
 def with_write(cluster, table, compute):
@@ -205,13 +235,28 @@ def test_overwritten_change_is_reported(cluster, table, route, rival, warned):
     assert ["lost-update" in warning for warning in warned.take()] == [True] * (row != 10)
 
 
+@pytest.mark.parametrize("route", [with_write, in_transaction, before_transaction])
+@pytest.mark.parametrize("reads_again", [False, True])
+def test_last_read_of_each_of_several_rows_counts(cluster, table, route, reads_again, warned):
+    def incremented():
+        rows = {key: table.get(key, 0) for key in (KEY, 8, 9)}
+        Context().run(update, cluster, table)
+        if reads_again:
+            rows = {key: table.get(key, 0) for key in rows}
+        return rows[KEY] + 1
+
+    route(cluster, table, incremented)
+    table.write(30, key=KEY)
+    assert ["lost-update" in warning for warning in warned.take()] == [True] * (not reads_again)
+
+
 def test_cache_that_two_callers_fill_is_not_reported(table):
     assert table.get(8) is None
     Context().run(table.write, 64, 8)
     table.write(64, key=8)
 
 
-@pytest.mark.parametrize("reason", ["long_ago", "another_key", "read_again", "items", "in"])
+@pytest.mark.parametrize("reason", ["long_ago", "many_other_keys", "read_again", "items", "in"])
 def test_write_that_is_unrelated_to_a_read_is_not_reported(table, reason, monkeypatch):
     table.get(KEY)
     Context().run(table.write, 20, KEY)
@@ -222,8 +267,11 @@ def test_write_that_is_unrelated_to_a_read_is_not_reported(table, reason, monkey
         Context().run(table.write, 25, KEY)
     elif reason == "items":
         table.items()
+    elif reason == "read_again":
+        table.get(KEY)
     else:
-        table.get(KEY if reason == "read_again" else 8)
+        for key in range(100, 200):
+            table.get(key)
     table.write(30, key=KEY)
 
 
@@ -248,6 +296,7 @@ def test_asyncio(tmp_path, route, is_loaded, warned):
     async def main():
         async def incremented(record=None):
             old = await table.get(KEY)
+            await table.get(8)
             if old == 10:
                 await asyncio.to_thread(Context().run, update, other, declare(other))
             return old + 1

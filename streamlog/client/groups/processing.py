@@ -324,7 +324,7 @@ class ProcessWorker(GroupWorker):
         """The same outputs as rows, for the tables that the handler has read in this poll."""
         self._yields: tuple[Record, list[Any], _Indexes] | None = None
         """While a handler is yielding: its record, its results so far, and those as rows."""
-        self.row_changes = RowChanges(consumer, run.claims_for(producer), run.exactly_once)
+        self.row_changes = RowChanges(consumer, run.claims_for(producer), run.log, run.exactly_once)
         self.written_topics: set[str] = set()
         self._handled = Handled([], 0, 0, 0)
         self._singly = 0

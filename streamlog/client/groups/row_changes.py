@@ -5,8 +5,8 @@
           +----------------------------------------------------------------------------------------+
 
 `topics/overwrites.py` defines a rival. Plain writes ignore claims, so each further conflict makes the polls smaller.
-If even a single record keeps losing, the worker commits and warns. It also only warns if it has no transaction, and
-on Apache Kafka, whose clients cannot see past an open transaction.
+If even a single record keeps losing, the worker backs off and keeps trying. It overwrites a rival, with a warning, only
+if it has no transaction, and on Apache Kafka, whose clients cannot see past an open transaction.
 """
 
 from __future__ import annotations
@@ -29,9 +29,14 @@ if TYPE_CHECKING:
     from streamlog.client.row_reads import RowRead
     from streamlog.client.topics.overwrites import Overwrites, PartitionChanges, Progress
     from streamlog.client.topics.table_rows import TableRows
+    from streamlog.runtime.limited_log import LimitedLog
 
-LOSSES_MAX: Final = 10
-"""The number of consecutive conflicts of a single record, after which the worker overwrites the rows."""
+LOSSES_PER_WARNING: Final = 40
+"""The number of consecutive conflicts of a single record for each warning. They take about ten seconds."""
+_STARVED: Final = (
+    "the worker is starved: in each of %d attempts at one record, another writer changed a row of %s after the "
+    "handler had read it. It keeps trying. Change such rows only with update() or process(), which take turns"
+)
 _REMEDY: Final = "Keep exactly_once=True, and change the row elsewhere only with update() or process()"
 
 
@@ -42,8 +47,9 @@ class RowConflict(Exception):
 class RowChanges:
     """The rows that one worker's handler reads and then writes."""
 
-    def __init__(self, consumer: Consumer, claims: RowClaims, can_abort: bool) -> None:
+    def __init__(self, consumer: Consumer, claims: RowClaims, log: LimitedLog, can_abort: bool) -> None:
         self._consumer = consumer
+        self._log = log
         self._can_abort = can_abort
         self._reads: dict[TableRows, dict[bytes, RowRead]] = defaultdict(dict)
         self._changes: dict[Overwrites, list[PartitionChanges]] = {}
@@ -90,7 +96,7 @@ class RowChanges:
             if parts := table.overwrites.changes(self._reads[table], written):
                 table.check_fields(parts)
                 self._changes[table.overwrites] = parts
-        if not self._changes or not self._can_abort or self._losses >= LOSSES_MAX:
+        if not self._changes or not self._can_abort:
             return
         if any(table.is_remote for table in self._changes):
             return
@@ -115,8 +121,7 @@ class RowChanges:
             table.warn(parts, f"group {self._consumer.config.group_id!r}", _REMEDY, may_be_cache=True)
         if not self._repeated or not records:
             return
-        if self._losses < LOSSES_MAX:
-            self._losses = 0
+        self._losses = 0
         if self.records_max is not None:  # many small commits would keep the others waiting
             self.records_max = min(4 * self.records_max, self._consumer.config.max_poll_records)
         for record in records:
@@ -135,8 +140,8 @@ class RowChanges:
         """Prepare to handle the records of an aborted transaction again."""
         if self._repeated and self._has_lost and not self._must_yield:
             if len(records) == 1:
-                self._losses += 1
-            self.records_max = max(1, len(records) // 4) if self._losses < LOSSES_MAX else None
+                self._note_loss()
+            self.records_max = max(1, len(records) // 4)
         if not self._repeated:
             self._repeated = {(record.topic, record.partition): record.offset for record in records}
         rows = {
@@ -144,8 +149,14 @@ class RowChanges:
             for table, parts in self._changes.items()
         }
         self.claims.claim(rows)
-        if 0 < self._losses < LOSSES_MAX:
+        if self._losses:
             self.claims.back_off(self._losses)
+
+    def _note_loss(self) -> None:
+        self._losses += 1
+        if self._losses % LOSSES_PER_WARNING == 0:
+            topics = " or ".join(repr(table.topic) for table in self._changes)
+            self._log.warn("starved workers", _STARVED, self._losses, topics)
 
     @contextmanager
     def other_partitions_paused(self) -> Iterator[None]:

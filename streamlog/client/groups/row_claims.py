@@ -104,7 +104,8 @@ class RowClaims:
 
     def back_off(self, losses: int) -> None:
         """Leave time for the calls of `update` that began before the claim, and for a burst of plain writes."""
-        self._runtime.waiter().wait(min(2**losses, WAIT_MS))
+        doublings = min(losses, WAIT_MS.bit_length())
+        self._runtime.waiter().wait(min(2**doublings, WAIT_MS))
 
     def _pause(self, waited_ms: int) -> int:
         pause_ms = min(1 + waited_ms // 2, PAUSE_MS_MAX)

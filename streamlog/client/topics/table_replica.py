@@ -115,10 +115,7 @@ class TableReplica:
     ) -> Found:
         """Look up some canonical keys. An update also passes its key and ticket."""
         if not may_block() and check is None and update is None:
-            return self._find_if_current(
-                keys,
-                spelling,
-            )
+            return self._find_if_current(keys, spelling)
         response = None if self._requests is None else self._requests.result()
         with self._lock:
             rows = self._updated(response)
@@ -342,7 +339,11 @@ class _DeletedTables:
 
 
 def _retained(records: list[Record], views: Sequence[ReplicaState]) -> list[Record]:
-    return [record for record in records if record.offset >= views[record.partition].log_start_offset]
+    retained = []
+    for record in records:  # there is usually one, for which a comprehension is slower
+        if record.offset >= views[record.partition].log_start_offset:
+            retained.append(record)
+    return retained
 
 
 def _limit_mb() -> int:

@@ -128,12 +128,18 @@ class TableRows:
                 )
         if isinstance(worker, ProcessWorker):
             return worker.row_changes.take_read(self, self.spelling.identify(record))
-        read = recent_reads.get().get(self.topic)
-        if read is None or read.is_taken:
-            return None
-        if read.key != record.key and read.key != self.spelling.identify(record):
-            return None
-        return read if take_read(read) else None
+        return self._take_recent_read(record)
+
+    def _take_recent_read(self, record: Record) -> RowRead | None:
+        canonical = None
+        for read in recent_reads.get():
+            if read.topic != self.topic:
+                continue
+            if canonical is None:  # identifying a key may mean decoding it
+                canonical = record.key if record.key == read.key else self.spelling.identify(record)
+            if read.key == canonical:
+                return read if take_read(read) else None
+        return None
 
     def check_written(self, read: RowRead, record: Record, metadata: RecordMetadata) -> None:
         """Warn if a `write` has overwritten a change that followed its read."""
@@ -198,13 +204,14 @@ class TableRows:
             return canonical, self._row_in_handler(worker, canonical)
         row, _, found = self._stored(canonical)
         value = None if row is None else row.value
-        read = RowRead(self._reference, canonical, value, found, self.overwrites.now_ms())
-        read.is_taken = row is not None and not reads_value  # a new value cannot depend on this one
+        read = RowRead(self._reference, self.topic, canonical, value, found, self.overwrites.now_ms())
+        if not reads_value and row is not None:
+            read.is_taken = True  # a new value cannot depend on this one
         for transaction in context_transactions():
             transaction.sent_keys.has(found.topic_id, canonical, self.spelling, is_lookup=True)
             if reads_value or row is None:
                 transaction.sent_keys.note_read(read)
-        remember_read(self.topic, read)
+        remember_read(read)
         return canonical, row
 
     def _row_in_handler(self, worker: ProcessWorker, canonical: bytes) -> Record | None:
@@ -213,9 +220,9 @@ class TableRows:
             row, _, found = self._stored(canonical)
             self._check_outputs(worker, found.views, canonical)
             if worker.runs_on(backend_of(self._cluster)):
-                worker.row_changes.note_read(
-                    self, RowRead(self._reference, canonical, None if row is None else row.value, found)
-                )
+                value = None if row is None else row.value
+                read = RowRead(self._reference, self.topic, canonical, value, found)
+                worker.row_changes.note_read(self, read)
         return None if row is None or row.value is None else row
 
     def _stored(

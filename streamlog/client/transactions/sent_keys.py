@@ -10,7 +10,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.row_reads import RowRead, recent_reads, take_read
+from streamlog.client.row_reads import RowRead, last_reads, take_read
 from streamlog.record import Record
 from streamlog.runtime.nonblocking import check_may_block
 
@@ -132,7 +132,7 @@ class SentKeys:
 
     def take_recent_reads(self) -> None:
         """Remember the lookups that the caller made just before the transaction began."""
-        for read in filter(take_read, recent_reads.get().values()):
+        for read in filter(take_read, last_reads()):
             self.note_read(read)
 
     def written_rows(self, topic: str) -> Iterator[Record]:
