@@ -95,7 +95,7 @@ def test_flow_counts_the_records_of_kafka_clients_by_client_id(shop):
 def test_descriptions_are_written_once_and_hidden_from_lists_and_patterns(shop):
     for _ in range(2):
         application(shop).run(stop_at_end=True)
-    assert shop.topic("_streamlog_flow")[0].high_watermark == 2  # the application and its output
+    assert shop.topic("_streamlog_flow")[0].high_watermark == 3  # the application, its output and its types
     assert "_streamlog_flow" not in shop.topics
     seen = set()
     shop.consumer_group("all", re.compile(".*")).run(lambda record: seen.add(record.topic), stop_at_end=True)

@@ -55,7 +55,7 @@ def test_none_deletes_and_a_failure_writes_nothing(cluster):
         with pytest.raises(error):
             table.update(key, function)
     assert table.update("a", lambda _: None) is None and "a" not in table
-    assert [record.value for record in table.read()] == ["x", "x", None]
+    assert [record.value for record in table.read()] == ["x", None]
     with pytest.raises(UnsupportedOperationError, match="table=True"):
         cluster.topic("t").update(b"a", bytes)
 
