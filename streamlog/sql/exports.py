@@ -61,6 +61,16 @@ class Export:
     def tables(self) -> dict[str, str]:
         return {known.topic: known.name for known in self._tables()}
 
+    def key_only_columns(self) -> dict[str, str | None]:
+        return {
+            known.topic: None if name in known.value_names else name
+            for known in self._tables()
+            for name, type in known.keys.columns
+            if len(known.keys.columns) == 1
+            and type.name != "BYTES"
+            and (known.keys.format != "KAFKA" or type.name == "STRING")
+        }
+
     def check_key_columns(self) -> None:
         for known in self._tables():
             missing = [name for name in known.types if name not in known.value_names]

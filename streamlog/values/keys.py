@@ -18,6 +18,8 @@ import msgspec
 from streamlog.values.foreign_types import encode_hook
 from streamlog.values.numbers import with_finite_numbers
 
+NULL_KEY: Final = b"\xff"
+"""The record key for NULL in a key of one column. No string or JSON value has these bytes."""
 KEY_ENCODER: Final = msgspec.json.Encoder(enc_hook=encode_hook, order="deterministic")
 _TYPED_STRING: Final = re.compile(
     rb"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|\d{4}-\d\d-\d\d(T[-+\d:.Z]+)?|\d\d:\d\d:[-+\d:.Z]+|-?\d+\.\d+"

@@ -28,6 +28,9 @@ class SqlExport(Protocol):
     def tables(self) -> dict[str, str]:
         """Return the name of each table that a query fills, by topic."""
 
+    def key_only_columns(self) -> dict[str, str | None]:
+        """Return the key column of each view that has exactly one, by topic. It is None if the values repeat it."""
+
     def check_key_columns(self) -> None:
         """Warn of columns of those tables that are only in the record key."""
 

@@ -227,7 +227,11 @@ class SinkConnector(Connector):
             ]
         if not isinstance(sink, CustomSink):
             self._written_keys = WrittenKeys(
-                self.cluster, sink, self.topics, self.topics if is_transformed else tables
+                self.cluster,
+                sink,
+                self.topics,
+                self.topics if is_transformed else tables,
+                {} if sql is None else sql.key_only_columns(),
             )
 
     def _wait_for_topics(self) -> bool:

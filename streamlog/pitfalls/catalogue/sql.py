@@ -75,8 +75,10 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "lookup-misses-changes",
-        "A table looks up a view, in which a row appears or changes after its lookup.",
+        "A table looks up a view or table, in which a row appears or changes after its lookup.",
         "To follow the changes, DROP the table with DELETE TOPIC and create it with `JOIN (SELECT * FROM name)`. "
+        "Replace any `LATEST_BY_OFFSET` with `ARG_MAX`, and `rowtime` with a column, as from "
+        "`CREATE STREAM ... AS SELECT *, rowtime AS ts`. "
         "To keep the row of each record's time, create it with `FOR SYSTEM_TIME AS OF`.",
     ),
     Pitfall(

@@ -28,11 +28,12 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
 from streamlog.sql.parsing.tree_transforms import parts_of, with_semantics
 from streamlog.sql.persistent.catalogue import entries as catalogue
+from streamlog.sql.persistent.catalogue.added_versions import added_versions_advice
 from streamlog.sql.persistent.catalogue.application_outputs import OUTPUT_TYPES, apply_output_types
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
-from streamlog.sql.persistent.catalogue.readings import follows_tables, reading_of
+from streamlog.sql.persistent.catalogue.readings import implies_lookups, reading_of
 from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.persistent.common.inputs import (
     QuerySource,
@@ -375,11 +376,13 @@ class Planner:
     ) -> QuerySource:
         side = side_of(node, *self._resolve(text, node, use), query)
         entry = self._catalogue.find(node.name)
-        if kind == "TABLE" and side.is_table and self._may_expect_changes(node.name, query):
+        if not side.is_table:
+            side.versions_advice = added_versions_advice(side.source, node, query)
+        elif kind == "TABLE" and self._may_expect_changes(node.name, side.source.reading, query):
             side.checked_view = node.name
         return side if entry is None else replace(side, grace_ms=entry.grace_ms)
 
-    def _may_expect_changes(self, name: str, query: syntax.Query) -> bool:
+    def _may_expect_changes(self, name: str, reading: Reading | None, query: syntax.Query) -> bool:
         """Return whether a query that looks up a table may be meant to follow it.
 
         That applies to an aggregate, to the output of an application, and to the views of a table that the same
@@ -388,8 +391,10 @@ class Planner:
         writers = self.feeding([name])
         if any(combines_rows(query_of(writer)) for writer in writers):
             return True
-        if not follows_tables(query):
+        if implies_lookups(query):
             return False
+        if reading is not None and reading.is_lookup:
+            return True  # The join would follow this declared table if the query used no record metadata.
         origins = self.made_of([self.topic_of(name)]) - set(map(self.output, writers))
         sources: list[str] = []
         for topic in origins:

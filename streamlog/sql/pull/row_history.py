@@ -24,11 +24,10 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.execution import warn_by_name
 from streamlog.sql.formats import object_keys
+from streamlog.sql.persistent.catalogue.added_versions import added_versions_advice
 from streamlog.sql.persistent.catalogue.entries import quoted
 from streamlog.sql.persistent.catalogue.readings import (
     HISTORY_WARNING,
-    added_versions_advice,
-    adds_up_versions,
     asks_for_changes,
     call_without_history,
     reads_changes_for_rowtime,
@@ -60,8 +59,8 @@ class RowHistory:
         """The parts of the records that `inspected` needs. It is empty if there is nothing to check."""
         self._is_for_rowtime = False
         """Whether that pseudo-column has turned a described table into its changes."""
-        self._is_added_up = False
-        """Whether an aggregate gets the changes of a described table, because of a window or another column."""
+        self._versions_advice: tuple[str, str] | None = None
+        """The message and the remedy, if an aggregate gets the changes of a table."""
         self._ignores_time = is_pull and source.as_of is not None and not is_clock(source.as_of)
         """Whether the query asks for the rows of an earlier time, which a pull query does not look up."""
         if self._ignores_time:
@@ -79,10 +78,13 @@ class RowHistory:
             self._watch_aggregates(source, query)
         elif topic.has_keys and (self._is_described_table or _holds_table(cluster, topic.name)):
             self.fields = {"key"}
+        elif topic.has_keys:
+            self._watch_aggregates(source, query)
 
     def _watch_aggregates(self, source: syntax.TableReference, query: syntax.Query) -> None:
-        if self._is_described_table and not self.fields and adds_up_versions(source, query):
-            self._is_added_up, self.fields = True, {"key"}
+        if not self.fields:
+            self._versions_advice = added_versions_advice(self._topic, source, query)
+            self.fields = {"key"} if self._versions_advice else set()
 
     def inspect_all(self, table: str) -> None:
         """Read the topic up to its first update or delete, for the query of a new table."""
@@ -93,7 +95,7 @@ class RowHistory:
 
     def check_joined(self, stream: str) -> None:
         """Warn if a new stream is joined with the changes of a table, each of which would repeat its records."""
-        if self.fields and self._is_described_table and not (self._is_for_rowtime or self._is_added_up):
+        if self.fields and self._is_described_table and not (self._is_for_rowtime or self._versions_advice):
             message = (
                 "the join reads every version of a row, so an update of the table repeats earlier results"
             )
@@ -136,8 +138,8 @@ class RowHistory:
                 "For the rows as of each record's time, run the query with CREATE STREAM ... AS or CREATE TABLE "
                 "... AS, and select from that. For the current rows, omit the clause"
             )
-        elif self._is_added_up:
-            message, remedy = added_versions_advice(name)
+        elif self._versions_advice:
+            message, remedy = self._versions_advice
         elif self._is_for_rowtime:
             message = "the query uses rowtime, so it also reads the table's replaced and deleted rows"
             subquery = (

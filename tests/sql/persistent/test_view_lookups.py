@@ -93,7 +93,7 @@ VIEWS = {
 PER_CITY = "SELECT c.city, COUNT(*) AS n FROM orders o JOIN {} c ON o.customer = c.key {} GROUP BY c.city"
 
 
-def cities_after_a_move(view, joined="active", window=""):
+def cities_after_a_move(view, joined="active", window="", select=PER_CITY):
     """Count an order by its customer's city. Changes that cannot affect the result must cause no warning."""
     with memory_cluster() as cluster:
         customers = cluster.declare_topic("customers", key=str, value=Customer, table=True, partitions=2)
@@ -111,7 +111,7 @@ def cities_after_a_move(view, joined="active", window=""):
 
         write("ann", Customer("Oslo"), 0)
         orders.write(Order("ann"), key=1, timestamp=start_ms + 1)
-        cluster.sql(f"{view}; CREATE TABLE result AS {PER_CITY.format(joined, window)}")
+        cluster.sql(f"{view}; CREATE TABLE result AS {select.format(joined, window)}")
         assert cities() == ["Oslo"]
         write("ann", Customer("Oslo", visits=1), 2)
         write("bob", Customer("Graz"), 3)
@@ -153,4 +153,23 @@ def test_tables_of_sql_are_looked_up_as_in_ksqldb(joined):
             INSERT INTO customers VALUES ('ann', 'Rome')
         """)
         assert [row.city for row in cluster.sql("SELECT * FROM result")] == ["Oslo"]
+    assert not warned()
+
+
+@pytest.mark.parametrize("joined", ["customers", "active"])
+@pytest.mark.parametrize(
+    ("aggregate", "advised"),
+    [("MAX(o.rowtime)", "MAX(o.ts)"), ("LATEST_BY_OFFSET(o.key)", "ARG_MAX(o.key, o.ts)")],
+)
+def test_record_metadata_turns_a_join_into_a_lookup(joined, aggregate, advised):
+    view = VIEWS["filtered"]
+    select = PER_CITY.replace("COUNT(*)", aggregate)
+    assert cities_after_a_move(view, joined, select=select) == ["Oslo"]
+    assert "lookup-misses-changes" in warned()
+    assert cities_after_a_move(view, f"{joined} FOR SYSTEM_TIME AS OF o.rowtime AS", select=select) == [
+        "Oslo"
+    ]
+    view += "; CREATE STREAM timed AS SELECT *, rowtime AS ts FROM orders"
+    select = PER_CITY.replace("COUNT(*)", advised).replace("orders", "timed")
+    assert cities_after_a_move(view, f"(SELECT * FROM {joined})", select=select) == ["Rome"]
     assert not warned()

@@ -46,7 +46,7 @@ from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.catalogue.row_encoding import delimited_line
 from streamlog.sql.typedefs import Block, Column, SqlValue
 from streamlog.values.calendars import Calendar
-from streamlog.values.keys import windowed_text_of
+from streamlog.values.keys import NULL_KEY, windowed_text_of
 from streamlog.values.numbers import with_finite_numbers
 
 if TYPE_CHECKING:
@@ -56,8 +56,6 @@ IN_KEYS: Final = (
     *("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE", "DECIMAL", "DATE", "TIME", "TIMESTAMP"),
 )
 """Types whose values can be recovered from the text of a key."""
-NULL_KEY: Final = b"\xff"
-"""The record key for NULL in a key of one column. No string or JSON value has these bytes."""
 _ONE_SPELLING: Final = ("STRING", "BYTES", "ANY")
 _AS_JSON: Final = {
     **dict.fromkeys(("INTEGER", "BIGINT"), rb"0|-?[1-9]\d*"),

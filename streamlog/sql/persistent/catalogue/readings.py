@@ -63,16 +63,6 @@ def adds_up_versions(source: syntax.TableReference, query: syntax.Query) -> bool
     return False
 
 
-def added_versions_advice(topic: str) -> tuple[str, str]:
-    """Return the message and the remedy for an aggregate that has met several versions of a row."""
-    return (
-        "the query reads the table's changes, so its aggregates also include replaced and deleted rows",
-        f"For the history, write FROM TOPIC '{topic}' in a pull query, or else read a stream from CREATE STREAM "
-        f"changes WITH (kafka_topic='{topic}'). For the current rows, use no window, rowtime, "
-        "LATEST_BY_OFFSET or EARLIEST_BY_OFFSET; GROUP BY can take the DATE_TRUNC of a time column",
-    )
-
-
 def call_without_history(
     description: Description, source: syntax.TableReference, query: syntax.Query
 ) -> str | None:
@@ -106,6 +96,11 @@ def _has_windows(parts: list[syntax.Node]) -> bool:
 def follows_tables(query: syntax.Query) -> bool:
     """Return whether a query that fills a table would follow the current rows of a described table."""
     return not _has_windows(list(parts_of(query))) and not asks_for_changes(query)
+
+
+def implies_lookups(query: syntax.Query) -> bool:
+    """Return whether a query has windows, or its program has said that it reads history on purpose."""
+    return _has_windows(list(parts_of(query))) or pitfalls.is_ignored(HISTORY_WARNING)
 
 
 def reading_of(description: Description, name: str, query: syntax.Query, wants_rows: bool) -> Reading:

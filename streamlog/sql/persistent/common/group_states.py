@@ -22,7 +22,7 @@ from streamlog.sql.functions.table_accumulators import exact_total
 from streamlog.sql.functions.types import ANY, DECIMAL, SqlType, text_of, widened
 from streamlog.sql.functions.zone_marks import CLOCK_TYPES, with_offsets
 from streamlog.sql.parsing.tree_transforms import fingerprint
-from streamlog.sql.persistent.catalogue.keys import NULL_KEY, KeyLayout
+from streamlog.sql.persistent.catalogue.keys import KeyLayout
 from streamlog.sql.persistent.common.exact_aggregates import TypedAggregate, needs_values, read_back, restored
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
 from streamlog.sql.semantics import note_outdated
@@ -32,6 +32,7 @@ from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.steps.aggregates import Aggregate, Aggregates, count
 from streamlog.streams.steps.aggregates.members import OfSorted
+from streamlog.values.keys import NULL_KEY
 
 
 class _GroupValue(Aggregate):

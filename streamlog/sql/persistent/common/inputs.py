@@ -30,11 +30,7 @@ from streamlog.sql.functions.zone_marks import marking_zones
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.keys import KeyLayout, stored
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
-from streamlog.sql.persistent.catalogue.readings import (
-    HISTORY_WARNING,
-    added_versions_advice,
-    adds_up_versions,
-)
+from streamlog.sql.persistent.catalogue.readings import HISTORY_WARNING
 from streamlog.sql.persistent.common.flows import RowFlow
 from streamlog.sql.persistent.common.json_rows import JsonRows
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
@@ -45,7 +41,6 @@ from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.copies import read_only
 from streamlog.streams.rows.topology import SourceNode, plain_name
 from streamlog.streams.steps.processor import batches
-from streamlog.values.descriptions import TABLE
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -94,10 +89,10 @@ class QuerySource(msgspec.Struct):
     """The key columns of a table that a join compares with declared UUIDs; see `uuid_keys`."""
     checks_keys: bool = False
     """Whether the keys are compared as bytes, so that another spelling needs a warning."""
-    checks_versions: bool = False
-    """Whether an aggregate adds up the changes of a described table, so that a replaced row needs a warning."""
+    versions_advice: tuple[str, str] | None = None
+    """The message and the remedy for a replaced row, if an aggregate adds up the changes of a table."""
     checked_view: str | None = None
-    """Its name, if it is a view in which a change after a lookup needs a warning."""
+    """Its name, if it is a table or view in which a change after a lookup needs a warning."""
 
     @property
     def has_current_rows(self) -> bool:
@@ -128,12 +123,7 @@ def side_of(
     name = node.alias or node.name
     is_table = known is not None and known.kind == "TABLE"
     if source.reading is not None and not source.has_registered_keys:
-        side = _described_side(name, source, source.reading, is_table or source.is_table)
-        if source.reading.description.kind == TABLE and not (
-            side.is_table or node.is_topic or source.has_definition
-        ):
-            side.checks_versions = adds_up_versions(node, query)
-        return side
+        return _described_side(name, source, source.reading, is_table or source.is_table)
     if known is None or known.columns is None:
         is_table = is_table or source.is_table
         return QuerySource(
@@ -436,8 +426,8 @@ class RowDecoder:
             self._side.source.check_keys(keys)
         if self._side.checks_keys:
             self._check_keys(batch, keys)
-        if self._side.checks_versions:
-            self._check_versions(batch, keys)
+        if self._side.versions_advice:
+            self._check_versions(batch, keys, *self._side.versions_advice)
         if self._needs_key and has_none(keys):
             return [_NO_KEY if key is None else row for key, row in zip(keys, rows, strict=True)]
         return rows
@@ -453,14 +443,13 @@ class RowDecoder:
             )
             report_nulls(what, len(rows), keys[rows[0]], _position(batch, rows[0]))
 
-    def _check_versions(self, batch: Batch, keys: list[bytes | None]) -> None:
+    def _check_versions(self, batch: Batch, keys: list[bytes | None], message: str, remedy: str) -> None:
         if len(self._versions) > _SAMPLED_KEYS_MAX:
             self._versions.clear()
         for index, key in enumerate(keys[:_SAMPLED_PER_BATCH]):
             version = batch.timestamps[index], crc32(batch.records[index] or b"")
             if key and self._versions.setdefault(key, version) != version:
                 topic = self._side.source.name
-                message, remedy = added_versions_advice(topic)
                 pitfalls.warn(HISTORY_WARNING, f"topic {topic!r}", message, count=0, remedy=remedy)
                 return
 

@@ -15,7 +15,6 @@ from typing import Any, Final
 from streamlog.config.durations import format_duration
 from streamlog.sql import syntax
 from streamlog.sql.parsing.sql_text import written
-from streamlog.sql.persistent.catalogue.keys import NULL_KEY
 from streamlog.sql.persistent.common.flows import ExpiryTime, JoinSpec, RowFlow, StepContext, schema_of
 from streamlog.sql.persistent.common.row_expressions import RowSchema
 from streamlog.sql.persistent.nested.stored_rows import RowFormat, key_of, lifetime_of, row_loop
@@ -29,6 +28,7 @@ from streamlog.streams.steps.joins.table_join import ValueJoiner, join_table
 from streamlog.streams.steps.key_by import GroupingRule, KeyedInput, regrouped
 from streamlog.streams.steps.keyed_state import Lifetime
 from streamlog.streams.tasks.deadlines import FOREVER
+from streamlog.values.keys import NULL_KEY
 
 _EMITS_UNMATCHED: Final = {
     "INNER": (False, False), "LEFT": (True, False), "RIGHT": (False, True), "FULL": (True, True),

@@ -19,7 +19,6 @@ from streamlog.sql import syntax
 from streamlog.sql.formats.event_time import milliseconds
 from streamlog.sql.functions.types import ANY, NESTED
 from streamlog.sql.functions.zone_marks import has_marks, with_zones
-from streamlog.sql.persistent.catalogue.keys import NULL_KEY
 from streamlog.sql.persistent.common.flows import GRACE_MS, ExpiryTime, RowFlow, StepContext
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
 from streamlog.sql.typedefs import RowStruct, SqlValue
@@ -30,6 +29,7 @@ from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.sort_order import SortColumn, SortOrder
 from streamlog.streams.steps.key_by import GroupingRule, KeyedInput, encoded_keys, regrouped
 from streamlog.streams.steps.keyed_state import Lifetime
+from streamlog.values.keys import NULL_KEY
 
 ALL_ROWS: Final = b"all"
 """The key of the only group, if there are no grouping expressions."""

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import functools
 import operator
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Context, Decimal, getcontext, localcontext
+from itertools import islice
 from typing import Any
 from uuid import UUID
 
@@ -26,6 +27,7 @@ from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials
 from streamlog.streams.steps.aggregates.incomparable import ValueSample
 from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
+from streamlog.streams.steps.aggregates.sorted_values import SortedValues
 from streamlog.values.identity import identity
 from streamlog.values.numbers import EXACT
 
@@ -155,8 +157,13 @@ class _Min(_Extreme):
     def with_members(self, is_table: bool) -> Aggregate:
         if not is_table:
             return self
-        ordered: Callable[[Any], Iterator[Any]] = iter if self.operation == MIN else reversed
-        return OfSorted(self, lambda values: next(ordered(values)))
+        return OfSorted(self, self._extreme_of)
+
+    def _extreme_of(self, values: SortedValues) -> Value:
+        extreme = next(iter(values) if self.operation == MIN else reversed(values))
+        if type(extreme) is str:
+            check_text_order(self, list(islice(values, SAMPLE_VALUES)), [next(reversed(values))])
+        return extreme
 
     def join(self, state: AggregateState, partial: Partial) -> AggregateState:
         try:
