@@ -19,6 +19,11 @@ _YEAR_LAST: Final = re.compile(rf"(?<!\d)\d\d?([-_.])\d\d?\1{_YEAR}(?!\d|\1{_MON
 """In 31.01.2026_09, the year and the hour would otherwise be taken for a month."""
 
 
+def has_date(path: str) -> bool:
+    """Return whether a path has a date, even one that ends with the year and so cannot be ordered."""
+    return bool(DatedName.of(path).dates or _YEAR_LAST.search(path))
+
+
 class DatedName(NamedTuple):
     """A path, divided into its dates and the rest."""
 

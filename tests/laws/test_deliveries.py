@@ -4,12 +4,15 @@ import json
 import os
 import re
 import shutil
+from functools import partial
 from itertools import count, permutations
 from pathlib import Path
 
 import pytest
 
 from streamlog import connectors
+from streamlog.connectors.databases import missed_deletes
+from streamlog.connectors.databases.query_source import polled_table
 from streamlog.errors import ConnectorError
 from tests.connectors.importing import copy
 from tests.laws.cells import cells
@@ -147,23 +150,210 @@ def test_late_file_that_replaces_nothing_gets_no_warning(cluster, late_id):
     assert pipeline.queried() == as_text(rows)
 
 
-@cells(second={"snapshot": ROWS[:1], "new_ids": [(3, 30)], "restarted_ids": [(1, 30)]})
-def test_dated_database_is_reported_if_it_repeats_rows(cluster, warned, second):
+@cells(
+    format=FILE_FORMATS,
+    name={"day": "s-2026-01-0{}", "year_last": "s-0{}.01.2026", "folder": "2026-01-0{}/s"},
+    original=axis("overwritten", "archived", "deleted"),
+)
+def test_corrected_day_without_a_key_is_reported(cluster, warned, format, name, original):
+    first, second = (f"in/{name.format(day)}.{format}" for day in (1, 2))
+    pipeline = folder_import(cluster, format)
+    deliver(first, ROWS)
+    pipeline.run()
+    if original == "archived":
+        os.mkdir("done")
+        shutil.move(first, "done")
+    elif original == "deleted":
+        os.remove(first)
+    deliver(second, [(3, 30)])
+    pipeline.run()
+    assert not named(warned)
+    deliver(first, [(1, 10), (2, 21)])
+    pipeline.run()
+    message = named(warned)["import-keeps-old-rows"]
+    assert "all current files into a new topic with --replace" in message
+    assert "only new rows, add --append" in message
+    pipeline.run()
+    pipeline.topic = "second"
+    pipeline.options["replace"] = True
+    pipeline.run()
+    assert pipeline.queried() == as_text([(1, 10), (2, 21), (3, 30)])
+
+
+@cells(
+    case={
+        "undated": ("today.csv", "done/today.csv", {}),
+        "rotated": ("2026-01-01.csv", "in/2026-01-01.csv.1", {}),
+        "append": ("2026-01-01.csv", "done/2026-01-01.csv", {"append": True}),
+        "keyed": ("2026-01-01.csv", "done/2026-01-01.csv", {"key": "id"}),
+    }
+)
+def test_new_rows_under_an_archived_name_get_no_warning(cluster, case):
+    name, archived, options = case
+    pipeline = folder_import(cluster, "csv", **options)
+    deliver(f"in/{name}", ROWS)
+    pipeline.run()
+    os.renames(f"in/{name}", archived)
+    deliver(f"in/{name}", [(3, 30)])
+    pipeline.run()
+    assert pipeline.queried() == as_text([*ROWS, (3, 30)])
+
+
+@cells(
+    format=axis("csv", "jsonl"),
+    rows={"small": ROWS, "large": MANY_ROWS},
+    runs=axis("one_run", "daily_runs", "archived", "file_by_file"),
+)
+def test_cumulative_file_is_reported(cluster, warned, format, rows, runs):
+    def run(path, to="t", **options):
+        source = connectors.files(path, format=format.removesuffix("l"), **options)
+        copy(cluster, source, to=to, name=os.path.basename(path))
+
+    first, second = (f"in/s-2026-01-0{day}.{format}" for day in (1, 2))
+    deliver(first, rows)
+    if runs != "one_run":
+        run(first if runs == "file_by_file" else "in")
+    deliver(second, [*rows, (0, 5)])
+    if runs == "archived":
+        os.mkdir("done")
+        shutil.move(first, "done")
+    run(second if runs == "file_by_file" else "in")
+    assert "latest into a new topic with --replace" in named(warned)["import-keeps-old-rows"]
+    run(second, to="latest", replace=True)
+    assert as_text(cluster.sql("SELECT id, n FROM latest")) == as_text([*rows, (0, 5)])
+
+
+@cells(
+    case={
+        "header": ("id,n\n", "s", {}),
+        "title": ("Sales\nNorth\nIn euros\n\nid,n\n", "s", {"skip_rows": 4}),
+        "one_row": ("id,n\n1,1\n", "s", {}),
+        "other_series": ("id,n\n1,1\n2,2\n", "t", {}),
+        "append": ("id,n\n1,1\n2,2\n", "s", {"append": True}),
+        "keyed": ("id,n\n1,1\n2,2\n", "s", {"key": "id"}),
+    }
+)
+def test_other_files_with_equal_first_lines_get_no_warning(cluster, case):
+    start, series, options = case
+    os.mkdir("in")
+    for name, content in (("s-2026-01-01", start), (f"{series}-2026-01-02", start + "3,3\n4,4\n")):
+        Path(f"in/{name}.csv").write_text(content)
+        os.utime(f"in/{name}.csv", (0, next(MODIFICATION_TIMES)))
+        folder_import(cluster, "csv", **options).run()
+
+
+@cells(format=FILE_FORMATS, options={"plain": {}, "append": {"append": True}})
+def test_keyed_file_that_returns_to_earlier_content_is_imported(cluster, format, options):
+    pipeline = folder_import(cluster, format, "sqlite", key="id", **options)
+    for price in (5, 4, 5, 5):
+        rows = [(0, price), *MANY_ROWS[:99]]
+        deliver(f"in/p.{format}", rows)
+        pipeline.run()
+        assert exported("sqlite", "first") == as_text(rows)
+    assert len(list(cluster.topic("first").read())) == 300
+
+
+def test_json_line_without_a_newline_suggests_the_format(cluster, warned):
+    Path("a.jsonl").write_text('{"id":1}\n{"id":2}')
+    copy(cluster, connectors.files("a.jsonl"))
+    assert "--format json" in named(warned)["file-not-read"]
+    copy(cluster, connectors.files("a.jsonl", format="json"), to="parsed")
+    assert len(list(cluster.topic("parsed").read())) == 2
+
+
+def create_table(path, rows):
+    execute(path, "CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER)")
+    execute(path, f"INSERT INTO t VALUES {', '.join(map(str, rows))}")
+
+
+@cells(
+    second={
+        "grown": [*ROWS, (3, 30)],
+        "new_ids": [(3, 30)],
+        "updated": [(1, 30), (2, 40)],
+        "shrunk": [(1, 30)],
+    },
+    route=axis("table", "all_tables", "poll"),
+    where=lambda second, route, **_: (second, route) != ("shrunk", "poll"),
+)
+def test_dated_database_is_reported_if_it_repeats_rows(cluster, warned, second, route):
+    def run(path, to, name):
+        url = f"sqlite:///{path}"
+        if route == "all_tables":
+            copy(cluster, connectors.tables(url), to=to, name=name)
+        else:
+            source = (
+                polled_table(url, "t", "n", settle_ms=0) if route == "poll" else connectors.tables(url, "t")
+            )
+            copy(cluster, source, to=f"{to}.t", name=name)
+
     files = {"shop-2026-01-01.db": ROWS, "shop-2026-01-02.db": second}
     for path, rows in files.items():
-        execute(path, "CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER)")
-        execute(path, f"INSERT INTO t VALUES {', '.join(map(str, rows))}")
-        copy(cluster, connectors.tables(f"sqlite:///{path}", "t"), name=path)
-    if second != ROWS[:1]:
-        assert as_text(cluster.sql("SELECT id, n FROM t")) == as_text(ROWS + second)
+        create_table(path, rows)
+        run(path, "dated", path)
+    if second == [(3, 30)]:
+        assert as_text(cluster.sql('SELECT id, n FROM "dated.t"')) == as_text(ROWS + second)
         return
     assert "to the same path" in named(warned)["import-starts-over"]
     for path in files:
         shutil.copy(path, "shop.db")
-        copy(cluster, connectors.tables("sqlite:///shop.db", "t"), to="one_path", name="path")
-        copy(cluster, connectors.tables(f"sqlite:///{path}", "t"), to="one_name", name="name")
+        run("shop.db", "one_path", "path")
+        run(path, "one_name", "name")
     for topic in ("one_path", "one_name"):
-        assert as_text(cluster.sql(f"SELECT id, n FROM {topic}")) == as_text(second)
+        assert as_text(cluster.sql(f'SELECT id, n FROM "{topic}.t"')) == as_text(second)
+
+
+@cells(source={"table": connectors.tables, "poll": partial(connectors.query, settle_ms=0)})
+def test_stream_confirms_that_each_database_numbers_its_own_events(cluster, warned, source):
+    for day in (1, 2, 3):
+        path = f"2026-01-0{day}.db"
+        create_table(path, [(1, day)])
+        copy(cluster, source(f"sqlite:///{path}", "t"), name=path)
+        if day == 2:
+            assert "CREATE STREAM" in named(warned)["import-starts-over"]
+            cluster.sql("CREATE STREAM t (id INT, n INT)")
+    assert as_text(cluster.sql("SELECT id, n FROM t")) == as_text([(1, 1), (1, 2), (1, 3)])
+
+
+def polling(select="t", key="id"):
+    return connectors.query("sqlite:///a.db", select, column="n", key=key, settle_ms=0)
+
+
+@cells(select={"table": "t", "statement": "SELECT * FROM t"}, value={"earlier": 15, "equal": 20, "later": 25})
+def test_polling_reports_a_row_with_an_earlier_value(cluster, warned, select, value):
+    cluster.create_topic("t", partitions=2, retention_ms=-1)
+    create_table("a.db", ROWS)
+    copy(cluster, polling(select))
+    execute("a.db", f"INSERT INTO t VALUES (3, {value})")
+    copy(cluster, polling(select))
+    topic = "t"
+    if value < 20:
+        assert re.search("lacks 1 row .* new topic with --table", named(warned)["import-misses-changes"])
+        topic = "whole"
+        copy(cluster, connectors.tables("sqlite:///a.db", "t"), to=topic)
+    assert as_text(cluster.sql(f"SELECT id, n FROM {topic}")) == as_text([*ROWS, (3, value)])
+
+
+@cells(reason=axis("expired", "erased", "filtered", "shared_key", "just_inserted"))
+def test_other_rows_that_a_polled_topic_lacks_get_no_warning(cluster, monkeypatch, reason):
+    def read_keys_during_inserts(*arguments):
+        execute("a.db", "INSERT INTO t VALUES (4, 30), (5, 50)")
+        return read_keys(*arguments)
+
+    topic = cluster.create_topic("t", partitions=1, retention_ms=-1)
+    create_table("a.db", [*ROWS, (3, 30)])
+    source = polling("SELECT id / 2 AS id, n FROM t" if reason == "shared_key" else "t")
+    options = {"predicate": lambda record: record.key != b"1"} if reason == "filtered" else {}
+    copy(cluster, source, **options)
+    if reason == "expired":
+        topic[0].delete_records(1)
+    elif reason == "erased":
+        with cluster.producer() as producer:
+            producer.send("t", None, key=b"1")
+    elif reason == "just_inserted":
+        read_keys = missed_deletes.read_keys
+        monkeypatch.setattr(missed_deletes, "read_keys", read_keys_during_inserts)
+    copy(cluster, source, **options)
 
 
 @cells(

@@ -188,7 +188,7 @@ def _add_input_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--append",
         action="store_true",
-        help="each input file has only new or corrected rows, even if it has the name of an earlier file; with "
+        help="each input file has only new rows or corrections by --key, even under an earlier name; with "
         "--poll, a search index or a webhook, the copy may keep rows that its source no longer has",
     )
     parser.add_argument(

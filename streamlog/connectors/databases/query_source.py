@@ -28,6 +28,7 @@ import msgspec
 from streamlog import pitfalls
 from streamlog.config.durations import Duration, in_unit_of
 from streamlog.connectors.databases.databases import Database
+from streamlog.connectors.databases.dated_snapshots import PolledSnapshot
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.missed_deletes import MissedDeletes
 from streamlog.connectors.databases.mysql import zone_name
@@ -183,7 +184,9 @@ class QuerySource(Source):
             )
             deletes = None
             if self.destination is not None and not self._append:
-                deletes = MissedDeletes(self.destination, reader.count_rows, runtime.clock.monotonic_ms)
+                deletes = MissedDeletes(
+                    self.destination, reader.count_rows, reader.count_passed_keys, runtime.clock.monotonic_ms
+                )
             while True:
                 reader.follow_time_zone()
                 end = reader.end()
@@ -207,11 +210,14 @@ class QuerySource(Source):
                     if polls >= WRITER_POLLS_MAX or IS_STOPPING.get()():
                         yield [], reader.position() | self._stored
                     pause.wait(WRITER_POLL_MS)
+                snapshot = None if end is None else self._snapshot_check(reader)
                 is_idle = True
                 for records in reader.batches(end):
                     is_idle = False
                     if self.destination is not None and not self.destination.is_transformed:
                         reader.check_default_key(records)
+                    if snapshot is not None:
+                        snapshot.check(records)
                     yield records, reader.position() | self._stored
                 if deletes is not None:
                     deletes.after_poll(is_idle)
@@ -219,6 +225,13 @@ class QuerySource(Source):
                     yield [], reader.position() | self._stored
         finally:
             self._database.close()
+
+    def _snapshot_check(self, reader: _Reader) -> PolledSnapshot | None:
+        """Return the check for a table's first rows, unless the user has chosen a key that may repeat."""
+        rows = reader.description
+        if self.destination is None or rows is None or rows.location is None or reader.position():
+            return None
+        return PolledSnapshot(self.destination, rows.location[0]) if rows.kind or not self._key else None
 
 
 class _Reader:
@@ -430,6 +443,22 @@ class _Reader:
             is_copied = self._column <= self._database.literal(self._after)
         with self._database.transaction() as connection:
             return int(connection.scalar(self._query(sa.func.count(), is_copied)))
+
+    def count_passed_keys(self) -> int:
+        """Return the number of keys that later polls will not read, or 0 if that is unknown."""
+        rows = self.description
+        if rows is None or not (rows.kind or rows.has_row_keys):
+            return 0
+        keys = [sa.column(name) for name in rows.key_columns]
+        is_passed = self._column <= self._database.literal(self._after)
+        passed = (
+            sa.select(*keys).select_from(self._from).where(is_passed, *(key.is_not(None) for key in keys))
+        )
+        with self._database.transaction() as connection:
+            count = connection.scalar(sa.select(sa.func.count()).select_from(passed.distinct().subquery()))
+            equal_count = connection.scalar(self._query(sa.func.count(), self._equals(self._after)))
+        # The next poll still finds a row that was just added with the position's own value.
+        return int(count) if equal_count == self._count else 0
 
     def open_writers(self) -> list[int | None]:
         """Return the process IDs of the transactions that may still add rows up to the last `end`."""

@@ -72,6 +72,8 @@ class EarlierReads:
 
     def __init__(self, cluster: Cluster, name: str, topic: str, is_filtered: bool) -> None:
         self._cluster, self._name, self._topic, self._is_filtered = cluster, name, topic, is_filtered
+        self.logs_of_others: list[Log] = []
+        """The logs that the topic's other sources had read when `resume` was called."""
 
     def resume(
         self, position: Position, listing: Listing, parsing: str, has_generated_name: bool
@@ -106,11 +108,14 @@ class EarlierReads:
         self, files: _Files, here: Origin, is_first: bool, shares: bool
     ) -> Iterator[tuple[str, Log, bool]]:
         """Yield other connectors' logs of the listed files, each with the connector and whether to adopt it."""
+        self.logs_of_others = []
         for (name, topic), position in stored_positions(self._cluster).items():
             origin = _origin_of(position, here)
             if topic != self._topic or name == self._name or origin.is_filtered or self._is_filtered:
                 continue
-            logs = [log for _, log in files.translated(logs_in(position), origin, is_first)]
+            stored = logs_in(position)
+            self.logs_of_others += stored.values()
+            logs = [log for _, log in files.translated(stored, origin, is_first)]
             if logs and is_shared(self._cluster) and runner_of(self._cluster, name):
                 self._warn(f"connector {name!r} is running, and also copies new lines of {logs[0].path}")
             may_adopt = shares or shares_logs(name, position, topic)

@@ -1,22 +1,32 @@
-"""Warn when a new export does not simply add rows: it renames a column, or takes the place of deleted files."""
+"""Warn when a new export does not simply add rows: it renames a column, or replaces or repeats earlier files."""
 
 from __future__ import annotations
 
 import os
+from bisect import bisect_left
+from collections import Counter
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from typing import Final
 
 import msgspec
 
 from streamlog import pitfalls
 from streamlog.client.reading.newest_record import newest_record
-from streamlog.connectors.files.file_identity import Log
-from streamlog.connectors.files.file_names import masked_name
+from streamlog.connectors.files.csv_records import CsvRecords
+from streamlog.connectors.files.file_content import CHUNK_BYTES, digests_at, open_listed
+from streamlog.connectors.files.file_identity import Log, holds
+from streamlog.connectors.files.file_listing import ListedFile
+from streamlog.connectors.files.file_names import masked_name, series_of
 from streamlog.connectors.running.destination import Destination
 from streamlog.connectors.running.row_descriptions import file_of
-from streamlog.errors import AuthorizationError
-from streamlog.files.dated_names import RANDOM_ID
+from streamlog.errors import AuthorizationError, StreamlogError
+from streamlog.files.csv_options import CsvOptions
+from streamlog.files.dated_names import RANDOM_ID, DatedName, has_date
 from streamlog.record import Record
+
+REPEATED_ROWS_MIN: Final = 2
+"""Fewer equal rows at the start of two files may be a coincidence."""
 
 
 class RenamedColumns:
@@ -93,3 +103,57 @@ def check_rewritten_folders(new_paths: Collection[str], logs: Collection[Log]) -
                 remedy="Import the whole dataset into a new topic with --replace (replace=True). If the files have "
                 "only new rows, add --append (append=True)",
             )
+
+
+def corrected_paths(new_files: Iterable[ListedFile], logs: Iterable[Log]) -> list[str]:
+    """Return the dated paths from which other content was read before, wherever that is now.
+
+    A name without a date may be reused for new rows. So may that of a file which was rotated to a numbered name.
+    """
+    versions = Counter(
+        log.name
+        for log in logs
+        if log.last_mark.position and not log.is_copy and not series_of(log.path, log.name)
+    )
+    return [file.path for file in new_files if versions[file.path] > 1 and has_date(file.path)]
+
+
+def check_cumulative_files(
+    new_files: Iterable[ListedFile], logs: Iterable[Log], csv: CsvOptions | None
+) -> None:
+    """Warn of the first new file that extends the previous one of its series. `csv` is None for JSON Lines."""
+    by_name = {DatedName.of(log.name): log for log in logs if log.last_mark.position}
+    names = sorted(by_name)
+    for file in new_files:
+        name = DatedName.of(file.path)
+        index = bisect_left(names, name)
+        if not index or not names[index - 1].precedes(name):
+            continue
+        previous = by_name[names[index - 1]]
+        with suppress(OSError, StreamlogError):  # the file may have been archived since it was read
+            if _extends(file, previous, csv):
+                pitfalls.warn(
+                    "import-keeps-old-rows",
+                    f"{file.path} begins with all rows of {previous.name}",
+                    "they are copied again",
+                    count=0,
+                    remedy="If each file has all rows so far, import only the latest into a new topic with "
+                    "--replace (replace=True). If it has only new rows, add --append (append=True)",
+                )
+                return
+
+
+def _extends(file: ListedFile, log: Log, csv: CsvOptions | None) -> bool:
+    """Return whether a file has a log's rows and then others. A common header is not enough."""
+    size = log.last_mark.position
+    if not holds(file, log) or not digests_at(file, [size + 1]):
+        return False
+    if size > CHUNK_BYTES:
+        return True
+    with open_listed(file) as content:
+        repeated = content.read(size)
+    if csv is None:
+        return len(repeated.strip().splitlines()) >= REPEATED_ROWS_MIN
+    split = CsvRecords({}, csv._replace(states=None, earlier_order=None), lambda message: None)
+    rows, _ = split(repeated, (), takes_line=True, takes_record=True)
+    return len(rows) >= REPEATED_ROWS_MIN

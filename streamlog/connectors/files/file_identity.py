@@ -194,6 +194,11 @@ class Logs:
         number = self.of_file(file)
         return number is not None and self[number].is_copy
 
+    def has_read(self, file: ListedFile) -> bool:
+        """Return whether any of a file's content has been read."""
+        number = self.of_file(file)
+        return number is not None and self[number].last_mark.position > 0
+
     def edit(self, number: str) -> Log:
         """Return a log for the caller to change, and have it stored with the next position."""
         self.position.changed.add(number)
@@ -304,7 +309,7 @@ class Logs:
     # -- identification --------------------------------------------------------------------------------------
 
     def identify(
-        self, file: ListedFile, is_export: bool = False, reuses_names: bool = False
+        self, file: ListedFile, is_export: bool = False, reuses_names: bool = False, has_keys: bool = False
     ) -> tuple[str | None, ListedFile | None]:
         """Decide which log a file holds.
 
@@ -312,6 +317,7 @@ class Logs:
             file: A file of the current scan.
             is_export: Whether the file may be a second download of an earlier one.
             reuses_names: Whether the user has said that new rows arrive under the names of earlier files.
+            has_keys: Whether its rows have keys, so that a later export may have overwritten them.
 
         Returns:
             The number of the log to read from the file, or None if it has nothing to read. If the file is a
@@ -330,6 +336,9 @@ class Logs:
             self._attach(own, file)  # it may become a copy, so it is identified again before it is read
             return None, None
         number, is_complete = self._longest(file, head, own)
+        if is_export and has_keys and number is not None and self._was_overwritten(number, file.path):
+            number = None
+            is_complete = False
         continued_bytes = 0 if number is None else self[number].last_mark.position
         if is_export and (number != own or not continued_bytes):
             earlier = self._earlier_download(file, reuses_names)
@@ -358,14 +367,25 @@ class Logs:
             self.edit(number).set_head(head[: self[number].last_mark.position])
         return None if self[number].is_copy else number, None
 
+    def _was_overwritten(self, number: str, path: str) -> bool:
+        """Return whether a log has disappeared from a path, and other content was read there afterwards."""
+        log = self[number]
+        if not log.is_gone or log.name != path:
+            return False
+        return any(int(later) > int(number) for later in self._earlier_logs(path))
+
+    def _earlier_logs(self, path: str) -> list[str]:
+        """Return the logs that were read at a path and have left it."""
+        homeless = self._by_name.get((os.path.dirname(path), stem_of(path)), ())
+        return [
+            number
+            for number in (*homeless, *self._rotated.get(path, ()))
+            if self[number].name == path and self[number].last_mark.position
+        ]
+
     def _earlier_download(self, file: ListedFile, reuses_names: bool) -> str | None:
         """Return the last log at a file's path if the file repeats it, even if that is short or was archived."""
-        homeless = self._by_name.get((os.path.dirname(file.path), stem_of(file.path)), ())
-        numbers = [
-            number
-            for number in (*homeless, *self._rotated.get(file.path, ()))
-            if self[number].name == file.path and self[number].last_mark.position
-        ]
+        numbers = self._earlier_logs(file.path)
         if not numbers:
             return None
         number: str = max(numbers, key=int)

@@ -84,8 +84,8 @@ def files(
         strip_cr: Whether to remove the carriage return from lines that have Windows line endings.
         exclude: The column, or list of columns, to leave out. It requires a format or a pattern. A line whose
             columns cannot be distinguished is then skipped.
-        append: Whether each file has only new or corrected rows, even if it has the name of an earlier file. This
-            silences the warnings that the topic keeps earlier rows.
+        append: Whether each file has only new rows or corrections by `key`, even if it has the name of an earlier
+            file. This silences the warnings that the topic keeps earlier rows.
 
     Raises:
         ConfigError: An option is invalid or conflicts with another, or a CSV path names a spreadsheet.

@@ -20,12 +20,16 @@ def warn_of_content(path: str, problem: str) -> None:
     pitfalls.warn("file-misread", f"{path} {problem}", "its records may not be what you expect")
 
 
-def warn_of_new_export(path: str, effect: str, has_key: bool) -> None:
-    """Warn that a file of rows was replaced, while the topic keeps the earlier ones."""
+def warn_of_new_export(path: str, effect: str, has_key: bool, has_row_keys: bool = False) -> None:
+    """Warn that a file of rows was replaced, while the topic keeps the earlier ones.
+
+    Appending corrects rows only with `has_row_keys`, which means that the keys are known to identify them.
+    """
     if not pitfalls.is_ignored("log-lines-lost"):  # programs know this warning by that name too
         remedy = (
-            f"If the file is the whole table, import it{'' if has_key else ' into a new topic'} with --replace "
-            "(replace=True). If it has only new or corrected rows, add --append (append=True)"
+            f"To correct or delete rows, import all current files{'' if has_key else ' into a new topic'} with "
+            f"--replace (replace=True). If the file has only new{' or corrected' if has_row_keys else ''} rows, "
+            "add --append (append=True)"
         )
         pitfalls.warn("import-keeps-old-rows", f"{path} was replaced", effect, count=0, remedy=remedy)
 

@@ -29,7 +29,12 @@ from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.connectors.files.csv_records import FINISHED_MS, CsvRecords
 from streamlog.connectors.files.earlier_reads import EarlierReads
 from streamlog.connectors.files.excluded_fields import ExcludedFields
-from streamlog.connectors.files.export_changes import RenamedColumns, check_rewritten_folders
+from streamlog.connectors.files.export_changes import (
+    RenamedColumns,
+    check_cumulative_files,
+    check_rewritten_folders,
+    corrected_paths,
+)
 from streamlog.connectors.files.file_content import CHUNK_BYTES, is_prefix, open_listed
 from streamlog.connectors.files.file_identity import Log, Logs
 from streamlog.connectors.files.file_listing import (
@@ -242,12 +247,15 @@ class FileSource(Source):
 
     def report_unread(self) -> None:
         for path in sorted(self.unfinished):
+            remedy = "If the file is finished, use --complete (complete=True) to copy it now"
+            if self._options.format is None and has_data_extension(path) and not CSV_NAME.search(path):
+                remedy += ". An import with --format json (format='json') needs no last newline"
             pitfalls.warn(
                 "file-not-read",
                 f"the end of {path} was left for the next run",
                 "its last line has no newline yet, or its last record may be incomplete",
                 count=0,
-                remedy="If the file is finished, use --complete (complete=True) to copy it now",
+                remedy=remedy,
             )
 
     def details(self) -> dict[str, Any]:
@@ -356,11 +364,31 @@ class FileSource(Source):
         if is_idle and is_stable and not self._missing:
             if self._repeated_keys is not None and not self._options.append:
                 self._repeated_keys.report()
-            if self._options.format and self._may_repeat_rows():
-                check_rewritten_folders(self._new_paths, self._logs.by_number.values())
+            if self._new_paths and self._options.format and self._may_repeat_rows():
+                self._check_new_files()
             self._new_paths.clear()
             self._logs.evict(unreadable=tuple(listing.unreadable))
             yield [], self._position()
+
+    def _check_new_files(self) -> None:
+        """Warn if the files that were just read from their start repeat rows of earlier ones."""
+        options = self._options
+        logs = self._logs.by_number.values()
+        check_rewritten_folders(self._new_paths, logs)
+        new_files = [
+            file
+            for path, file in self._files.items()
+            if path in self._new_paths and options.holds_data(path) and self._logs.has_read(file)
+        ]
+        if not new_files:
+            return
+        for path in corrected_paths(new_files, logs):
+            self._report_new_export(path)
+        if options.format != "parquet":
+            others = self.earlier_reads.logs_of_others if self.earlier_reads else []
+            check_cumulative_files(
+                new_files, [*others, *logs], options.csv if options.format == "csv" else None
+            )
 
     def _finish(self, file: ListedFile) -> None:
         """Record that a rotated file has been read, so that later runs need not decompress it again."""
@@ -492,7 +520,9 @@ class FileSource(Source):
         path = file.path
         options = self._options
         self.unfinished.discard(path)
-        number, original = self._logs.identify(file, options.holds_data(path), options.append)
+        number, original = self._logs.identify(
+            file, options.holds_data(path), options.append, bool(options.key)
+        )
         if number is None:
             self._reports.clear_file(path)
             if original is not None:

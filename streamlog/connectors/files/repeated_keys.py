@@ -18,11 +18,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.declarations.descriptions import declaration_of, description_of
+from streamlog.client.declarations.descriptions import declaration_of
 from streamlog.connectors.files.file_reports import warn_of_new_export
 from streamlog.connectors.running.destination import Destination
 from streamlog.connectors.running.row_descriptions import file_of
-from streamlog.errors import SerializationError, StreamlogError
+from streamlog.errors import SerializationError
 from streamlog.errors.wording import plural
 from streamlog.files.dated_names import DatedName
 from streamlog.record import Record
@@ -139,17 +139,8 @@ class RepeatedKeys:
                 )
                 pitfalls.warn("import-repeats-key", f"topic {self._topic!r}", message, count=0, remedy=remedy)
             elif remaining[earlier] and earlier[0] == path:
-                warn_of_new_export(name, f"the topic keeps {rows} that the file no longer has", has_key=True)
-            elif remaining[earlier] and not self._is_declared():
+                effect = f"the topic keeps {rows} that the file no longer has"
+                warn_of_new_export(name, effect, has_key=True, has_row_keys=True)
+            elif remaining[earlier] and not self._destination.has_known_kind(self._topic):
                 message = f"{name} repeats keys of an earlier file, and lacks {rows} of it; the topic keeps them all"
                 pitfalls.warn("import-repeats-key", f"topic {self._topic!r}", message, count=0)
-
-    def _is_declared(self) -> bool:
-        """Return whether the user has stated how the topic is to be read."""
-        described = description_of(self._cluster, self._topic)
-        if described is not None and described.kind is not None:
-            return True
-        with suppress(StreamlogError):  # the user may not be allowed to read SQL's catalogue
-            declared = [*self._cluster.sql("SHOW TABLES"), *self._cluster.sql("SHOW STREAMS")]
-            return any(row["topic"] == self._topic for row in declared)
-        return False

@@ -21,6 +21,7 @@ from streamlog.client.declarations.descriptions import (
     declaration_of,
     declarations_of,
     describe,
+    description_of,
     descriptions_of,
 )
 from streamlog.client.reading.newest_record import newest_record
@@ -28,7 +29,7 @@ from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.declared_rows import DeclaredRows
 from streamlog.connectors.running.positions import stored_positions
 from streamlog.connectors.running.row_descriptions import could_have_written, file_of
-from streamlog.errors import ConnectorError
+from streamlog.errors import ConnectorError, StreamlogError
 from streamlog.files.column_types import types_of
 from streamlog.values.descriptions import FILES, Description, Encoding
 
@@ -60,6 +61,7 @@ class Destination:
         is_checked: Whether rows that a declared class cannot read are rejected; see `positions.CHECKED`.
         misfits: The rows that a source which converts them itself has rejected since its last batch. It is None
             unless the error policy skips such rows.
+        may_skip_rows: Whether a user's function or the error policy may keep rows out of the topic.
     """
 
     def __init__(
@@ -78,6 +80,7 @@ class Destination:
         self.is_transformed = is_transformed
         self.is_checked = is_checked
         self.misfits: list[tuple[Record, Exception]] | None = None
+        self.may_skip_rows = False
         self._described: dict[str, Description | None] = {}
         """The latest argument of `describe` for each topic ID."""
         self._declared: dict[str, DeclaredRows | None] = {}
@@ -157,6 +160,16 @@ class Destination:
         """Return whether the topic's records are the unchanged rows of this source, as far as that is described."""
         descriptions = descriptions_of(self.cluster, self.topic)
         return not self.is_transformed and sum(bool(description.source) for description in descriptions) == 1
+
+    def has_known_kind(self, topic: str) -> bool:
+        """Return whether a description or a SQL definition states that a topic is a table or a stream."""
+        described = description_of(self.cluster, topic)
+        if described is not None and described.kind is not None:
+            return True
+        with suppress(StreamlogError):  # the user may not be allowed to read SQL's catalogue
+            declared = [*self.cluster.sql("SHOW TABLES"), *self.cluster.sql("SHOW STREAMS")]
+            return any(row["topic"] == topic for row in declared)
+        return False
 
     def written_columns(self) -> set[str]:
         """Return the fields of the topic's newest row, or none if they may not be the columns of the source."""

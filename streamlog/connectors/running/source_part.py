@@ -85,6 +85,7 @@ class SourcePart:
         )
         if not self._refusals.policy.stops(SerializationError("a row does not fit")):
             destination.misfits = []
+        destination.may_skip_rows = destination.misfits is not None or not self._refusals.is_passthrough
         self.source.attach(destination)
         self._batches = iter(self.source(position))
 

@@ -37,8 +37,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "import-misses-changes",
-        "Polling misses deletes, and polling by ID misses updates too. Without `--table`, a table with an `id` column "
-        "is polled.",
+        "Polling misses deletes and backdated rows, and by ID also updates. Without `--table`, a table with an `id` "
+        "column is polled.",
         "To copy all changes, import it into a new topic with `--table NAME` (`table` in a configuration file). "
         "If new rows are enough, use `--poll id --append`.",
     ),
@@ -52,7 +52,7 @@ PITFALLS: tuple[Pitfall, ...] = (
         "import-keeps-old-rows",
         "Rows of an imported file, or of a table without a primary key, were updated or deleted, and the topic keeps "
         "their old versions.",
-        "Delete the topic and its copies and import the table again, or give the table a primary key.",
+        "Delete the topic and its copies, and import the table again, preferably with a primary key.",
     ),
     Pitfall(
         "imported-table-missing",
