@@ -101,7 +101,8 @@ def imports(path: str, tree: ast.Module) -> list[tuple[str, int, bool, bool]]:
     at_top = {id(node) for node in tree.body}
     found: list[tuple[str, int, bool, bool]] = []
     for node in nodes:
-        top, only = id(node) in at_top, id(node) in typing_only
+        top = id(node) in at_top
+        only = id(node) in typing_only
         if isinstance(node, ast.Import):
             found += [(alias.name, node.lineno, top, only) for alias in node.names]
         elif isinstance(node, ast.ImportFrom):
@@ -182,7 +183,8 @@ def documented(path: str, tree: ast.Module, source: str) -> Iterator[str]:
 @cache
 def private_names(tree: ast.Module) -> tuple[frozenset[str], list[tuple[int, str]]]:
     """Return the private names that a module defines, and the private attributes that it accesses."""
-    named, used = set(), []
+    named = set()
+    used = []
     for node in nodes_of(tree):
         if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
             named.add(node.name)

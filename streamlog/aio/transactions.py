@@ -72,12 +72,14 @@ class Transaction(NeedsAsyncWith):
         )
 
     async def __aenter__(self) -> Self:
-        producer, queue = self._producer, self._queue
+        producer = self._producer
+        queue = self._queue
         if self._blocking is not None or (self._entry is not None and self._entry in queue):
             raise IllegalStateError(
                 "a transaction can be used only once; call producer.transaction() to create a new one"
             )
-        caller, other = weakref.ref(asyncio.current_task() or self), producer._transaction
+        caller = weakref.ref(asyncio.current_task() or self)
+        other = producer._transaction
         if other is not None and other._entry is not None and other._entry.caller == caller:
             raise nesting_error()
         waiter = producer._workers.waiter()
@@ -111,7 +113,8 @@ class Transaction(NeedsAsyncWith):
                 await calls_of(self._consumer).run(rewind_unprocessed)
 
     async def _begin(self) -> None:
-        producer, consumer = self._producer, self._consumer
+        producer = self._producer
+        consumer = self._consumer
         blocking_consumer = (
             None if consumer is None else await calls_of(consumer).run(lambda blocking: blocking)
         )
@@ -192,15 +195,14 @@ class Transaction(NeedsAsyncWith):
             ProducerFencedError: A newer producer has the same `transactional_id`.
             IllegalStateError: The transaction is not open.
         """
-        blocking, producer = self._open(), self._producer
+        blocking = self._open()
+        producer = self._producer
         try:
             await producer._wait_until_batched()
             unwritten = producer._take_unreported_failures()
             if unwritten:
-                count, first = (
-                    sum(len(deferred.records()) for deferred in unwritten),
-                    unwritten[0].batching.exception(),
-                )
+                count = sum(len(deferred.records()) for deferred in unwritten)
+                first = unwritten[0].batching.exception()
                 raise TransactionAbortableError(
                     f"the transaction was aborted because {plural(count, 'record')} could not be written; "
                     f"first error: {first}",
@@ -267,14 +269,16 @@ class Transaction(NeedsAsyncWith):
         await asyncio.shield(self._ending)
 
     def _leave_queue(self) -> None:
-        entry, blocking = self._entry, self._blocking
+        entry = self._entry
+        blocking = self._blocking
         assert entry is not None
         entry.is_aborted = blocking is not None and not state_of(blocking)[1].is_committed
         self._queue.leave(entry)
 
     def _check_sender(self) -> None:
         """Reject a send by a task that belongs to another task's aborted transaction."""
-        inherited, own = self._queue.context_entry(), self._entry
+        inherited = self._queue.context_entry()
+        own = self._entry
         if (
             inherited is not None
             and inherited.is_aborted

@@ -237,7 +237,8 @@ class Stream(SuggestsNames, Generic[K, V]):
             with_key=with_key,
             key_format=self.program.key_format(format),
         )
-        stream.is_moved, stream.key_format.numbers = True, numbers
+        stream.is_moved = True
+        stream.key_format.numbers = numbers
         stream.key_format.key_type = partial(result_type, key, self)
         return stream
 
@@ -573,7 +574,8 @@ class Stream(SuggestsNames, Generic[K, V]):
             )
         from streamlog.streams.steps.joins.table_join import checked_condition, checked_joiner, join_table
 
-        joiner, condition = checked_joiner(function, word), checked_condition(where)
+        joiner = checked_joiner(function, word)
+        condition = checked_condition(where)
         left, right = aligned(self, other)
         return guarded(join_table(left, word, right, joiner, value, condition), left, right)
 
@@ -654,7 +656,8 @@ class Stream(SuggestsNames, Generic[K, V]):
 
         if others:
             raise unknown_argument(Stream.to, others)
-        convert_key, check_of = None, output_checks(self.program, topic, key is None, value is None)
+        convert_key = None
+        check_of = output_checks(self.program, topic, key is None, value is None)
         if declared := formats_of(topic):
             key, wanted = with_declared(topic, key, value)
             own = None if self.value_format is None else self.value_format.name
@@ -678,7 +681,8 @@ class Stream(SuggestsNames, Generic[K, V]):
             node = sink(self.node, topic, check_of, format, value is not None, convert_key)
         if declared and convert_key:
             keys = self.program.format(declared.key, "key")
-        node.format, node.key_format = format, keys or self.key_format
+        node.format = format
+        node.key_format = keys or self.key_format
         self.program.add(node)
         if isinstance(topic, str):
             self.program.outputs.setdefault(topic, partitions)
@@ -688,7 +692,8 @@ class Stream(SuggestsNames, Generic[K, V]):
 
     def _as_output(self, key_format: Format, format: Format | None, is_converted: bool) -> Description:
         """Describe the records that this stream writes to a topic."""
-        values, node = None if format is None else encoding_of(format.codec), self.node
+        values = None if format is None else encoding_of(format.codec)
+        node = self.node
         if node not in self.program.table_nodes:
             return Description(value=values if values and values.shape.fields else None)
         while node.kind in ("final", "filter"):

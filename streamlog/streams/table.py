@@ -48,7 +48,8 @@ class Table(SuggestsNames, Generic[K, V]):
         windows: Windows | None = None,
         results: Callable[[list[Any]], list[Any]] | None = None,
     ) -> None:
-        self.kind, self.is_moved = "table", False
+        self.kind = "table"
+        self.is_moved = False
         self.program = program
         self.node = node
         self.key_format = key_format

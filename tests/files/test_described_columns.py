@@ -119,7 +119,8 @@ def batch(rng, description):
     """Return a few values. Most batches have only one irregularity, so that no other hides it."""
     rows = [regular(description) for _ in range(4)]
     for name in rng.sample(list(rows[0]), rng.choice([1, 1, 2])):
-        change, cell = rng.random(), rng.choice(CELLS[name] if rng.random() < 0.8 else MISFITS)
+        change = rng.random()
+        cell = rng.choice(CELLS[name] if rng.random() < 0.8 else MISFITS)
         for row in rng.sample(rows, rng.choice([1, 4])):
             del row[name]
             if change < 0.85:
@@ -139,7 +140,8 @@ def outcome(function, *arguments):
 
 
 def through_sql(description, batches, rng):
-    decoder, results = Reading(description).values(value_formats.JsonValues({})), []
+    decoder = Reading(description).values(value_formats.JsonValues({}))
+    results = []
     for values in batches:
         for names in list(decoder.columns), *(rng.sample(list(decoder.columns), 2) for _ in range(3)):
             part = Columns("t", 0, range(len(values)), values=values)
@@ -157,7 +159,8 @@ def through_arrow(description, batches, rng):
 
 
 def through_sink(description, batches, rng):
-    described, results = described_records.DescribedRecords(description, False), []
+    described = described_records.DescribedRecords(description, False)
+    results = []
     for values in batches:
         described.check_batch(records := [Record("t", value=value) for value in values])
         results += [outcome(described.converted, record, record, record) for record in records]
@@ -200,7 +203,9 @@ def test_defaults_and_tombstones_stay_on_the_batch_path(
 
 @pytest.mark.parametrize("count", [10_000, pytest.param(200_000, marks=pytest.mark.long)])
 def test_column_parsers_read_mutated_times_like_the_reference(count):
-    arrow, rng, accepted = pytest.importorskip("pyarrow"), random.Random(1), 0
+    arrow = pytest.importorskip("pyarrow")
+    rng = random.Random(1)
+    accepted = 0
     for _ in range(count):
         text = rng.choice(["2024-02-29", "0000-12-31", "0001-01-01", "9999-12-31", "1969-12-31"])
         zone = rng.choice(["", "", "Z", "+02:00", "-23:59", "+0530", "-01"])

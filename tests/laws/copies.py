@@ -17,7 +17,8 @@ from tests.support.extras import HAS_ARROW
 if HAS_ARROW:
     import pyarrow.parquet
 
-URL, SELECT = "sqlite:///source.db", "SELECT id, n, at FROM t"
+URL = "sqlite:///source.db"
+SELECT = "SELECT id, n, at FROM t"
 COLUMNS = ("id", "n", "at")
 MONDAY, TUESDAY, THURSDAY, FRIDAY = (f"2026-01-0{day} 10:00:00" for day in (5, 6, 8, 9))
 FIRST_ROWS = [(1, 10, MONDAY), (2, 20, TUESDAY)]
@@ -101,7 +102,10 @@ class Pipeline:
     """A source, a topic and a sink, which the remedies of warnings can change."""
 
     def __init__(self, cluster, source, sink=None):
-        self.cluster, self.factory, self.options, self.sink = cluster, source[0], dict(source[1]), sink
+        self.cluster = cluster
+        self.factory = source[0]
+        self.options = dict(source[1])
+        self.sink = sink
         self.topic = "first"
 
     def run(self):
@@ -123,13 +127,15 @@ class Pipeline:
         """Apply the remedy of one warning, starting with those of the source."""
         if message := warnings.get("query-key-not-unique"):
             assert "into a new topic with key=['id']" in message
-            self.topic, self.options["key"] = "second", ["id"]
+            self.topic = "second"
+            self.options["key"] = ["id"]
         elif message := warnings.get("import-misses-changes"):
             assert "into a new topic with --table NAME (connectors.tables)" in message
             self.topic, self.factory, self.options = "third", *SOURCES["table"]
         elif message := warnings.get("import-keeps-old-rows"):
             assert "replace=True" in message
-            self.topic, self.options["replace"] = "second" if "new topic" in message else self.topic, True
+            self.topic = "second" if "new topic" in message else self.topic
+            self.options["replace"] = True
         elif message := warnings.get("query-reads-history"):
             self.cluster.sql(re.search("CREATE TABLE.*;", message)[0])
         elif "sink-topic-recreated" in warnings and self.sink == "sqlite":

@@ -52,7 +52,8 @@ from tests.support import waiting
 
 @cells(source=SOURCES, sink=SINKS, second_run=SECOND_RUNS)
 def test_copy_equals_its_source_or_a_remedy_makes_it_so(cluster, warned, source, sink, second_run):
-    pipeline, (rows, is_recreated) = Pipeline(cluster, source, sink), second_run
+    pipeline = Pipeline(cluster, source, sink)
+    (rows, is_recreated) = second_run
     save(FIRST_ROWS)
     pipeline.run()
     assert pipeline.queried() == exported(sink, "first") == as_text(FIRST_ROWS)
@@ -237,7 +238,8 @@ def test_corrected_file_in_a_declared_topic_replaces_rows_or_warns(
         pipeline.run()
 
     options = {"format": format, "key": "id", "append": intent == "append", "replace": intent == "replace"}
-    pipeline, rows = Pipeline(cluster, (connectors.files, options), "sqlite"), SECOND_RUNS["update"][0]
+    pipeline = Pipeline(cluster, (connectors.files, options), "sqlite")
+    rows = SECOND_RUNS["update"][0]
     cluster.declare_topic("first", key=key, value=Row, table=intent == "table", partitions=2, retention_ms=-1)
     copy("first", "in", FIRST_ROWS)
     assert not named(warned)
@@ -253,7 +255,8 @@ def test_corrected_file_in_a_declared_topic_replaces_rows_or_warns(
 @cells(key={"int": int, "json": "json"})
 def test_database_table_in_a_topic_of_events_warns_of_old_versions(cluster, key):
     cluster.declare_topic("first", key=key, value=Row, partitions=2, retention_ms=-1)
-    pipeline, query = Pipeline(cluster, SOURCES["table"], "sqlite"), "SELECT id, n FROM first"
+    pipeline = Pipeline(cluster, SOURCES["table"], "sqlite")
+    query = "SELECT id, n FROM first"
     save(FIRST_ROWS)
     pipeline.run()
     assert not cluster.sql(query).warnings

@@ -116,7 +116,7 @@ def two_owners_while_a_partition_moves() -> list[Patch]:
     """Assign a moving partition to its new owner before the old one releases it (cooperative protocol)."""
 
     def mutated(partitions: Any, subscriptions: Any) -> Any:
-        claims = {member_id: (one.owned, one.generation) for member_id, one in subscriptions.items()}
+        claims = {member_id: (member.owned, member.generation) for member_id, member in subscriptions.items()}
         return assignor._StickyBalance(partitions, subscriptions, claims).run()
 
     hasty = assignor.Assignor("cooperative-sticky", assignor.RebalanceProtocol.COOPERATIVE, mutated)

@@ -54,7 +54,9 @@ class MissedDeletes:
         now_ms: Callable[[], int],
     ) -> None:
         """Create the check. `count_rows` returns None if the topic is meant to have more keys."""
-        self._destination, self._count_rows, self._now_ms = destination, count_rows, now_ms
+        self._destination = destination
+        self._count_rows = count_rows
+        self._now_ms = now_ms
         self._count_passed_keys = count_passed_keys
         self._due_ms = now_ms() + INTERVAL_MS
         self._has_been_idle = self._has_warned = False
@@ -101,7 +103,8 @@ def read_keys(cluster: Cluster, topic: str) -> TopicKeys | None:
         with cluster.consumer(
             isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True
         ) as consumer:
-            firsts, ends = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
+            firsts = consumer.beginning_offsets(partitions)
+            ends = consumer.end_offsets(partitions)
             if sum(ends.values()) - sum(firsts.values()) > RECORDS_MAX:
                 return None
             consumer.assign(partitions)

@@ -159,7 +159,8 @@ class QuerySource(Source):
         append: bool = False,
     ) -> None:
         """Create the source. A `key` of None selects the primary key, and an empty one selects `column`."""
-        self._excluded, self._append = excluded, append
+        self._excluded = excluded
+        self._append = append
         self._stored = {"column": column.lower()} if stores_column else {}
         """Extra fields of the position. Commands that poll different columns have the same connector name."""
         self._database = database
@@ -283,7 +284,8 @@ class _Reader:
                 inspector = sa.inspect(connection)
                 if inspector.has_table(table.name, table.schema):
                     keys = inspector.get_pk_constraint(table.name, table.schema)["constrained_columns"]
-                    self._table_name, self._primary_key = table.name, keys
+                    self._table_name = table.name
+                    self._primary_key = keys
                     self._key = keys if key is None and keys else self._key
                     if self._dialect.hides_rows(connection, self._from):
                         message = (
@@ -322,7 +324,8 @@ class _Reader:
     def follow_time_zone(self) -> None:
         """Adopt the UTC offset of a MySQL server, unless the position would then select other rows."""
         database = self._database
-        stored, wanted = database.fixed_minutes, database.server_minutes
+        stored = database.fixed_minutes
+        wanted = database.server_minutes
         if stored is None or wanted in (stored, self._rejected_minutes):
             return
         if self._after is not None:
@@ -348,7 +351,9 @@ class _Reader:
 
     def _surroundings(self, connection: Any, minutes: int) -> _Surroundings | None:
         """Describe the position at a UTC offset, or return `None` if no row has its value."""
-        database, count, value = self._database, sa.func.count(), self._database.literal(self._after)
+        database = self._database
+        count = sa.func.count()
+        value = self._database.literal(self._after)
         previous, database.fixed_minutes = database.fixed_minutes, minutes
         try:
             database.follow_time_zone(connection)
@@ -379,7 +384,8 @@ class _Reader:
     def _describe(self, connection: Any) -> Description:
         names = list(self._types)
         keys = [names[_index_of(names, name)] for name in self._key]
-        is_unique, location = False, None
+        is_unique = False
+        location = None
         if not self._is_statement:
             schema = self._from.schema or sa.inspect(connection).default_schema_name
             location = self._dialect.location(), f"{schema}.{self._from.name}"
@@ -508,7 +514,8 @@ class _Reader:
             with self._equal_rows(self._after) as pages:
                 yield from self._unseen(pages, [])
         while end is not None:
-            column, is_new = self._column, self._is_new()
+            column = self._column
+            is_new = self._is_new()
             with self._database.transaction() as connection:
                 values = self._query(column, is_new, column < self._database.literal(end)).order_by(column)
                 bound = _as_position(connection.scalar(values.offset(ROWS_MAX - 1).limit(1)))
@@ -523,7 +530,8 @@ class _Reader:
                     "use an integer, timestamp or text column"
                 )
             with self._equal_rows(bound) as pages:
-                self._after, self._seen = bound, SeenRows()
+                self._after = bound
+                self._seen = SeenRows()
                 yield from self._unseen(pages, rows)
 
     def _has_new_equal_rows(self, is_advancing: bool) -> bool:
@@ -546,7 +554,8 @@ class _Reader:
     def _equal_rows(self, value: Any) -> Iterator[Iterator[list[_Row]]]:
         """Read all rows with a value in one statement, and yield them in pages from a temporary file."""
         with SpooledTemporaryFile(SPOOL_BYTES_MAX) as spool:
-            count, sizes = 0, []
+            count = 0
+            sizes = []
             with self._database.transaction() as connection:
                 for page in self._pages(connection, value):
                     count += len(page)
@@ -568,7 +577,8 @@ class _Reader:
 
     def _unseen(self, pages: Iterator[list[_Row]], rows: list[_Row]) -> Iterator[list[Record]]:
         """Yield `rows` together with the rows in `pages` that have not been copied, and mark those as seen."""
-        is_new, headers = self._seen.matcher(), native_headers(self._types)
+        is_new = self._seen.matcher()
+        headers = native_headers(self._types)
         for page in pages:
             rows += [row for row in page if is_new(row[1])]
             if rows:
@@ -583,9 +593,11 @@ class _Reader:
         if self._excluded:
             self._excluded.check_found([(self._table_name, names)])
             kept = self._excluded.without({name: at for at, name in enumerate(names)}, self._table_name)
-            names, rows = list(kept), [[row[at] for at in kept.values()] for row in rows]
+            names = list(kept)
+            rows = [[row[at] for at in kept.values()] for row in rows]
         _index_of(names, self._name)  # SQLite reads a quoted name that matches no column as a string
-        keys, encode = [_index_of(names, name) for name in self._key], ENCODER.encode
+        keys = [_index_of(names, name) for name in self._key]
+        encode = ENCODER.encode
         names = [*map(str, names)]
         correct_types(self._types, names, rows)
 

@@ -120,8 +120,10 @@ class TableSource(Source):
         excluded: ExcludedColumns = NO_COLUMNS,
     ) -> None:
         self.names_topics = names_topics
-        self._database, self._dialect = database, source_dialect(database)
-        self._names, self._prefers_id = names, prefers_id
+        self._database = database
+        self._dialect = source_dialect(database)
+        self._names = names
+        self._prefers_id = prefers_id
         self._topic = ""
         self._excluded = excluded
         # This also configures the connections.
@@ -158,7 +160,8 @@ class TableSource(Source):
 
     def __call__(self, stored: dict[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after the stored position."""
-        position, now_ms = TrackedPosition(stored or {}), ThreadedRuntime().clock.monotonic_ms
+        position = TrackedPosition(stored or {})
+        now_ms = ThreadedRuntime().clock.monotonic_ms
         try:
             self._dialect.check_exists()
             if self._polls_id(position):
@@ -247,7 +250,8 @@ class TableSource(Source):
     def _imported(self, table: _Table, topic: str, position: TrackedPosition) -> ImportedRows:
         """Return the rows that a topic has, and assign the topic to the table."""
         topic_id = topic if self.destination is None else self.destination.open_table(topic)
-        field, now = f"topic {topic}", {"table": str(table.clause.fullname), "id": topic_id}
+        field = f"topic {topic}"
+        now = {"table": str(table.clause.fullname), "id": topic_id}
         before = position.get(field, now)
         if before["id"] != now["id"]:
             ImportedRows(position, before["id"]).clear()
@@ -261,7 +265,8 @@ class TableSource(Source):
 
     def _copy(self, table: _Table, topic: str, position: TrackedPosition) -> Iterator[Batch]:
         """Yield the changes of one table. Deletions come first, because a new row may reuse a unique value."""
-        imported, is_by_id = self._imported(table, topic, position), _BY_ID in position
+        imported = self._imported(table, topic, position)
+        is_by_id = _BY_ID in position
         missing = imported.digests()
         is_first = not missing
 
@@ -381,7 +386,8 @@ class TableSource(Source):
                         raise ConnectorError(
                             f"table {table.clause.name} has several rows with the key {key.decode()}"
                         )
-                    previous, before = key, missing.pop(key, None)
+                    previous = key
+                    before = missing.pop(key, None)
                     if before != digest:
                         changes.append((key, digest, READ if before is None else UPDATED, value))
                 yield changes

@@ -71,7 +71,10 @@ class EarlierReads:
     """The stored positions of the file sources of one topic, from the viewpoint of one of them."""
 
     def __init__(self, cluster: Cluster, name: str, topic: str, is_filtered: bool) -> None:
-        self._cluster, self._name, self._topic, self._is_filtered = cluster, name, topic, is_filtered
+        self._cluster = cluster
+        self._name = name
+        self._topic = topic
+        self._is_filtered = is_filtered
         self.logs_of_others: list[Log] = []
         """The logs that the topic's other sources had read when `resume` was called."""
 
@@ -81,7 +84,9 @@ class EarlierReads:
         """Return the source's position with current paths, and with the furthest log for each listed file."""
         here = self._origin(parsing)
         shares = has_generated_name or shares_logs(self._name, position, self._topic)
-        files, logs, origin = _Files(listing, here), logs_in(position), _origin_of(position, here)
+        files = _Files(listing, here)
+        logs = logs_in(position)
+        origin = _origin_of(position, here)
         has_moved = origin.store != here.store
         changed = dict(files.translated(logs, origin, has_moved)) if origin != here else {}
         logs |= changed
@@ -124,7 +129,8 @@ class EarlierReads:
             yield from ((name, log, may_adopt) for log in logs if log.last_mark.position)
 
     def _origin(self, parsing: str) -> Origin:
-        directory, store = backend_of(self._cluster).directory, None
+        directory = backend_of(self._cluster).directory
+        store = None
         if not directory.in_memory and os.path.isdir(directory.location):
             store = os.path.realpath(directory.location), os.stat(directory.location).st_ino
         try:
@@ -155,7 +161,9 @@ class _Files:
     """The listed files, indexed so that stored paths can be matched with them."""
 
     def __init__(self, listing: Listing, here: Origin) -> None:
-        self._listing, self._here, self._real = listing, here, cache(os.path.realpath)
+        self._listing = listing
+        self._here = here
+        self._real = cache(os.path.realpath)
         self._by_path = {file.path: file for file in listing.files}
         self._by_inode = {file.inode: file for file in listing.files}
         self._spellings = {self._real(path): path for path in map(os.path.dirname, self._by_path)}
@@ -168,7 +176,8 @@ class _Files:
         for number, stored in logs.items():
             if stored.is_gone:
                 continue
-            path, name = self._path(stored.path, origin), self._path(stored.name or stored.path, origin)
+            path = self._path(stored.path, origin)
+            name = self._path(stored.name or stored.path, origin)
             log = msgspec.structs.replace(stored, path=path, name=name)
             if path in self._by_path or name in self._by_path:
                 file = self._by_path.get(path) or self._listing.other_file(path)

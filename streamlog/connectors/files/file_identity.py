@@ -128,7 +128,8 @@ class Log(msgspec.Struct, omit_defaults=True, rename=lambda name: name.removepre
         size = min(len(content), HEAD_BYTES)
         size -= size % HEAD_STEP if size > HEAD_STEP else 0
         if size:
-            self.head, self.line_sums = Checksum(size, crc32(content[:size])), _line_checksums(content[:size])
+            self.head = Checksum(size, crc32(content[:size]))
+            self.line_sums = _line_checksums(content[:size])
 
 
 def holds(file: ListedFile, log: Log) -> bool:
@@ -141,7 +142,8 @@ def holds(file: ListedFile, log: Log) -> bool:
 
 def _differs_earlier(file: ListedFile, log: Log) -> bool:
     """Return whether a file that matches a log's last mark has other content before it."""
-    position, checksum = log.last_mark.position, log.last_checksum
+    position = log.last_mark.position
+    checksum = log.last_checksum
     if position <= MARK_BYTES or file.modified_ns in log.written[-1:]:
         return False
     if checksum is None or COMPARED_BYTES_MAX < position < file.size:
@@ -180,7 +182,8 @@ class Logs:
         latest = {log.path: log for log in self.by_number.values()}
         for number, log in self.by_number.items():
             if not log.name:  # an earlier release has stored it
-                self.edit(number).name, log.is_gone = log.path, latest[log.path] is not log
+                self.edit(number).name = log.path
+                log.is_gone = latest[log.path] is not log
 
     def __getitem__(self, number: str) -> Log:
         return self.by_number[number]
@@ -216,7 +219,8 @@ class Logs:
         """Move a log's position. `before` holds the bytes that precede it, and `head` the log's first bytes."""
         log = self.edit(number)
         log.marks = [*log.marks[:1], *log.marks[1:][2 - MARKS_MAX :], Mark(position, digest(before))]
-        log.written, log.superseded = (log.written[0], modified_ns), None
+        log.written = (log.written[0], modified_ns)
+        log.superseded = None
         log.checksum = NO_CHECKSUM if checksum is None else Checksum(position, checksum)
         log.set_head(head)
 
@@ -224,8 +228,12 @@ class Logs:
 
     def begin_scan(self) -> None:
         """Discard what is known about the files of the previous scan."""
-        self._files, self._by_head, self._by_stem, self._verified = {}, {}, {}, set()
-        self._homeless, self._by_name = set(self.by_number), {}
+        self._files = {}
+        self._by_head = {}
+        self._by_stem = {}
+        self._verified = set()
+        self._homeless = set(self.by_number)
+        self._by_name = {}
 
     def add_files(self, files: Iterable[ListedFile], unchanged: Mapping[str, ListedFile]) -> None:
         """Add files to the scan, and check that those that have changed still hold their logs."""
@@ -297,7 +305,8 @@ class Logs:
     def _detach(self, number: str, is_gone: bool = False) -> None:
         log = self.edit(number)
         self._by_inode.pop(log.inode, None)
-        log.inode, log.is_gone = 0, is_gone or log.is_gone
+        log.inode = 0
+        log.is_gone = is_gone or log.is_gone
         self._homeless.add(number)
         self._index(number)
 
@@ -359,7 +368,8 @@ class Logs:
         if number is None:
             self._mark_superseded(file, head)
         elif number != own and not self._is_related(file, self[number]):
-            path, size = self[number].path, self[number].last_mark.position
+            path = self[number].path
+            size = self[number].last_mark.position
             subject = f"{file.path} begins with the {size} bytes that were read from {path}"
             pitfalls.warn("file-is-copy", subject, "they are not read again", count=0)
         number = self._attach(number, file)
@@ -440,7 +450,8 @@ class Logs:
         digests = digests_at(file, [mark.position + more for mark in marks.values() for more in (0, 1)])
         matches = []
         for number, (position, expected) in marks.items():
-            log, is_complete = self[number], position + 1 not in digests
+            log = self[number]
+            is_complete = position + 1 not in digests
             has_moved = number != own or log.path != file.path
             is_superseded = has_moved and log.superseded is not None and file.modified_ns >= log.superseded
             if digests.get(position) == expected and (is_complete or not (log.is_copy or is_superseded)):
@@ -553,7 +564,8 @@ class Logs:
                 log.copied = file.modified_ns
         if original is not None and end.position <= self[original].last_mark.position:
             log = self.edit(self._attach(own if self.is_copy(file) else None, file))
-            log.marks, log.is_copy = [Mark(0, ""), end], True
+            log.marks = [Mark(0, ""), end]
+            log.is_copy = True
             log.set_head(head)
         elif own is not None:
             self._detach(own, is_gone=True)
@@ -583,7 +595,11 @@ class Logs:
         self._homeless.discard(number)
         if is_named_after(file.path, log.name):
             name = log.name
-        log.path, log.inode, log.name, log.is_gone, log.finished = file.path, file.inode, name, False, ()
+        log.path = file.path
+        log.inode = file.inode
+        log.name = name
+        log.is_gone = False
+        log.finished = ()
         if name != file.path:
             self._rotated.setdefault(name, set()).add(number)
         if not log.written or (not log.last_mark.position and log.copied is None):

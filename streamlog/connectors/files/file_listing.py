@@ -145,7 +145,8 @@ class Listing:
             for path in glob(searched, recursive=True):
                 if os.path.isdir(path) and not os.access(path, mode):
                     self.unreadable[path.rstrip(os.sep)] = os.strerror(errno.EACCES)
-            pattern, (parent, name) = parent, os.path.split(parent)
+            pattern = parent
+            (parent, name) = os.path.split(parent)
 
 
 def reason_of(error: Exception) -> str:

@@ -66,7 +66,8 @@ class Segment(NamedTuple):
 
     def origin(self, record: Record) -> str:
         """Return the file name and line number of a record, or the range of lines that contains it."""
-        value, start = record.value or b"", 0
+        value = record.value or b""
+        start = 0
         for other in self.records:  # pass over equal lines that come earlier
             if other is record:
                 break
@@ -95,8 +96,11 @@ class FileReader:
     """
 
     def __init__(self, file: ListedFile, logs: Logs, number: str, rules: Rules, reports: Reports) -> None:
-        self._file, self._path, self._modified_ns = file, file.path, file.modified_ns
-        self._logs, self._number = logs, number
+        self._file = file
+        self._path = file.path
+        self._modified_ns = file.modified_ns
+        self._logs = logs
+        self._number = number
         self._headers = (("file", os.fsencode(file.path)),)
         """Created once, because the garbage collector ignores records whose headers it has already seen."""
         self._rules = rules

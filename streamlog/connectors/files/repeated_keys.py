@@ -39,8 +39,10 @@ class RepeatedKeys:
     """The keys of one topic, until one repeats within a file."""
 
     def __init__(self, destination: Destination, rows: Description) -> None:
-        self._destination, self._rows = destination, rows
-        self._cluster, self._topic = destination.cluster, destination.topic
+        self._destination = destination
+        self._rows = rows
+        self._cluster = destination.cluster
+        self._topic = destination.topic
         self._versions: dict[bytes | None, _Version] = {}
         """The current version of each file."""
         self._files: dict[bytes | None, _Version] = {}
@@ -110,7 +112,8 @@ class RepeatedKeys:
     ) -> bool:
         """Note the file of each key. Return False if a key repeats within a file, unless it may."""
         for record in records:
-            path, earlier = file_of(record), self._files.get(record.key)
+            path = file_of(record)
+            earlier = self._files.get(record.key)
             version = versions.setdefault(path, (path, 0))
             if earlier == version and not may_repeat:
                 return False
@@ -126,9 +129,11 @@ class RepeatedKeys:
         corrected, self._corrected = self._corrected, {}
         if not (corrected and self._are_unique):
             return
-        remaining, declared = Counter(self._files.values()), declaration_of(self._cluster, self._topic)
+        remaining = Counter(self._files.values())
+        declared = declaration_of(self._cluster, self._topic)
         for earlier, path in corrected.items():
-            name, rows = os.fsdecode(path or b""), plural(remaining[earlier], "row")
+            name = os.fsdecode(path or b"")
+            rows = plural(remaining[earlier], "row")
             if declared is not None and declared.kind == EVENTS:
                 message = (
                     f"{name} repeats keys that were imported before, and the topic keeps both rows of each"

@@ -107,7 +107,8 @@ class Refusals:
         if self.is_passthrough:
             yield from zip(records, records, strict=True)
             return
-        predicate, transform = self._options.predicate, self._options.transform
+        predicate = self._options.predicate
+        transform = self._options.transform
         for record in records:
             try:
                 if predicate is not None and not predicate(record):
@@ -159,7 +160,8 @@ class Refusals:
         self.log.error("rejected records", message, stage, describe_error(error), exc_info=error)
         if self._letters is None or producer is None:
             return None
-        letters, about = self._letters, self._about(record, error, stage)
+        letters = self._letters
+        about = self._about(record, error, stage)
         if row_fields is not None:
             about = (*about, (PREFIX + ROW_FIELDS, msgspec.json.encode(row_fields)))
         attempts = 1 + self.failed_calls if stage == PUT else 1

@@ -79,7 +79,8 @@ class SourcePart:
     def start(self) -> None:
         """Read the stored position and pass it to the source."""
         position = self._read_position()
-        identity, is_checked = self._positions.identity, self._positions.is_checked
+        identity = self._positions.identity
+        is_checked = self._positions.is_checked
         destination = Destination(
             self._cluster, self._name, self._topic, identity, self._is_transformed, is_checked
         )
@@ -175,7 +176,9 @@ class SourcePart:
         for topic, sample in {record.topic: record for record in records}.items():
             if rows := destination.declared_rows(topic if names_topics else self._topic):
                 rows.check_names(sample.value)
-        converted, originals, misfits = [], {}, list[Refusal]()
+        converted = []
+        originals = {}
+        misfits = list[Refusal]()
         for record in records:
             rows = destination.declared_rows(record.topic if names_topics else self._topic)
             try:

@@ -48,7 +48,8 @@ class WrittenKeys:
         `view_keys` is the result of `SqlExport.key_only_columns`.
         """
         self._view_keys = view_keys
-        self._cluster, self._sink = cluster, sink
+        self._cluster = cluster
+        self._sink = sink
         self._unreported = {topic for topic in topics if topic not in may_omit}
 
     def on_written(self, records: list[Record], originals: list[Record]) -> None:

@@ -128,7 +128,8 @@ def _moved(left: SqlValue, right: SqlValue, sign: int) -> SqlValue:
 def _apart(left: SqlValue, right: SqlValue) -> timedelta | int | None:
     """Return the interval between two timestamps, or the number of days between two dates."""
     try:
-        first, other = to_moment(left), to_moment(right)
+        first = to_moment(left)
+        other = to_moment(right)
     except (ValueError, TypeError, OverflowError):
         _report_invalid_time("arithmetic", left, right)
         return None
@@ -209,7 +210,8 @@ def _numbers(left: SqlValue, right: SqlValue, operate: Callable[[SqlValue, SqlVa
 
 def _join(left: SqlValue, right: SqlValue) -> SqlValue:
     if not isinstance(left, (str, bytes)) or type(left) is not type(right):
-        left, right = text_of(left), text_of(right)
+        left = text_of(left)
+        right = text_of(right)
     check_length("||", len(left) + len(right))
     return left + right
 

@@ -121,8 +121,11 @@ class RowHistory:
         return is_repeated or (self._is_for_rowtime and None in (part.values or ()))
 
     def _warn(self, undo: str, message: str) -> None:
-        self.fields, name = set(), self._topic.name
-        warning, subject, remedy = HISTORY_WARNING, f"topic {name!r}", None
+        self.fields = set()
+        name = self._topic.name
+        warning = HISTORY_WARNING
+        subject = f"topic {name!r}"
+        remedy = None
         # A persistent query, which has an `undo`, cannot read FROM TOPIC.
         history = (
             f"read a stream from CREATE STREAM changes WITH (kafka_topic='{name}')"

@@ -245,9 +245,11 @@ def warn_if_different(entry: CatalogueEntry, query: str, remedy: str | None = No
         message = "it exists without a query, so it gets no new results"
         pitfalls.warn("query-missing", f"{entry.declared.kind.lower()} {entry.name}", message, count=0)
         return
-    stored, given = query_of(entry), parsed_query(query)
+    stored = query_of(entry)
+    given = parsed_query(query)
     if any(_is_star(item.expression) for item in given.select):
-        stored, given = replace(stored, select=()), replace(given, select=())
+        stored = replace(stored, select=())
+        given = replace(given, select=())
     selected = (part for part in parts_of(given) if isinstance(part, syntax.Selected))
     if not any(_is_star(item.expression) for item in selected) and fingerprint(stored) != fingerprint(given):
         message = f"it keeps its stored query, which differs from this statement: {entry.query:.300}"
@@ -292,7 +294,8 @@ def warn_of_repeated_rows(context: Context, entry: CatalogueEntry) -> None:
     target = entry.target(context.catalogue.find)
     if target is None or target.declared.kind != "STREAM":
         return
-    topic, earlier = target.declared.topic, context.earlier_inputs(target.declared.topic)
+    topic = target.declared.topic
+    earlier = context.earlier_inputs(target.declared.topic)
     # Earlier releases left no note. A topic with the name of a query is then taken to hold its rows.
     is_repeated = earlier & context.input_ids(entry) if earlier else topic.upper() == entry.name.upper()
     has_rows = any(part.high_watermark > part.log_start_offset for part in context.cluster.topic(topic))

@@ -104,11 +104,13 @@ def sample_keys(
     Args:
         next_offsets: The offsets to start at instead of the beginning. They are advanced to the end offsets.
     """
-    oldest, newest = {}, {}
+    oldest = {}
+    newest = {}
     with backend_of(cluster).together():
         for topic in topics:
             for partition in cluster.topic(topic):
-                tp, end = partition.topic_partition, partition.high_watermark
+                tp = partition.topic_partition
+                end = partition.high_watermark
                 start = max(partition.log_start_offset, next_offsets.get(tp, 0))
                 if end - start > 2 * SAMPLE_OFFSETS:
                     oldest[tp] = range(start, start + SAMPLE_OFFSETS)
@@ -149,7 +151,10 @@ def split_by_murmur2(send: OutputRecords, partitions: int, keyless_partition: in
     function = HASHES[MURMUR2]
     for index, key in enumerate(send.keys):
         indexes.setdefault(keyless_partition if key is None else function(key) % partitions, []).append(index)
-    keys, values, times, headers = send.keys, send.values, send.timestamps, send.headers
+    keys = send.keys
+    values = send.values
+    times = send.timestamps
+    headers = send.headers
     return [
         send._replace(
             keys=[keys[index] for index in chosen],

@@ -63,15 +63,18 @@ def add_aggregation(
     format = aggregates.store_format(program.format("json", "value"))
     numbers = of.key_format.numbers if key is None else KeyNumbers(f"the aggregation {name!r}", program)
     if key is not None:
-        key_format.numbers, key_format.key_shape = numbers, partial(key_shape, key, of.value_format)
+        key_format.numbers = numbers
+        key_format.key_shape = partial(key_shape, key, of.value_format)
         key_format.key_type = partial(result_type, key.given, of)
     spec = AggregationSpec(
         aggregates, key, windows, late, StoreSpec(name, format, key_format, windows), start, counter, numbers
     )
-    program.aggregates[name], program.results[name] = aggregates, aggregates.results
+    program.aggregates[name] = aggregates
+    program.results[name] = aggregates.results
     if late is not None:
         program.outputs.setdefault(late, None)
-    is_table, has_key_windows = of.kind == "table", isinstance(windows, KeyWindows)
+    is_table = of.kind == "table"
+    has_key_windows = isinstance(windows, KeyWindows)
 
     def open_first(task: Task) -> Operate:
         (parent,) = last.parents
@@ -113,7 +116,9 @@ def close_together(program: Program, aggregate: Node) -> None:
     Without repartitioning, each task follows the time of its own partition. A step that combines the final
     results of all tasks would then get those of an idle partition too late.
     """
-    (first,), store, nodes = aggregate.parents, aggregate.store, program.topology.nodes
+    (first,) = aggregate.parents
+    store = aggregate.store
+    nodes = program.topology.nodes
     if not isinstance(first, RepartitionNode) and store is not None:
         program.check_not_running("group_by")
         move = _move(first, store, program.aggregates[store.name])

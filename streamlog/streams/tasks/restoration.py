@@ -80,7 +80,8 @@ def _read_log(
     until: int | None,
 ) -> None:
     """Apply a changelog up to its end, or a table's topic up to the offset `until`."""
-    place, undecodable = fold.place, list[Exception]()
+    place = fold.place
+    undecodable = list[Exception]()
     with cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
         first = reader.beginning_offsets([place])[place]
         end = reader.end_offsets([place])[place] if until is None else until
@@ -139,19 +140,24 @@ def take_rows(
     records are ignored: the application must have skipped them, or it would not have committed a later offset.
     """
     columns = store.format.self_contained(columns_for(application, columns))
-    keys, values, timestamps = columns.keys or [], columns.values or [], columns.timestamps or []
+    keys = columns.keys or []
+    values = columns.values or []
+    timestamps = columns.timestamps or []
     offsets = columns.offsets
     missing = keys.count(None)
     if missing:
         has_key = [key is not None for key in keys]
-        keys, values = list(compress(keys, has_key)), list(compress(values, has_key))
-        timestamps, offsets = list(compress(timestamps, has_key)), list(compress(offsets, has_key))
+        keys = list(compress(keys, has_key))
+        values = list(compress(values, has_key))
+        timestamps = list(compress(timestamps, has_key))
+        offsets = list(compress(offsets, has_key))
     if not keys:
         return missing
     try:
         decoded = store.format.decode(values)
     except Exception:
-        decoded, valid = [], []
+        decoded = []
+        valid = []
         for offset, value in zip(offsets, values, strict=True):
             try:
                 decoded += store.format.decode([value])
@@ -163,7 +169,8 @@ def take_rows(
                 valid.append(False)
             else:
                 valid.append(True)
-        keys, values = list(compress(keys, valid)), list(compress(values, valid))
+        keys = list(compress(keys, valid))
+        values = list(compress(values, valid))
         timestamps = list(compress(timestamps, valid))
     if keys:
         store.restore_decoded(keys, decoded, values, timestamps)

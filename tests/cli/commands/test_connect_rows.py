@@ -17,7 +17,8 @@ from streamlog import connectors
 from streamlog.connectors.files import file_source
 
 pytest.importorskip("sqlalchemy")
-pa, pq = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
+pa = pytest.importorskip("pyarrow")
+pq = pytest.importorskip("pyarrow.parquet")
 
 
 @pytest.fixture(autouse=True)
@@ -120,7 +121,8 @@ def test_parquet_resumes_inside_a_row_group(monkeypatch):
     monkeypatch.setattr("streamlog.files.parquet_rows.BATCH_ROWS", 2)
     monkeypatch.setattr(file_source, "BATCH_FILES_MAX", 1)
     pq.write_table(pa.table({"n": range(12)}), "a.parquet", row_group_size=5)
-    keys, position = [], None
+    keys = []
+    position = None
     for _ in range(8):
         with closing(connectors.files("a.parquet", key="n")(position)) as batches:
             records, position = next(batches)

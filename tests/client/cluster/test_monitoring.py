@@ -112,15 +112,19 @@ def test_events_show_a_failover(tmp_path):
         cluster.brokers[old].start()
         until(lambda: len(partition.isr) == 3)
         # A guest sees the committed ISR before the owner adds the event.
-        until(lambda: any("joined" in one.message for one in cluster.events()))
-        events = [one for one in cluster.events() if one.kind != "controller" and "fenced" not in one.message]
-    assert [one.message for one in events[:4]] == [
+        until(lambda: any("joined" in event.message for event in cluster.events()))
+        events = [
+            event
+            for event in cluster.events()
+            if event.kind != "controller" and "fenced" not in event.message
+        ]
+    assert [event.message for event in events[:4]] == [
         "topic orders was created",
         f"broker {old} crashed",
         f"broker {new} became the leader of orders-0",
         f"broker {old} left the ISR of orders-0",
     ]
-    assert {one.message for one in events[4:]} == {
+    assert {event.message for event in events[4:]} == {
         f"broker {old} started",
         f"broker {old} joined the ISR of orders-0",
     }

@@ -162,7 +162,8 @@ class Finalized:
     sent: list[Any] = []
 
     def __init__(self, producer):
-        self.producer, self.itself = producer, self
+        self.producer = producer
+        self.itself = self
 
     def __del__(self):
         self.sent.append(self.producer.send("t", b"garbage", partition=0))
@@ -240,7 +241,8 @@ class PythonWaiter:
 
 
 def test_python_waiter_added_during_the_commit_is_woken(cluster, producer):
-    watcher, partition = brokers_of(cluster).watcher(), brokers_of(cluster).partition("t", 0)
+    watcher = brokers_of(cluster).watcher()
+    partition = brokers_of(cluster).partition("t", 0)
     watcher.waiter = PythonWaiter()
     future = producer.send("t", b"v", partition=0)
     meanwhile(brokers_of(cluster).broker, lambda: (watcher.watch(partition, None), watcher.take()))
@@ -283,7 +285,8 @@ def test_request_queued_during_the_commit_is_served_even_if_the_write_fails(clus
         other_requests.append(broker.enqueue(Tick()))
         raise OSError("no space left on device")
 
-    other_requests, broker = [], brokers_of(cluster).broker
+    other_requests = []
+    broker = brokers_of(cluster).broker
     future = producer.send("t", b"v", partition=0)
     meanwhile(brokers_of(cluster).broker, fail)
     monkeypatch.setattr(backend_of(producer).topics["t"].partitioner, "on_batch_closed", interrupting)
@@ -309,8 +312,11 @@ def test_send_inside_a_turn_does_not_wait_for_the_producer_lock(cluster, monkeyp
         for producer in (outer, inner):
             producer.send("t", b"first", partition=0).result()
         until(all_others_wait)
-        backend, futures, returned_in_time = backend_of(inner), [], []
-        is_held, has_returned = threading.Event(), threading.Event()
+        backend = backend_of(inner)
+        futures = []
+        returned_in_time = []
+        is_held = threading.Event()
+        has_returned = threading.Event()
 
         def hold_lock():
             with backend.sender.lock:
@@ -406,7 +412,8 @@ class Garbage:
     """Garbage that calls a function when it is collected."""
 
     def __init__(self, call):
-        self.call, self.itself = call, self
+        self.call = call
+        self.itself = self
 
     def __del__(self):
         self.call()
@@ -460,10 +467,8 @@ def single():
 
 
 def pairs(rng, count):
-    keys, values = (
-        rng.choice([[None], [b"k"], [b"%d" % n for n in range(9)]]),
-        [b"", None, b"v" * rng.randrange(1, 300)],
-    )
+    keys = rng.choice([[None], [b"k"], [b"%d" % n for n in range(9)]])
+    values = [b"", None, b"v" * rng.randrange(1, 300)]
     return [(rng.choice(keys), rng.choice(values)) for _ in range(count)]
 
 
@@ -474,7 +479,8 @@ def send_lists(cluster, seed):
     with cluster.producer(linger_ms=rng.choice([0, 60_000]), batch_size=3_000) as producer:
         for _ in range(60):
             items = pairs(rng, rng.choice([0, 1, 7, 20, 40, 300]))
-            keys, values = [key for key, _ in items], [value for _, value in items]
+            keys = [key for key, _ in items]
+            values = [value for _, value in items]
             if rng.randrange(2):
                 sent = producer.send_many("t", items)
             else:

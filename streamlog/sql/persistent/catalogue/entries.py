@@ -184,7 +184,8 @@ class Catalogue:
 
     def versioned(self, name: str) -> tuple[CatalogueEntry | None, int]:
         """Return an entry and its revision, a number that changes whenever the entry is written."""
-        snapshot, key = self.log.read(), name.upper()
+        snapshot = self.log.read()
+        key = name.upper()
         value = snapshot.values.get(key)
         return None if value is None else _decoded(value), snapshot.offsets.get(key, -1)
 
@@ -208,7 +209,9 @@ class Catalogue:
         """
         if entry is not None:
             entry.name = name
-        key, value, expected = name.upper(), None if entry is None else _encoded(entry), _expected.get()
+        key = name.upper()
+        value = None if entry is None else _encoded(entry)
+        expected = _expected.get()
         while True:
             snapshot = self.log.read()
             if expected is not None and snapshot.values.get(key) != expected.get(key):

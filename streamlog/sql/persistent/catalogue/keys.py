@@ -126,10 +126,12 @@ class KeyLayout(msgspec.Struct, frozen=True):
         given: Sequence[Sequence[Any]]
         is_plain = len(self.columns) == 1 and (self.format == "PLAIN" or not self.needs_conversion)
         if self.reads_objects and (len(self.columns) == 1 or self.format == "PLAIN") and has_objects(keys):
-            names, is_binary = self.names, self.columns[0][1].name == "BYTES"
+            names = self.names
+            is_binary = self.columns[0][1].name == "BYTES"
             keys = [unwrapped(key, names, not is_plain, is_binary) for key in keys]
         if is_plain:
-            given, columns = [keys], [plain(keys, self.columns[0][1], self.format == "KAFKA")]
+            given = [keys]
+            columns = [plain(keys, self.columns[0][1], self.format == "KAFKA")]
         else:
             given = self._split(keys, report)
             columns = [
@@ -150,7 +152,8 @@ class KeyLayout(msgspec.Struct, frozen=True):
         if self.registered is not None:
             columns: Sequence[Sequence[Any]] = self.registered.read(keys, report)
             return columns
-        size, rows = len(self.columns), list[Any]()
+        size = len(self.columns)
+        rows = list[Any]()
         is_exact = any(type.contains("DECIMAL") for _, type in self.columns)
         if self.format == "DELIMITED":
             rows = [

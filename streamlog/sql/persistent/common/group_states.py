@@ -82,7 +82,9 @@ class GroupStates:
             is_table: Whether rows can be retracted.
             is_standard: Whether a SUM is NULL again, rather than 0, once all its values have been retracted.
         """
-        self._rows, self._is_table, self._is_standard = rows, is_table, is_standard
+        self._rows = rows
+        self._is_table = is_table
+        self._is_standard = is_standard
         self._calls = [call for call, _ in calls]
         self._arguments: dict[Any, StreamExpression] = {}
         window_ms = None if window is None else 0 if window.kind == "SESSION" else window.size_ms

@@ -64,7 +64,8 @@ def clock_in_condition(statement: syntax.Query) -> syntax.Call | None:
     for query in parts_of(statement):
         if not isinstance(query, syntax.Query):
             continue
-        inputs, results = _clock_inputs(query), _clock_results(query)
+        inputs = _clock_inputs(query)
+        results = _clock_results(query)
         tests = [query.where, *(join.on for join in query.joins), *filter(_is_test, own_parts_of(query))]
         groups = [query.having, *(_selected_at(query, group) for group in query.group_by)]
         for expressions, columns in ((tests, inputs), (groups, results | inputs)):
@@ -131,7 +132,8 @@ def _clock_results(query: syntax.Query, first: syntax.Query | None = None) -> di
 
     A column from PROCTIME() is meant to be the time of arrival, and is left out.
     """
-    inputs, found = _clock_inputs(query), dict[str, syntax.Call]()
+    inputs = _clock_inputs(query)
+    found = dict[str, syntax.Call]()
     naming = first.select if first is not None and len(first.select) == len(query.select) else query.select
     for number, (item, named) in enumerate(zip(query.select, naming, strict=True), 1):
         if isinstance(item.expression, syntax.Star):

@@ -57,7 +57,8 @@ class RowFormat(Format):
     def __init__(self, schema: RowSchema) -> None:
         super().__init__("rows", Serde(self._encode_one, self._decode_one))
         kinds = {field: _FROM_STRINGS.get(schema.columns[name].name) for name, field in schema.fields.items()}
-        self._type, self._fields = schema.type, schema.type.__struct_fields__
+        self._type = schema.type
+        self._fields = schema.type.__struct_fields__
         self._kinds = tuple(map(kinds.get, self._fields))
         fields: Any = tuple(Any if kind is None else kind | None for kind in self._kinds)
         self._unpack = msgspec.msgpack.Decoder(tuple[fields]).decode
@@ -203,7 +204,8 @@ def lifetime_of(step: StepContext, flow: RowFlow, until: ExpiryTime | None) -> L
     """Return how long the state for the rows of a flow is kept."""
     if until is None:
         return Lifetime(keep_ms=step.retention_ms)
-    compute, extra_ms = step.rows(flow.schema).compute(until.expression), until.offset_ms + until.grace_ms
+    compute = step.rows(flow.schema).compute(until.expression)
+    extra_ms = until.offset_ms + until.grace_ms
 
     def deadlines(groups: list[Any], rows: list[Any]) -> list[Any]:
         values = compute(rows)
@@ -223,7 +225,8 @@ def row_loop(
 
     `sources` has the Python expression for each column of the schema.
     """
-    names, fields = ", ".join(variables), ", ".join(sources[name] for name in schema.columns)
+    names = ", ".join(variables)
+    fields = ", ".join(sources[name] for name in schema.columns)
     lists = ", ".join(f"{name}_rows" for name in variables)
     loop: Callable[..., list[Any]] = eval(
         f"lambda {lists}: [Row({fields}) for {names}, in zip({lists})]", {"Row": schema.type}

@@ -39,7 +39,9 @@ class GroupBy:
 
     def __init__(self, plan: Plan, rows: RowExpressions, target: Declaration, is_by_key: bool) -> None:
         """Set up the grouping. `is_by_key` is true if the query groups by the existing record key."""
-        self._plan, self._rows, self._is_by_key = plan, rows, is_by_key
+        self._plan = plan
+        self._rows = rows
+        self._is_by_key = is_by_key
         self._encode = target.encoder(rows.semantics.keeps_zones)
         by_name = dict(zip(plan.names, plan.selected, strict=True))
         # A legacy entry selects its window bounds only once it has been migrated.
@@ -53,8 +55,11 @@ class GroupBy:
 
     def table(self, of: StreamOrTable) -> AnyTable:
         """Group and aggregate a stream or table, and return the table of states."""
-        plan, query, rows = self._plan, self._plan.query, self._rows
-        is_table, is_final = isinstance(of, Table), query.emit == "FINAL"
+        plan = self._plan
+        query = self._plan.query
+        rows = self._rows
+        is_table = isinstance(of, Table)
+        is_final = query.emit == "FINAL"
         is_standard = is_table and deletes_empty_groups(plan)
         types = [plan.rows.check(group).type for group in plan.groups]
         self._states = GroupStates(

@@ -103,7 +103,10 @@ class SimpleQuery:
         if plan.is_grouped and not plan.groups:  # Aggregate all rows as a single group.
             query = replace(query, group_by=(syntax.Literal("all"),))
             plan = Plan(text, query, source.table, parameters)
-        self.query, self.plan, self._source, self._parameters = query, plan, source, parameters
+        self.query = query
+        self.plan = plan
+        self._source = source
+        self._parameters = parameters
         self._names = plan.rows.used([*plan.inputs, *query.partition_by])
         if query.partition_by and (plan.is_grouped or source.is_table):
             by = query.partition_by[0]
@@ -132,7 +135,9 @@ class SimpleQuery:
 
     def check_volatile_calls(self, is_stored: bool) -> None:
         """Raise SqlError if a function such as NOW() would make the result wrong. A push query stores none."""
-        plan, query, is_table = self.plan, self.query, self._source.is_table
+        plan = self.plan
+        query = self.query
+        is_table = self._source.is_table
         if is_table and (plan.is_grouped or query.joins):
             arguments = [argument for call in plan.calls for argument in call.arguments]
             conditions = [query.where, *(join.on for join in query.joins)]
@@ -143,7 +148,8 @@ class SimpleQuery:
     @property
     def departures(self) -> Sequence[str]:
         """The rules of ksqlDB that can make the result differ from that of a pull query."""
-        plan, found = self.plan, []
+        plan = self.plan
+        found = []
         if not self._source.is_table:
             found.append(
                 f"the tombstones of a stream are {'ignored' if self._ignores_tombstones else 'passed on'}"
@@ -198,7 +204,8 @@ class SimpleQuery:
         Raises:
             SqlError: `is_strict` is true, but a selected column cannot be read back from the key.
         """
-        plan, by = self.plan, self.query.partition_by
+        plan = self.plan
+        by = self.query.partition_by
         expressions: list[syntax.Expression] = [
             syntax.Name(f"group {number}") for number in range(len(plan.groups))
         ]
@@ -219,7 +226,8 @@ class SimpleQuery:
             if not (is_strict and isinstance(self._source, SingleSource) and self._source.key_columns):
                 keys = {by_column[row] for row in self._keys_of_rows(cluster) if row in by_column}
                 return [name for name in plan.names if name in keys][:1]
-            names, is_readable = [by_column.get(column, "") for column in self._source.key_columns], True
+            names = [by_column.get(column, "") for column in self._source.key_columns]
+            is_readable = True
         is_complete = is_readable and "" not in names and len(set(names)) == len(names)
         if is_strict and any(names) and not is_complete:
             message = (
@@ -259,7 +267,8 @@ class SimpleQuery:
 
     def _is_by_key(self, cluster: Cluster) -> bool:
         """Return whether the query groups by the existing record key, which then needs no decoding."""
-        plan, groups = self.plan, self.plan.groups
+        plan = self.plan
+        groups = self.plan.groups
         if self._source.is_table or len(groups) != 1 or not isinstance(groups[0], syntax.Name):
             return False
         if self.query.is_distinct and self.semantics.distinct_keeps_null:  # A record can lack a key.
@@ -269,7 +278,8 @@ class SimpleQuery:
 
     def copies_values(self, target: Declaration, names: Sequence[str]) -> bool:
         """Return whether each value column of the target is the input's field of that name. `names` names the results."""
-        source, plan = self._source, self.plan
+        source = self._source
+        plan = self.plan
         is_json = target.value_format == "JSON" and self.semantics.copies_json_values
         if not isinstance(source, SingleSource) or plan.is_grouped or self._exploded.cubes:
             return False
@@ -285,7 +295,8 @@ class SimpleQuery:
 
     def _source_of_tombstones(self, keys: Sequence[syntax.Expression]) -> SingleSource | None:
         """Return the source if its tombstones get a new key, which they do if the old key alone determines it."""
-        source, used = self._source, self.plan.rows.used(keys)
+        source = self._source
+        used = self.plan.rows.used(keys)
         if not isinstance(source, SingleSource) or self.is_table or self.query.where is not None:
             return None
         return source if used and source.has_values and source.table.are_in_key(used) else None
@@ -316,7 +327,8 @@ class SimpleQuery:
             SqlError: The query uses an unsupported join or an invalid window.
         """
         target = target.bound(cluster)
-        plan, query = self.plan, self.query
+        plan = self.plan
+        query = self.query
         app = HookedStreams(cluster, name, hooks, exactly_once)
         is_by_key = plan.is_grouped and self._is_by_key(cluster)
         names = self._names
@@ -338,7 +350,8 @@ class SimpleQuery:
         if self._ignores_tombstones:
             count_tombstones(flow, self._source.sides)
         rows = RowExpressions(plan.text, plan.rows, flow.schema, self._parameters, self.semantics)
-        of, where = flow.of, None if query.where is None else rows.of(query.where)
+        of = flow.of
+        where = None if query.where is None else rows.of(query.where)
         has_changes = isinstance(of, StreamsTable)
         """If false, the rows form a stream in which None is a tombstone."""
         if where is not None and (has_changes or not self.is_table or plan.is_grouped):

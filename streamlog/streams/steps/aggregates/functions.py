@@ -229,7 +229,8 @@ class _Average(Aggregate):
         return [_total(values), len(values)]
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
-        sums, counts = _totals(groups, count, column), reduce_groups(COUNT, groups, count, column)
+        sums = _totals(groups, count, column)
+        counts = reduce_groups(COUNT, groups, count, column)
         return [None if size is None else [total, size] for total, size in zip(sums, counts, strict=True)]
 
     def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
@@ -299,7 +300,8 @@ class _Collect(Aggregate):
 
     def __init__(self, argument: Selector | None = None, limit: int | None = None) -> None:
         super().__init__(argument)
-        self._limit, self.arguments = limit, described(limit=limit)
+        self._limit = limit
+        self.arguments = described(limit=limit)
 
     def gather(self, values: list[Value]) -> list[Value]:
         return values
@@ -332,8 +334,10 @@ class _Reduce(Aggregate):
         self._description = f"{self.name}({getattr(add, '__name__', add)})"
         self.given = add
         self.arguments = described(of=self.argument)
-        self._add, self._subtract = blocking(add), blocking(subtract)
-        self._initial, self._merge = blocking(initial), blocking(merge)
+        self._add = blocking(add)
+        self._subtract = blocking(subtract)
+        self._initial = blocking(initial)
+        self._merge = blocking(merge)
 
     def __repr__(self) -> str:
         return self._description
@@ -351,7 +355,8 @@ class _Reduce(Aggregate):
 
     def join(self, state: AggregateState, partial: list[Value]) -> AggregateState:
         if state is None and self._initial is None:
-            state, partial = partial[0], partial[1:]
+            state = partial[0]
+            partial = partial[1:]
         elif state is None:
             state = self._initial()  # type: ignore[misc]
         return self._checked(functools.reduce(self._add, self._values(partial), copied(state)))
