@@ -19,9 +19,9 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from concurrent import futures
 from contextlib import suppress
 from contextvars import copy_context
-from functools import partial
+from functools import lru_cache, partial
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from streamlog.aio.handover import Handover
 from streamlog.client.groups.processing import Outputs, ProcessRun, ProcessWorker, collecting_yields
@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.producer import Producer
     from streamlog.record import Record
-
-T = TypeVar("T")
 
 
 async def in_thread(
@@ -97,12 +95,17 @@ def in_loop(function: Any) -> Any:
     return call
 
 
+@lru_cache(maxsize=64)  # abstract classes are slow to check for each record
+def _is_generator_class(cls: type) -> bool:
+    return issubclass(cls, (AsyncGenerator, Generator))
+
+
 async def _result_of(function: Callable[..., Any], *arguments: Any) -> Any:
     """Call a handler of any kind, and return its result or a list of what it yields."""
     result = function(*arguments)
     if type(result) is CoroutineType or isinstance(result, Awaitable):
         result = await result
-    if not isinstance(result, (AsyncGenerator, Generator)):
+    if not _is_generator_class(result.__class__):
         return result
     with collecting_yields(arguments[0]) as results:
         if isinstance(result, Generator):
@@ -131,7 +134,7 @@ class LoopProcessWorker(ProcessWorker):
         super().__init__(run, consumer, producer)
         self._loop = loop
         self._handler = handler
-        self._attempt = self._checked_outputs
+        self._attempt = self._checked_outputs if run.to is None else self.outputs_of
 
     async def _handle_each(self, records: list[Record], times_ns: list[int]) -> None:
         self._handover = Handover(self._loop)
@@ -149,7 +152,13 @@ class LoopProcessWorker(ProcessWorker):
     async def outputs_of(self, record: Record) -> Outputs:
         """Call the handler, and return its outputs."""
         result = await self._handover.call(partial(_result_of, self._handler, record))
-        return await self._anywhere(self._run.serialized, self.buffer_of, record, result)
+        if self._handover.is_in_loop:
+            try:
+                return attempt(self._run.serialized, self.buffer_of, record, result)
+            except (NeedsThread, UnknownTopicOrPartitionError, InvalidTimestampError):
+                pass  # these errors may be due to a topic that has changed during the poll
+            await self._handover.to_thread()
+        return self._run.serialized(self.buffer_of, record, result)
 
     async def outputs_from_thread(self, record: Record) -> Outputs:
         """Do the same, but run only the handler itself in the loop."""
@@ -158,19 +167,9 @@ class LoopProcessWorker(ProcessWorker):
 
     async def _checked_outputs(self, record: Record) -> Outputs:
         outputs = await self.outputs_of(record)
-        if self._run.to is None and not all(topic for topic, _ in outputs):
+        if not all(topic for topic, _ in outputs):
             await self._handover.to_thread()  # `_accept` will raise an error, and cannot move to the thread
         return outputs
-
-    async def _anywhere(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Call a function in the loop if it does not block there, and otherwise in the thread."""
-        if self._handover.is_in_loop:
-            try:
-                return attempt(function, *arguments)
-            except (NeedsThread, UnknownTopicOrPartitionError, InvalidTimestampError):
-                pass  # these errors may be due to a topic that has changed during the poll
-            await self._handover.to_thread()
-        return function(*arguments)
 
     async def _takes_copy(self, copy: Record, records: list[Record]) -> bool:
         await self._handover.to_thread()
