@@ -1,3 +1,3 @@
 """The single definition of the package version."""
 
-VERSION = "0.2.1.dev2"
+VERSION = "0.3.0"
