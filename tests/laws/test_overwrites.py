@@ -276,7 +276,7 @@ def test_write_that_is_unrelated_to_a_read_is_not_reported(table, reason, monkey
 
 
 OWN_CHANGES = {
-    **{name: RIVALS[name][0] for name in ("write", "update", "group")},
+    **{name: RIVALS[name][0] for name in ("write", "update", "group", "commit")},
     "transaction": lambda cluster, table: in_transaction(cluster, table, lambda: 20),
     "producer": compressed_batch,
     "other_handle": lambda cluster, table: declare(cluster).write(20, key=KEY),

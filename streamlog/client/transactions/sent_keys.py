@@ -10,7 +10,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.row_reads import RowRead, last_reads, take_read
+from streamlog.client.row_reads import RowRead, forget_reads, last_reads, take_read
 from streamlog.record import Record
 from streamlog.runtime.nonblocking import check_may_block
 
@@ -146,6 +146,7 @@ class SentKeys:
 
     def on_commit(self, written_rows: Callable[[str], Iterable[Record]]) -> None:
         """Forget the transaction, and warn if it has overwritten changes that followed its reads."""
+        forget_reads()  # the caller's own commit must not look like another writer's
         try:
             self._warn_of_overwrites(written_rows)
         finally:
