@@ -67,9 +67,9 @@ class KeyWindows(Windows):
             span: state for span, (state, _) in self.starting(kept, aggregates, first_ms, UNLIMITED).items()
         }
 
-    def last_ms(self, session: Entry) -> int:
+    def last_ms(self, one: Entry) -> int:
         """Return the highest timestamp of the records in an entry."""
-        return int(session[-2])
+        return int(one[-2])
 
 
 class session(KeyWindows):
@@ -121,9 +121,7 @@ class session(KeyWindows):
         """Return the entry that results from merging sessions and adding records from `start` to `end`."""
         state = None
         for entry in kept:
-            start = min(start, entry[0])
-            end = max(end, entry[1])
-            state = _merged(aggregates, state, entry[2])
+            start, end, state = min(start, entry[0]), max(end, entry[1]), _merged(aggregates, state, entry[2])
         return [start, end, _with(aggregates, state, partial)]
 
     def starting(
@@ -177,19 +175,15 @@ class sliding(KeyWindows):
     def starting(
         self, kept: list[Entry], aggregates: Aggregates, first_ms: int, last_ms: int
     ) -> dict[Span, tuple[AggregateState, int]]:
-        size_ms = self.size_ms
-        times = [entry[0] for entry in kept]
-        spans = []
-        ranges = []
+        size_ms, times = self.size_ms, [entry[0] for entry in kept]
+        spans, ranges = [], []
         for start in sorted({max(0, time - size_ms) for time in times} | {time + 1 for time in times}):
             if first_ms <= start <= last_ms:
-                low = bisect_left(times, start)
-                high = bisect_right(times, start + size_ms)
+                low, high = bisect_left(times, start), bisect_right(times, start + size_ms)
                 if low < high:
                     spans.append((start, start + size_ms))
                     ranges.append((low, high))
-        merge = bind(_merged, aggregates)
-        states = [entry[1] for entry in kept]
+        merge, states = bind(_merged, aggregates), [entry[1] for entry in kept]
         if aggregates.is_associative:
             merged = _merge_ranges(states, ranges, merge)
         else:
@@ -213,12 +207,9 @@ def _merge_ranges(
     prefix = None
     for low, high in ranges:
         if low >= pivot:
-            pivot = high
-            end = high
-            prefix = None
+            pivot, end, prefix = high, high, None
             suffixes = list(accumulate(reversed(states[low:high]), lambda later, state: merge(state, later)))
-        prefix = reduce(merge, states[end:high], prefix)
-        end = high
+        prefix, end = reduce(merge, states[end:high], prefix), high
         yield merge(suffixes[pivot - 1 - low], prefix)
 
 
