@@ -261,6 +261,23 @@ def test_json_line_without_a_newline_suggests_the_format(cluster, warned):
     assert len(list(cluster.topic("parsed").read())) == 2
 
 
+@cells(newline={"lf": b"\n", "crlf": b"\r\n"}, then=axis("archived", "filled"))
+def test_fresh_export_without_rows_is_no_warning(cluster, warned, newline, then):
+    pipeline = folder_import(cluster, "csv")
+    deliver("in/monday.csv", ROWS)
+    empty = Path("in/tuesday.csv")
+    empty.write_bytes(b"id,n" + newline)
+    pipeline.run()
+    if then == "archived":
+        empty.rename("tuesday.csv")
+    else:
+        with empty.open("ab") as file:
+            file.write(b"3,30" + newline)
+    pipeline.run()
+    assert len(list(cluster.topic("first").read())) == len(ROWS) + (then == "filled")
+    assert not named(warned)
+
+
 def create_table(path, rows):
     execute(path, "CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER)")
     execute(path, f"INSERT INTO t VALUES {', '.join(map(str, rows))}")

@@ -82,11 +82,21 @@ class CsvRecords:
         return records, batch.size - len(start)
 
     def would_take(self, remainder: bytes) -> bool:
-        """Return whether the unread end of the file will give a row once the file is finished. Change nothing."""
+        """Return whether the unread end of the file will give a row once the file is finished."""
+        records, _ = self._preview(remainder)
+        return bool(records)
+
+    def is_only_header(self, remainder: bytes) -> bool:
+        """Return whether nothing has been read yet, and the file has only complete lines without data."""
+        if "layout" in self._log or not remainder.endswith(b"\n"):
+            return False
+        return self._preview(remainder) == ([], len(remainder))
+
+    def _preview(self, remainder: bytes) -> tuple[list[Record], int]:
+        """Split the unread end as if the file were finished. Change nothing."""
         options = self._options._replace(states=None, earlier_order=None)
         trial = CsvRecords(deepcopy(self._log), options, lambda message: None, is_finished=True)
-        records, _ = trial(remainder, (), takes_line=False, takes_record=True)
-        return bool(records)
+        return trial(remainder, (), takes_line=False, takes_record=True)
 
     def look(self, head: bytes) -> None:
         """Detect the header and types of a file that was previously read as plain lines."""

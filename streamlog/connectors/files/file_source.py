@@ -573,6 +573,8 @@ class FileSource(Source):
             self._note_rows(path, number, segment.records)
             yield segment._replace(records=without_returns(segment.records)) if options.strip_cr else segment
         self._reports.clear_file(path)
+        if isinstance(splitter, CsvRecords) and splitter.is_only_header(reader.remainder):
+            return  # a later scan reads it, when it has rows or is quiet
         if bool(reader.remainder.strip()) != log.is_unfinished:
             self._logs.edit(number).is_unfinished = not log.is_unfinished
         if reader.remainder:
