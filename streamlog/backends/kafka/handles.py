@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import ctypes
 import os
-from typing import Any
+import re
+from typing import Any, Final
 
 # `cimpl` has the original classes, which OpenTelemetry's instrumentation of confluent-kafka replaces in the
 # package. It would trace internal records, and append a header after those that mark a resent copy.
-from confluent_kafka import admin, cimpl
+from confluent_kafka import __version__, admin, cimpl
+
+_VERSION: Final = tuple(map(int, re.findall(r"\d+", __version__)))
 
 
 class _OfOneProcess:
@@ -32,6 +35,12 @@ class _OfOneProcess:
 
 class AdminClient(_OfOneProcess, admin.AdminClient):  # type: ignore[misc]
     """An admin client."""
+
+    def delete_records(self, topic_partition_offsets: list[Any], **options: Any) -> Any:
+        """Delete records. Before 2.15.1, confluent-kafka releases a reference to the list that it does not own."""
+        if _VERSION < (2, 15, 1):
+            self._add_reference(topic_partition_offsets)
+        return super().delete_records(topic_partition_offsets, **options)
 
 
 class Consumer(_OfOneProcess, cimpl.Consumer):  # type: ignore[misc]

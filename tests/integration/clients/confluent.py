@@ -9,7 +9,6 @@ from typing import Any, TypeVar
 import confluent_kafka
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaException, TopicCollection, TopicPartition
 from confluent_kafka.admin import (
-    AdminClient,
     AlterConfigOpType,
     ConfigEntry,
     ConfigResource,
@@ -19,6 +18,7 @@ from confluent_kafka.admin import (
 )
 
 from streamlog.backends.kafka.compatibility import closable_producer
+from streamlog.backends.kafka.handles import AdminClient
 from tests.integration.clients.client import ClientError, Message, Place, Received
 
 TIMEOUT_S = 30
