@@ -52,6 +52,7 @@ def test_readme_example_runs_over_the_kafka_protocol(elsewhere: str, name: str, 
     assert first.shown is not None and first.text.count('streamlog.open("streamlog-data/")') == 1
     text = first.text.replace('streamlog.open("streamlog-data/")', f'streamlog.connect("{elsewhere}")')
     text = text.replace('"orders"', f'"{name}"').replace('"billing"', f'"{name}"')
+    text = text.replace('"prices"', f'"{name}-prices"')
     run_section(program._replace(blocks=[first._replace(text=text)]), tmp_path)
     assert not (tmp_path / "place" / "streamlog-data").exists(), "it ran in process"
 
