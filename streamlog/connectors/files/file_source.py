@@ -535,13 +535,7 @@ class FileSource(Source):
             self._start_file(path)
         refine = partial(self._refined, path, log)
         if options.format == "parquet":
-            for row_segment in parquet_segments(file, self._logs, number, refine):
-                self._note_rows(path, number, row_segment.records)
-                yield row_segment
-            if log.is_unfinished:
-                self._logs.edit(number).is_unfinished = False
-            self._reports.clear_file(path)
-            self._done[path] = file
+            yield from self._read_rows(file, number, parquet_segments(file, self._logs, number, refine))
             return
         is_quiet = self._is_older(file, QUIET_MS)
         is_finished = self._is_older(file, FINISHED_MS)
@@ -588,6 +582,19 @@ class FileSource(Source):
         may_wait = split is not lines and options.format != "json"  # the last record may only need more time
         if not reader.remainder or not may_wait or (is_finished if options.format == "csv" else is_quiet):
             self._done[path] = file
+
+    def _read_rows(
+        self, file: ListedFile, number: str, segments: Iterator[RowSegment]
+    ) -> Iterator[RowSegment]:
+        """Yield the rows of a Parquet file, and then mark it as read."""
+        log = self._logs[number]
+        for segment in segments:
+            self._note_rows(file.path, number, segment.records)
+            yield segment
+        if log.is_unfinished:
+            self._logs.edit(number).is_unfinished = False
+        self._reports.clear_file(file.path)
+        self._done[file.path] = file
 
     def _start_file(self, path: str) -> None:
         """Note that a file is read from its start."""
