@@ -169,6 +169,7 @@ PyObject *single_record(Reader body, const Decoded *batch, PyObject **headers) {
 /* Return a new reference to a list with these elements and `more` unfilled slots. If `list` has no space for them,
    its elements move to a new list with spare capacity, so that many small batches take linear time. */
 static PyObject *with_capacity(PyObject *list, Py_ssize_t more) {
+    if (!more) return Py_NewRef(list);
     Py_ssize_t count = PyList_GET_SIZE(list);
     PyObject *longer = count + more <= ((PyListObject *)list)->allocated ? Py_NewRef(list) : PyList_New(count + more + count / 4);
     if (longer == NULL) return NULL;
@@ -187,7 +188,7 @@ int add_columnar_records(PyObject **records, Reader body, const Decoded *batch, 
     int64_t first = columns.first_offset, last_delta = batch->last_offset_delta, base = batch->base_offset;
     if (first < 0 || first > last_delta || count - 1 > last_delta - first || base > INT64_MAX - last_delta) return 0;
     int64_t skipped = start_offset > base + first ? start_offset - base - first : 0;
-    if (skipped >= count) return 1;
+    if (skipped > count) skipped = count; /* the loop also validates the headers of skipped records */
     PyObject *longer = with_capacity(*records, count - (Py_ssize_t)skipped);
     if (longer == NULL) return 0;
     Py_SETREF(*records, longer);

@@ -100,6 +100,18 @@ def test_non_utf8_header_name_is_rejected() -> None:
         records_of(forge(sample("columnar", 1), body=body), "t", 0)
 
 
+@pytest.mark.parametrize("start_offset", [0, 1, 2, 3, 100])
+@pytest.mark.parametrize("names", [["ab"], ["ab", "c", "d"], ["c", "d", "ab"]])
+def test_non_utf8_header_name_is_rejected_from_any_offset(names, start_offset):
+    headers = [((name, b"1"),) for name in names]
+    body = encode_columns((0, b"k", b"v", headers, 0))
+    valid = forge(sample("columnar", 3), body=body)
+    assert [record.offset for record in records_of(valid, "t", 0, start_offset)] == [0, 1, 2][start_offset:]
+    damaged = forge(sample("columnar", 3), body=body.replace(b"ab", b"a\xff"))
+    with pytest.raises(InvalidRecordError):
+        records_of(damaged, "t", 0, start_offset)
+
+
 def test_many_equal_records() -> None:
     count = CONSTANT_RECORDS_MAX + 1
     batch = seal_columnar(None, [None] * count, timestamps=T)
