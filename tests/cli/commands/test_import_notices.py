@@ -11,7 +11,7 @@ import streamlog
 @pytest.fixture(autouse=True)
 def _files(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    Path("nightly.log").write_text("started\n")
+    Path("nightly.log").write_bytes(b"started\n")
     Path("books.csv").write_text('price,shelves\n9.50,3\n4.25,"3,10"\n')
 
 
