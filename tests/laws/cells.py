@@ -60,6 +60,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "cells: runs for the cells of a matrix; see tests/laws/cells.py")
+    config.addinivalue_line("markers", "registry: the cells on kafka:// need a schema registry")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

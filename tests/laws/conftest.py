@@ -55,10 +55,11 @@ def backend():
 
 
 @pytest.fixture
-def cluster(backend, tmp_path, monkeypatch):
+def cluster(backend, tmp_path, monkeypatch, request):
     """Yield an empty cluster that does not sync. The test's own files go in the working directory."""
     monkeypatch.chdir(tmp_path)
-    with cluster_of_kind(backend, tmp_path / "data") as cluster:
+    with_registry = request.node.get_closest_marker("registry") is not None
+    with cluster_of_kind(backend, tmp_path / "data", with_registry=with_registry) as cluster:
         yield cluster
 
 

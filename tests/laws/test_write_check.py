@@ -57,6 +57,7 @@ def test_text_class_works_in_every_kind_of_class(scene, writer, kind, field):
     assert details(scene) == field.values
 
 
+@pytest.mark.registry
 @cells(writer=MAIN_WRITERS, format=FORMATS, field=only(TEXT_FIELDS, "path", "ipv4", "zone", "paths"))
 def test_text_class_works_in_every_format(scene, writer, format, field):
     model = dataclass(field.type)
@@ -228,6 +229,7 @@ def test_writer_of_rows_converts_an_integral_float(scene, writer, number):
     assert details(scene) == [number.expected]
 
 
+@pytest.mark.registry
 @cells(writer=MAIN_WRITERS, format=FORMATS, number=only(INTEGRAL, "plain", "optional", "list"), sample=9)
 def test_integral_float_is_converted_in_every_format(scene, writer, format, number):
     model = dataclass(number.type)

@@ -16,8 +16,11 @@ KINDS = ["owner", "guest", "kafka"]
 
 
 @contextmanager
-def cluster_of_kind(kind: str, path: Path, **options: Any) -> Iterator[Any]:
-    """Yield a cluster. The `kafka://` one is connected to a listener in this process."""
+def cluster_of_kind(kind: str, path: Path, *, with_registry: bool = False, **options: Any) -> Iterator[Any]:
+    """Yield a cluster. The `kafka://` one is connected to a listener in this process.
+
+    `with_registry` also connects it to a schema registry. The other kinds always have one.
+    """
     if kind == "guest":
         with guest_of(path, sync="off", **options) as guest:
             yield guest
@@ -27,7 +30,11 @@ def cluster_of_kind(kind: str, path: Path, **options: Any) -> Iterator[Any]:
             yield owner
             return
         pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
-        with owner.listen() as listener, streamlog.connect(f"kafka://{listener.bootstrap_servers}") as remote:
+        registry = {"schema_registry_url": owner.schemas.listen(port=0).url} if with_registry else {}
+        with (
+            owner.listen() as listener,
+            streamlog.connect(f"kafka://{listener.bootstrap_servers}", **registry) as remote,
+        ):
             yield remote
 
 
