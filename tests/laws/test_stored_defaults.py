@@ -103,12 +103,17 @@ def test_external_default_is_not_stored(cluster, kind, field, is_nested):
 @cells(kind=KINDS, field=EXTERNAL)
 def test_default_that_sql_lacks_is_reported(cluster, warned, kind, field):
     write_old_record(cluster, kind)
-    declare(cluster, kind({"id": int}, token=field))
+    cls = kind({"id": int}, token=field)
+    declare(cluster, cls)
     [message] = warned.take()
     assert "'token'" in message and "none in SQL" in message and "constant default, such as None" in message
-    topic = declare(
-        cluster, dataclasses.make_dataclass("Item", [("id", int), ("token", field[0] | None, None)])
-    )
+    optional = field[0] | None
+    # Pydantic stores bytes as text and the other kinds as base64, so a model must remain a model.
+    if hasattr(cls, "model_fields"):
+        remedy = pydantic.create_model("Item", id=(int, ...), token=(optional, None))
+    else:
+        remedy = dataclasses.make_dataclass("Item", [("id", int), ("token", optional, None)])
+    topic = declare(cluster, remedy)
     assert [record.value.token for record in topic.read()] == [
         cluster.sql("SELECT token FROM items")[0].token
     ]
