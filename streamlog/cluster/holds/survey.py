@@ -92,6 +92,15 @@ def _fold_until(fold: LogFold, snapshot: Snapshot, end_offset: int) -> None:
         pass
 
 
+def _has_committed_records(snapshot: Snapshot, log_id: int, start_offset: int, end_offset: int) -> bool:
+    transactions = CleanedTransactions(aborted_between(snapshot, log_id, start_offset), start_offset)
+    headers = (stored.header for stored in log.iterate_headers(snapshot, log_id, start_offset))
+    return any(
+        header.record_count and not header.is_control and not transactions.on_batch(header)
+        for header in takewhile(lambda header: header.base_offset < end_offset, headers)
+    )
+
+
 def load_stalls(metadata: Environment) -> Stalls:
     """Return the stored stalls. If they are unreadable, every hold lasts its full time again."""
     with metadata.snapshot() as snapshot:
@@ -188,12 +197,7 @@ class Survey:
             return False
         offset = max(offset, view.log_start_offset)
         with snapshot:
-            transactions = CleanedTransactions(aborted_between(snapshot, partition.log_id, offset), offset)
-            headers = (stored.header for stored in log.iterate_headers(snapshot, partition.log_id, offset))
-            return any(
-                header.record_count and not header.is_control and not transactions.on_batch(header)
-                for header in takewhile(lambda header: header.base_offset < view.last_stable_offset, headers)
-            )
+            return _has_committed_records(snapshot, partition.log_id, offset, view.last_stable_offset)
 
 
 class OwnerSurvey(Survey):
