@@ -179,11 +179,15 @@ class GroupMachine(Machine):
             if (stored := self._offsets.get(partition)) and not _is_stale(partition, stored, topic_ids)
         }
 
+    def unstable_partitions(self) -> set[TopicPartition]:
+        """Return the partitions with a pending offset in an open transaction. Can be called from any thread."""
+        keys = [decode_key(key) for key in sorted(self._held.keys())]
+        return {key.partition for key in keys if isinstance(key, OffsetKey)}
+
     def topics_with_offsets(self) -> set[str]:
         """Return the topics that have committed or held offsets. Can be called from any thread."""
         # Read the held offsets first, because a transaction that commits meanwhile moves them to `_offsets`.
-        keys = [decode_key(key) for key in sorted(self._held.keys())]
-        held = {key.partition.topic for key in keys if isinstance(key, OffsetKey)}
+        held = {partition.topic for partition in self.unstable_partitions()}
         return held | {partition.topic for partition in self._offsets.copy()}
 
     def stale_held_offsets(self, topic_ids: Mapping[str, str]) -> tuple[TopicPartition, ...]:

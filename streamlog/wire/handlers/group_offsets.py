@@ -132,9 +132,15 @@ def _group(exchange: Exchange, request: Message) -> Message:
     group_id, topics = request["group_id"], request["topics"]
     topic_ids = exchange.listener.topic_ids
     coordinator = exchange.broker.coordinators.groups
+    unstable: set[TopicPartition] = set()
     try:
-        found = coordinator.committed(group_id, None)
         group = coordinator.group(group_id)
+        if group is not None and exchange.message["require_stable"]:
+            # Read these first. Otherwise a commit in between would make the offsets that it replaced look stable.
+            unstable = group.machine.unstable_partitions()
+            # An offset also stays pending until its transaction's marker is replicated.
+            unstable |= group.replicated(lambda machine: machine.unstable_partitions())
+        found = coordinator.committed(group_id, None)
         if group is not None and exchange.version >= 9:
             check_fetch(group.machine.group, request["member_id"], request["member_epoch"])
     except StreamlogError as error:
@@ -149,7 +155,7 @@ def _group(exchange: Exchange, request: Message) -> Message:
         code = 0
         if key.topic.startswith(UNKNOWN):
             code = UnknownTopicIdError.code
-        elif exchange.message["require_stable"] and group is not None and not group.machine.is_stable(*key):
+        elif key in unstable:
             code = UnstableOffsetCommitError.code
         committed = None if code else found.get(key)
         by_topic.setdefault(key.topic, []).append(
