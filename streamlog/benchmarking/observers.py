@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.backends.local.admin import brokers_of
 from streamlog.benchmarking.completion import History
-from streamlog.broker.turns.pending import Tick
 from streamlog.broker.turns.watching import Watcher
 from streamlog.client.listings import describe_listed
 from streamlog.errors import BenchmarkError, OffsetOutOfRangeError
@@ -87,9 +86,6 @@ class CommitObserver:
         if not self._has_reader():
             self.discover()
         committed = [(group.group_id, group.offsets()) for group in self._groups]
-        if self._between:
-            # A turn shows a transaction's offsets before its records. This request waits for that turn to end.
-            self._brokers.broker.call(Tick())
         watermarks = [partition.high_watermark for partition in self._between]
         now, history = monotonic_seconds(), self._history
         for group, offsets in committed:

@@ -63,10 +63,12 @@ class GroupCoordinatorClient:
         return self._ask(group_id, lambda coordinator: coordinator.get_or_create(group_id))
 
     def committed(
-        self, group_id: str, partitions: Sequence[TopicPartition] | None
+        self, group_id: str, partitions: Sequence[TopicPartition] | None, *, for_guest: bool = False
     ) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return the group's committed offsets. See `GroupCoordinator.committed`."""
-        return self._ask(group_id, lambda coordinator: coordinator.committed(group_id, partitions))
+        return self._ask(
+            group_id, lambda coordinator: coordinator.committed(group_id, partitions, for_guest=for_guest)
+        )
 
     def groups(self) -> list[HostedGroup]:
         """Return all groups. Raises CoordinatorNotAvailableError unless every coordinator is serving."""

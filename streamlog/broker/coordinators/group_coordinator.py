@@ -80,11 +80,13 @@ class GroupCoordinator(Coordinator):
         return sorted(self.all(), key=lambda hosted: hosted.name)
 
     def committed(
-        self, group_id: str, partitions: Sequence[TopicPartition] | None
+        self, group_id: str, partitions: Sequence[TopicPartition] | None, *, for_guest: bool = False
     ) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return the replicated committed offsets of `partitions`, or of all partitions if it is None.
 
-        Partitions without a committed offset are omitted.
+        Partitions without a committed offset are omitted. As in Kafka, the records of a transaction whose
+        offsets are returned are below any high watermark that is read afterwards. That can take a short wait,
+        except `for_guest`, because a guest reads high watermarks from the stores.
 
         Raises:
             UnstableOffsetCommitError: A requested partition has a pending offset in a transaction (KIP-447).
@@ -99,7 +101,12 @@ class GroupCoordinator(Coordinator):
             check_stable(machine, partitions or ())
             return machine.current_offsets(partitions, self._broker.metadata.image.topics)
 
-        return hosted.replicated(ask)
+        offsets = hosted.replicated(ask)
+        # One turn can write a whole transaction, and it applies the offsets before it publishes the records.
+        turn = self._broker.unfinished
+        if not for_guest and turn is not None and turn.committed and hosted.shard in turn.shard_drafts:
+            self._broker.wait_until_finished(turn)
+        return offsets
 
     def expire(self) -> None:
         """Ask every group to expire its old offsets, without waiting for the result."""

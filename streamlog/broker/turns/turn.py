@@ -72,6 +72,7 @@ TURNS_FOR_OTHERS_MAX: Final = 4
 STRANDED_WAIT_MS: Final = 50  # how often a waiter polls, in case the runner was interrupted
 ATTEMPTS_MAX: Final = 3  # this many failures in a row indicate a bug rather than an interrupt
 FULL_INBOX_POLL_MS: Final = 1  # polling interval for a caller that finds the inbox full
+FINISHING_POLL_MS: Final = 1  # polling interval for a reader that waits for a committed turn
 
 
 class RequestHandler:
@@ -251,6 +252,19 @@ class RequestHandler:
                 pending.following.set()
             self.advance()
             raise
+
+    def wait_until_finished(self, turn: Turn) -> None:
+        """Block until a committed turn has published all of its changes.
+
+        Do not wait if the turn may be unable to continue, because this thread or a pause is holding it up.
+        """
+        if self.is_runner or interrupts_lock_holder():
+            return
+        waiter = self.runtime.waiter()
+        while self.unfinished is turn and not self.paused:
+            waiter.wait(FINISHING_POLL_MS)
+            if self.unfinished is turn:
+                self.advance()  # in case the runner was interrupted
 
     # -- running turns ---------------------------------------------------------------------------------------
 

@@ -130,7 +130,7 @@ def _groups(brokers: BrokerCluster, _: bool) -> list[str]:
 
 
 def _committed(brokers: BrokerCluster, _: bool, group_id: str, keys: list[Any] | None) -> Any:
-    return brokers.coordinator.committed(group_id, keys)
+    return brokers.coordinator.committed(group_id, keys, for_guest=True)
 
 
 # -- brokers -------------------------------------------------------------------------------------------------
