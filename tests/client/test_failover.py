@@ -451,7 +451,7 @@ def test_listing_groups_raises_until_every_coordinator_is_ready() -> None:
 def test_coordinator_that_stops_while_loading_a_group_is_reported_unavailable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def stopped(*ignored: Any) -> Any:
+    def stopped(*arguments: Any, **options: Any) -> Any:
         raise ClosedError("the store is closed")
 
     with streamlog.open(":memory:", brokers=3, sync="off") as cluster:
