@@ -145,8 +145,10 @@ _client_locks: set[weakref.ref[TurnLock]] = set()
 _starting: set[ThreadTask] = set()
 """The tasks that were spawned but are not running yet.
 
-The thread that spawned each one is waiting for it to start, and may be holding locks.
+The thread that spawned each one may be waiting for it to start while it holds locks. In addition, `threading` does
+not know the new thread yet, so a `join` in that thread would not notice that it waits for itself.
 """
+forks.in_child(_starting.clear)
 forks.in_child(_turn_locks.clear)  # the forking thread holds some of the parent's, and never releases them
 
 
@@ -161,8 +163,8 @@ def client_lock(runtime: Runtime) -> TurnLock:
 def holds_lock(*, counts_client_locks: bool = True) -> bool:
     """Return whether other threads may be blocked until the current thread continues.
 
-    That is the case if it holds a `turn_lock()` of any cluster, or if it is a new thread and its parent is
-    still waiting for it to start. The cost is linear in the number of locks, so call this on slow paths only.
+    That is the case if it holds a `turn_lock()` of any cluster, or if it is a new thread whose function has
+    not been called yet. The cost is linear in the number of locks, so call this on slow paths only.
     """
     for reference in _turn_locks.copy() if counts_client_locks else _turn_locks - _client_locks:
         lock = reference()
@@ -275,11 +277,11 @@ class ThreadTask:
         try:
             _starting.add(self)
             self._thread.start()
-        except RuntimeError as error:
-            error.args = (f"{error}{address_space_hint()}",)
-            raise
-        finally:
+        except BaseException as error:
             _starting.discard(self)
+            if isinstance(error, RuntimeError):
+                error.args = (f"{error}{address_space_hint()}",)
+            raise
 
     def _main(self) -> None:
         try:
@@ -370,6 +372,16 @@ def is_main_thread() -> bool:
 def is_own_thread() -> bool:
     """Return whether the caller runs in a thread that streamlog has started."""
     return threading.current_thread().name.startswith("streamlog-")
+
+
+def live_threads() -> list[threading.Thread]:
+    """Return the threads that are alive, like `threading.enumerate`.
+
+    No thread can end during that call, so a finalizer that interrupts it must not wait for one. The turn lock
+    only serves to tell `interrupts_lock_holder` so.
+    """
+    with ThreadedRuntime().turn_lock():
+        return threading.enumerate()
 
 
 def may_be_interrupt(error: BaseException) -> bool:

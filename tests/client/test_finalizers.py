@@ -3,6 +3,7 @@
 import gc
 import sys
 import threading
+from functools import partial
 
 import pytest
 
@@ -14,7 +15,7 @@ from streamlog.client.cluster.registry import registry
 from streamlog.client.producing.producer import backend_of
 from streamlog.core.group.group_events import LeaveGroup
 from streamlog.errors import ReentrantCallError
-from streamlog.runtime import ThreadedRuntime, holds_lock
+from streamlog.runtime import ThreadedRuntime, holds_lock, interrupts_lock_holder
 from tests.support.collecting import until_collected
 from tests.support.waiting import SECONDS_MAX, until
 
@@ -140,6 +141,60 @@ def test_thread_counts_as_holding_a_lock_until_its_start_is_complete(monkeypatch
     monkeypatch.setattr(threading.Thread, "_set_native_id", during_start)
     assert ThreadedRuntime().spawn("starting", lambda: seen.append(holds_lock())).join()
     assert seen == [True, False]
+
+
+def test_thread_still_counts_as_holding_a_lock_after_its_parent_has_continued(monkeypatch):
+    seen = []
+    has_spawned = threading.Event()
+    run = threading.Thread.run
+
+    def run_late(thread):
+        if thread.name == "starting":
+            has_spawned.wait(SECONDS_MAX)
+            seen.append(holds_lock())
+        run(thread)
+
+    monkeypatch.setattr(threading.Thread, "run", run_late)
+    task = ThreadedRuntime().spawn("starting", lambda: seen.append(holds_lock()))
+    has_spawned.set()
+    assert task.join()
+    assert seen == [True, False]
+
+
+def test_producer_closed_while_a_consumer_lists_threads_is_closed_afterwards(cluster, monkeypatch):
+    producer = cluster.producer(linger_ms=60_000)
+    consumer = cluster.consumer_group("g", ["events"]).consumer()
+    producer.send("events", b"before").result()
+    until(lambda: consumer.poll(0.01))
+    future = producer.send("events", b"x")
+    list_threads = threading.enumerate
+
+    def interrupted_listing():
+        with threading._active_limbo_lock:
+            assert interrupts_lock_holder()  # Otherwise the next line would block the whole process.
+            producer.close()
+            return list_threads()
+
+    with monkeypatch.context() as patched:
+        patched.setattr(threading, "enumerate", interrupted_listing)
+        consumer.close()
+    until(lambda: future.done() and not cluster._producers)
+    assert values_in(cluster) == [b"before", b"x"]
+
+
+def test_background_threads_that_get_each_others_postponed_close_both_end(cluster):
+    broker = brokers_of(cluster).broker
+    both_started = threading.Barrier(3, timeout=SECONDS_MAX)
+    joined = []
+
+    def serve(other):
+        both_started.wait()
+        broker._call_without_locks(lambda: joined.append(tasks[other].join(5_000)))
+
+    tasks = [broker.runtime.spawn("streamlog-producer", partial(serve, other)) for other in (1, 0)]
+    both_started.wait()
+    until(lambda: len(joined) == 2)
+    assert joined == [True, True]
 
 
 class Finalized:

@@ -53,7 +53,7 @@ from streamlog.errors import (
     StreamlogError,
     StreamlogTimeoutError,
 )
-from streamlog.runtime import Runtime, call_in_thread, holds_lock, interrupts_lock_holder
+from streamlog.runtime import Runtime, call_in_thread, holds_lock, interrupts_lock_holder, is_own_thread
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import WriteTransaction
 
@@ -434,7 +434,9 @@ class RequestHandler:
         return True
 
     def _call_without_locks(self, call: Callable[[], None]) -> None:
-        if holds_lock():  # for example, the turn was run by a replica fetcher
+        # A replica fetcher, for example, holds a lock. The threads of two producers hold none, but they would
+        # wait for each other if each closed the other's producer.
+        if holds_lock() or is_own_thread():
             call_in_thread(self.runtime, call)
         else:
             call()

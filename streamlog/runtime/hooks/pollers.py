@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from enum import Enum, auto
 from typing import Any, Final
 
-from streamlog.runtime import is_main_thread
+from streamlog.runtime import is_main_thread, live_threads
 
 _OTHER_EXECUTORS: Final = ("anyio.", "trio.", "twisted.", "multiprocessing.pool")
 """The end of their jobs cannot be observed, unless a job is nothing but the poll."""
@@ -68,7 +68,7 @@ class _ThreadPoller(Poller):
     def _update(self) -> None:
         # The errors of a thread that `threading` has not started, such as a greenlet, are never reported.
         is_observed = self._report_error is not None and type(self.source).__name__ != "_DummyThread"
-        if is_observed and self.source not in threading.enumerate() and self.state is State.RUNNING:
+        if is_observed and self.source not in live_threads() and self.state is State.RUNNING:
             self.state = State.RETURNED
 
 
