@@ -143,7 +143,7 @@ class ProducerTraffic:
         batch_records = sum([count for count, _, _, _ in batches])
         producer = self._producer
         buffered = producer.buffered_bytes
-        requests = {id(batch.pending) for batch in tuple(producer.in_flight)}
+        requests = {id(batch.pending) for batch in list(producer.in_flight)}
         rate = self._rates.read
         yield (
             full_name(PRODUCER, {"client-id": self.client_id}),

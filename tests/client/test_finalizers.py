@@ -3,7 +3,9 @@
 import gc
 import sys
 import threading
+from collections import deque
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,6 +13,7 @@ import streamlog
 from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.coordinators.coordinator_shard import CoordinatorShard
 from streamlog.broker.requests.api import GroupRequest
+from streamlog.broker.turns.turn import Pending, RequestHandler
 from streamlog.client.cluster.registry import registry
 from streamlog.client.producing.producer import backend_of
 from streamlog.core.group.group_events import LeaveGroup
@@ -195,6 +198,24 @@ def test_background_threads_that_get_each_others_postponed_close_both_end(cluste
     both_started.wait()
     until(lambda: len(joined) == 2)
     assert joined == [True, True]
+
+
+def test_inbox_may_change_in_a_collection_while_it_is_copied():
+    handler = SimpleNamespace(inbox=deque(Pending(None) for _ in range(30)))
+    thresholds = gc.get_threshold()
+
+    def change_inbox(phase, details):
+        handler.inbox.rotate()
+
+    gc.callbacks.append(change_inbox)
+    gc.set_threshold(3, 1_000_000, 1_000_000)
+    try:
+        # Each kept list moves the next collection to another allocation.
+        results = [[RequestHandler._hand_over(handler)] for _ in range(500)]
+    finally:
+        gc.set_threshold(*thresholds)
+        gc.callbacks.remove(change_inbox)
+    assert results == [[False]] * 500
 
 
 class Finalized:

@@ -146,7 +146,7 @@ class RecordAccumulator:
         images = backend.topics
         if not self.is_closed:
             self._close_and_send(None)
-        for batch in tuple(sender.in_flight):
+        for batch in list(sender.in_flight):
             if not batch.settle() and batch.pending is not None:
                 self._backend.wait(batch.pending, timeout_ms)
         self._backend = sender.backend = backend
@@ -456,7 +456,7 @@ class RecordAccumulator:
         """Send all batched records and return the requests that are still in flight."""
         self.send_open()
         self.sender.reap()
-        in_flight = tuple(self.sender.in_flight)
+        in_flight = list(self.sender.in_flight)
         return tuple(dict.fromkeys(batch.pending for batch in in_flight if batch.pending is not None))
 
     def drop_unsent(self, error: StreamlogError) -> None:
@@ -478,7 +478,7 @@ class RecordAccumulator:
         self._backend.advance()
         sender = self.sender
         deadline_ms = self._runtime.clock.monotonic_ms() + timeout_ms
-        sender.wait(tuple(sender.in_flight), deadline_ms, timeout_ms)
+        sender.wait(list(sender.in_flight), deadline_ms, timeout_ms)
         if not self.is_closed:  # otherwise `close` runs the callbacks
             self.callbacks.wait_run(deadline_ms)
         sender.failed.raise_unreported()
@@ -533,7 +533,7 @@ class RecordAccumulator:
             return self.sender.in_flight[0]
         except IndexError:
             # Copy atomically, because the producer's thread may be sending.
-            return next(iter(tuple(self.sender.ready)), None)
+            return next(iter(list(self.sender.ready)), None)
 
     def check_sending(self) -> None:
         self.check_open()

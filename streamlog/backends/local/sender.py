@@ -335,7 +335,7 @@ class Sender:
         while in_flight and (in_flight[0].settled or in_flight[0].settle()):
             self._complete(in_flight[0])
         if out_of_order:
-            for batch in tuple(in_flight):
+            for batch in list(in_flight):
                 if batch.settle():
                     self._complete(batch)
 
@@ -363,7 +363,7 @@ class Sender:
 
     def fail_in_flight(self, error: StreamlogError) -> None:
         """Fail all unfinished in-flight batches. `flush` will not report these or any earlier failures."""
-        for batch in tuple(self.in_flight):
+        for batch in list(self.in_flight):
             if not batch.settle():
                 batch.fail(error)
         self.reap()

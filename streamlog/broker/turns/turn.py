@@ -228,7 +228,7 @@ class RequestHandler:
                 # Check after registering the waiter, since the reply may have arrived before that.
                 if pending.done:
                     break
-                is_forgotten = self.stopped and self.unfinished is None and pending not in tuple(self.inbox)
+                is_forgotten = self.stopped and self.unfinished is None and pending not in list(self.inbox)
                 if is_forgotten and not pending.done:
                     raise self._refusal()
                 left_ms = STRANDED_WAIT_MS
@@ -443,7 +443,7 @@ class RequestHandler:
 
     def _own_turn(self, frame: FrameType) -> RequestHandler | None:
         """Return the handler whose turn this thread is inside, if any. `frame` is the caller's frame."""
-        for handler in tuple(self.busy):
+        for handler in list(self.busy):
             if handler._lock._is_owned() and (self.busy.get(handler) or handler._is_inside(frame)):
                 return handler
         return None
@@ -495,7 +495,7 @@ class RequestHandler:
 
     def _hand_over(self) -> bool:
         """Wake the first waiting caller in the inbox to run the next turn. Return whether there was one."""
-        for pending in tuple(self.inbox):
+        for pending in list(self.inbox):
             if pending.waiter is not None and not pending.taken:
                 pending.waiter.set()
                 return True
@@ -548,7 +548,7 @@ class RequestHandler:
         """Decide the requests in the inbox, up to the limits of one turn."""
         requests = turn.requests
         bytes_taken = 0
-        for pending in tuple(self.inbox):
+        for pending in list(self.inbox):
             if pending.taken:
                 continue
             if requests:

@@ -374,7 +374,7 @@ class ConsumerEngine:
 
     def next_filled(self) -> AssignedPartition | None:
         """Return an unpaused partition that has decoded records, or None."""
-        for assigned in tuple(self.filled):
+        for assigned in list(self.filled):
             if assigned.next_index >= len(assigned.buffer):
                 self.filled.pop(assigned, None)
             elif not assigned.paused:

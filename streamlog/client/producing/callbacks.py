@@ -88,13 +88,13 @@ class DeliveryCallbacks:
         finally:
             self._runs_in = None
             self._ended = self._begun
-            for waiter in tuple(self._flushing):
+            for waiter in list(self._flushing):
                 waiter.set()
 
     def _run_settled(self) -> None:
         waiting: set[tuple[str, int]] = set()
         interrupt: BaseException | None = None
-        for batch in tuple(self._batches):
+        for batch in list(self._batches):
             tp = (batch.topic, batch.partition)
             if tp in waiting or not batch.settle():
                 waiting.add(tp)

@@ -88,7 +88,7 @@ class FailedBatches:
         return len(self._batches)
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(tuple(self._batches))
+        return iter(list(self._batches))
 
     def add(self, batch: Any) -> bool:
         """Remember a ProducerBatch or a Delivery, and return whether it is new."""
