@@ -107,8 +107,8 @@ class ProducerBackend(Protocol):
 
         A thread must not block inside a step (an operation that holds the producer's lock) or a broker's turn
         (a round of request processing). It then runs `call` when the step or turn ends, or at program exit.
-        If it holds some other lock, `call` runs in a new thread. Return False, without scheduling anything,
-        if the thread may block.
+        In the case of a turn, another thread may take the call first. If the thread holds some other lock, `call`
+        runs in a new thread. Return False, without scheduling anything, if the thread may block.
         """
 
     def close(self, timeout_ms: int) -> None:

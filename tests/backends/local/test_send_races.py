@@ -27,6 +27,7 @@ from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture
 from streamlog.client.producing.topic_buffer import TopicBuffer
 from streamlog.errors import ClosedError
 from tests.broker.interrupting import HERE, _is_place, watching
+from tests.support.waiting import until
 
 BATCHING = (
     "client/producing/producer.py",
@@ -202,7 +203,8 @@ def test_close_from_a_signal_handler_completes_and_loses_nothing(
         except ClosedError:
             pass  # the producer was closed before the call got this far
         where = f"place {at}, {intervention.location}"
-        assert backend_of(table.producer).is_closed == bool(intervention.location), where
+        # A close from inside a turn waits in the broker's outbox, which any thread may empty.
+        until(lambda: backend_of(table.producer).is_closed == bool(intervention.location), where)
         table.producer.close()
         found = [record.value for record in single[0].read(table.begin, max_records=100)]
         assert all(found.count(value) == 1 for _, value, _ in table.sent), where
