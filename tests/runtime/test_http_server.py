@@ -7,7 +7,7 @@ from http.client import HTTPConnection
 import pytest
 
 from streamlog.errors import ConfigError, ListenerError, UnsupportedOperationError
-from streamlog.runtime.http_server import HttpServer, is_loopback
+from streamlog.runtime.http_server import HttpServer, foreign_request_problem, is_loopback
 
 pytest.importorskip("waitress")
 
@@ -57,3 +57,9 @@ def test_only_local_names_are_loopback():
     assert [is_loopback(host) for host in ("127.0.0.1", "::1", "localhost", "", "example")] == [
         *(True, True, True, False, False)
     ]
+
+
+# Waitress 3.1 rejects most of these itself, but earlier versions pass them to the application.
+@pytest.mark.parametrize("host", ["", "::1", "[::1", "localhost:port", "localhost:80@other.example"])
+def test_malformed_host_is_rejected(host):
+    assert "accepts only localhost" in foreign_request_problem({"HTTP_HOST": host})

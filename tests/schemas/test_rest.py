@@ -211,7 +211,7 @@ def test_empty_users_admit_no_one(cluster):
 
 
 def test_requests_of_web_pages_are_rejected(cluster, url):
-    rebound = [{"Host": host} for host in ("other.example:8081", "127.0.0.1.other.example", "::1", "")]
+    rebound = [{"Host": host} for host in ("other.example:8081", "127.0.0.1.other.example", "[2001:db8::1]")]
     cross_site = [{"Origin": origin} for origin in ("https://other.example", "http://127.0.0.1:1", "null")]
     for headers in (*rebound, *cross_site):
         assert http(url, "GET", "/subjects", **headers)[0] == 400
