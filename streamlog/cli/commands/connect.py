@@ -281,6 +281,7 @@ def _copy(
         for end in ends:
             if interrupts.requested is not None and isinstance(end, Source):
                 end.report_unread()
+        _note_growing_files(ends, terminal)
         _report_skipped(ends, is_fatal=not worker.failures and not interrupts.exit_code)
         worker.check()
         return interrupts.exit_code
@@ -297,6 +298,14 @@ def _reject_running(cluster: Any, steps: list[Step]) -> None:
                 "it has finished, or add --follow to stand by and take over",
                 LOCKED,
             )
+
+
+def _note_growing_files(ends: list[Any], terminal: Terminal) -> None:
+    """Name the live logs whose last multiline record is left for the next run."""
+    from streamlog.connectors.files.file_source import GROWING_MESSAGE, FileSource
+
+    for path in sorted(path for end in ends if isinstance(end, FileSource) for path in end.growing):
+        terminal.note(f"streamlog: {GROWING_MESSAGE % path}")
 
 
 def _report_skipped(ends: list[Any], is_fatal: bool) -> None:

@@ -92,7 +92,7 @@ class Log(msgspec.Struct, omit_defaults=True, rename=lambda name: name.removepre
     is_copy: bool = False  # its file is a copy, which is never read
     is_unfinished: bool = False  # the last read left an incomplete record, or some rows of an export
     is_gone: bool = False  # the search for its file has ended
-    parser: dict[str, Any] = {}  # the state of `CsvRecords` or `PatternRecords`, stored at the top level
+    parser: dict[str, Any] = {}  # the state of its splitter, such as `CsvRecords`, stored at the top level
 
     @classmethod
     def from_stored(cls, stored: Mapping[str, Any]) -> Log:

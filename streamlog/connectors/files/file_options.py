@@ -52,7 +52,8 @@ def files(
     Args:
         paths: Files, directories (read recursively) or glob patterns such as `"logs/*.log"`.
         first_line: A regular expression that matches the first line of each multiline record, such as
-            `r"^\\d{4}-"` for logs with stack traces. Other lines belong to the preceding record.
+            `r"^\\d{4}-"` for logs with stack traces. Other lines belong to the preceding record. Until
+            the first match in a file, each line is a record.
         pattern: A regular expression with named groups, such as `r"(?P<time>\\S+) (?P<message>.*)"`. Each
             line that matches becomes a JSON object with one field per group. Their types are inferred as for
             CSV, and `types`, `decimal` and `date_order` apply. Other lines are copied unchanged.

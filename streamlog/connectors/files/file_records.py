@@ -1,4 +1,4 @@
-"""Split file content into records: lines, CSV rows, multiline records or JSON documents.
+"""Split file content into records: lines, CSV rows or JSON documents.
 
     content after the last record  ->  the complete records at its start, and their size in bytes
 
@@ -10,11 +10,9 @@ JSON is parsed by `streamlog.files.documents` and `streamlog.files.json_records`
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from copy import deepcopy
 from functools import partial
-from itertools import pairwise
 from typing import Final
 
 from msgspec.structs import replace
@@ -50,26 +48,6 @@ def rows(content: bytes, headers: Headers, takes_line: bool, takes_record: bool)
     """Split content into one record per CSV row, keeping newlines inside quoted fields."""
     found, size = split_rows(content, DELIMITERS, takes_line, takes_record)
     return [Record(value=row, headers=headers) for row in found], size
-
-
-def lines_from(first_line: re.Pattern[bytes]) -> Split:
-    """Return a splitter for multiline records that each start with a line matching `first_line`."""
-
-    def split(
-        content: bytes, headers: Headers, takes_line: bool, takes_record: bool
-    ) -> tuple[list[Record], int]:
-        found, size = split_lines(content, takes_line)
-        if not found:
-            return [], size
-        starts = [number for number, line in enumerate(found) if number and first_line.search(line)]
-        starts = [0, *starts, len(found)]
-        if not takes_record or size < len(content):
-            size -= sum(len(line) + 1 for line in found[starts[-2] :])
-            del starts[-1]
-        contents = [b"\n".join(found[start:end]) for start, end in pairwise(starts)]
-        return [Record(value=text, headers=headers) for text in contents], size
-
-    return split
 
 
 def refined(split: Split, refine: Callable[[list[Record]], list[Record]], log: Log) -> Split:

@@ -52,7 +52,6 @@ from streamlog.connectors.files.file_records import (
     Split,
     json_documents,
     lines,
-    lines_from,
     refined,
     rows,
     without_returns,
@@ -64,6 +63,7 @@ from streamlog.connectors.files.file_reports import (
     warn_of_new_export,
 )
 from streamlog.connectors.files.last_rows import LastRows
+from streamlog.connectors.files.multiline_records import MultilineRecords
 from streamlog.connectors.files.parquet_reader import RowSegment, parquet_segments
 from streamlog.connectors.files.pattern_records import PatternRecords
 from streamlog.connectors.files.repeated_keys import RepeatedKeys
@@ -84,11 +84,16 @@ from streamlog.files.csv_layout import Layout
 from streamlog.files.csv_options import CsvOptions
 from streamlog.files.csv_reader import Exclusion
 from streamlog.record import Record
+from streamlog.runtime import INFO, Logger
 from streamlog.runtime.clock import SystemClock
 from streamlog.values.descriptions import FILES, TABLE
 
 QUIET_MS: Final = 2_000
 """A multiline record is considered complete once its file has not grown for this long."""
+GROWING_MESSAGE: Final = (
+    "the last record of %s may still grow, so it is left for the next run; "
+    "if the file is finished, --complete (complete=True) copies it now"
+)
 BATCH_FILES_MAX: Final = 1_000
 LAKE_HIDDEN: Final = "._"
 """In a directory of Parquet files, names such as `_SUCCESS` and `_positions` are not data."""
@@ -136,6 +141,7 @@ class FileSource(Source):
 
     Attributes:
         unfinished: The files that ended in an incomplete record when they were last read.
+        growing: Those of them whose last record has only whole lines, and is copied once the file is idle.
         earlier_reads: Set by the worker, so that files which the topic already has are not copied again.
         has_generated_name: Whether `streamlog connect` has named the connector after its paths.
         topic_config: The options for a new topic. Rows of a table do not expire, unlike log lines.
@@ -145,6 +151,7 @@ class FileSource(Source):
 
     def __init__(self, paths: list[str], options: FileOptions) -> None:
         self.unfinished: set[str] = set()
+        self.growing: set[str] = set()
         self.earlier_reads: EarlierReads | None = None
         self.has_generated_name = False
         self.has_cells = options.format == "csv" or options.pattern is not None
@@ -246,7 +253,9 @@ class FileSource(Source):
         return self._last_rows.should_wait()
 
     def report_unread(self) -> None:
-        for path in sorted(self.unfinished):
+        for path in sorted(self.growing):
+            Logger("streamlog.connectors").log(INFO, GROWING_MESSAGE, path)
+        for path in sorted(self.unfinished - self.growing):
             remedy = "If the file is finished, use --complete (complete=True) to copy it now"
             if self._options.format is None and has_data_extension(path) and not CSV_NAME.search(path):
                 remedy += ". An import with --format json (format='json') needs no last newline"
@@ -316,6 +325,7 @@ class FileSource(Source):
         paths = self._files.keys()
         self._reports.keep_files(paths | listing.unreadable.keys())
         self.unfinished &= paths
+        self.growing &= paths
         for path in self._done.keys() - paths:
             file = self._done.pop(path)
             number = self._logs.of_file(file)
@@ -520,6 +530,7 @@ class FileSource(Source):
         path = file.path
         options = self._options
         self.unfinished.discard(path)
+        self.growing.discard(path)
         number, original = self._logs.identify(
             file, options.holds_data(path), options.append, bool(options.key)
         )
@@ -573,6 +584,8 @@ class FileSource(Source):
             self._logs.edit(number).is_unfinished = not log.is_unfinished
         if reader.remainder:
             self.unfinished.add(path)
+            if options.first_line and reader.remainder.rstrip(b"\0").endswith(b"\n"):
+                self.growing.add(path)
             if isinstance(splitter, CsvRecords) and not is_finished and splitter.would_take(reader.remainder):
                 self._last_rows.add(path, FINISHED_MS - self._age_ms(file.modified_ns))
             if is_first and options.format is None:
@@ -671,7 +684,7 @@ class FileSource(Source):
             return records
         split: Split = rows if CSV_NAME.search(file.path) else lines
         if options.first_line is not None:
-            split = lines_from(options.first_line)
+            split = MultilineRecords(options.first_line, file, log)
         if options.pattern is not None:
             return PatternRecords(
                 split,

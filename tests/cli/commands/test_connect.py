@@ -229,3 +229,14 @@ def test_pattern_names_the_columns(cli: Any, folder: Path) -> None:
     Path("app.log").write_text("ann took 9 ms\nbob took 120 ms\n")
     assert cli("connect", "./app.log", "t", "--pattern", r"(?P<name>\w+) took (?P<ms>\d+)").code == 0
     assert cli("sql", "SELECT MAX(ms) AS ms FROM t", "--json").json == [{"ms": 120}]
+
+
+def test_last_record_of_a_live_log_is_noted_without_a_warning(cli: Any) -> None:
+    Path("logs/a.log").write_bytes(b"1 one\n2 two\n  more\n")
+    os.utime("logs/a.log", (4e9, 4e9))
+    command = "connect", "logs/a.log", "lines", "--first-line", r"^\d"
+    live = cli(*command)
+    assert live.text.startswith("copied 1 record ")
+    assert "the last record of logs/a.log may still grow" in live.err and "[file-not-read]" not in live.err
+    finished = cli(*command, "--complete")
+    assert finished.text.startswith("copied 1 record ") and not finished.err

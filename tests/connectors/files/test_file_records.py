@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-import re
 
 import pytest
 
 from streamlog import Record
-from streamlog.connectors.files.file_records import json_documents, lines, lines_from, rows
+from streamlog.connectors.files.file_records import json_documents, lines, rows
 from streamlog.files import csv_rows
 
 HEADERS = (("file", b"a"),)
@@ -28,13 +27,6 @@ def test_lines() -> None:
     assert split_values(lines, b"a\r\n\nb") == ([b"a\r", b""], b"b")
     assert split_values(lines, b"a\nb", line=True) == ([b"a", b"b"], b"")
     assert split_values(lines, b"") == ([], b"")
-
-
-def test_multiline_records() -> None:
-    split = lines_from(re.compile(rb"^\d"))
-    assert split_values(split, b"1\n x\n2\n y\n3") == ([b"1\n x"], b"2\n y\n3")
-    assert split_values(split, b"1\n x\n2\n y\n", record=True) == ([b"1\n x", b"2\n y"], b"")
-    assert split_values(split, b"1\n x\n2", line=True, record=True) == ([b"1\n x", b"2"], b"")
 
 
 @pytest.mark.parametrize(

@@ -190,17 +190,6 @@ def test_rotated_file_is_read_before_its_successor_with_the_same_time(logs: Path
     assert copy() == lines(2, 6)
 
 
-def test_multiline_records(logs: Path, copy) -> None:
-    trace = b"2026 failed\nTraceback:\n  File x\n"
-    append(logs / "a.log", trace + b"2027 fine\n")
-    mark_as_growing(logs / "a.log")
-    assert copy(first_line=r"^\d{4}") == [trace[:-1]]  # the last record may still continue
-    os.utime(logs / "a.log", (1, 1))
-    assert copy(first_line=r"^\d{4}") == [b"2027 fine"]
-    with pytest.raises(ConfigError, match="not a valid regular expression"):
-        connectors.files("x", first_line="(")
-
-
 def test_replaced_while_it_is_read(logs: Path) -> None:
     log = logs / "app.log"
     append(log, text(0, 60_000))

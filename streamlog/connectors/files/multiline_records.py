@@ -1,0 +1,70 @@
+"""Join the lines of multiline records, such as log entries with stack traces.
+
+    [2026-01-05 09:00:00] starting       a record of its own, because no line has matched yet
+    2026-01-05 09:00:01 ERROR failed     matches `^\\d{4}-`, and starts a record
+    Traceback (most recent call last):   belongs to that record
+
+A file in another layout never matches, so each of its lines is a record.
+"""
+
+from __future__ import annotations
+
+import re
+from itertools import pairwise
+from typing import Final
+
+from streamlog.connectors.files.file_content import open_listed
+from streamlog.connectors.files.file_identity import Log
+from streamlog.connectors.files.file_listing import ListedFile
+from streamlog.connectors.files.file_records import LINE_BYTES_MAX
+from streamlog.files.csv_rows import split_lines
+from streamlog.record import Headers, Record
+
+MATCHED_FIELD: Final = "first_line_matched"
+"""The entry of a log's parser state that records whether a line before its position has matched."""
+
+
+class MultilineRecords:
+    """A `file_records.Split` for one file, whose records each start with a line that matches a pattern."""
+
+    def __init__(self, first_line: re.Pattern[bytes], file: ListedFile, log: Log) -> None:
+        self._first_line = first_line
+        self._file = file
+        self._log = log
+
+    def __call__(
+        self, content: bytes, headers: Headers, takes_line: bool, takes_record: bool
+    ) -> tuple[list[Record], int]:
+        lines, size = split_lines(content, takes_line)
+        if not lines:
+            return [], size
+        matches = [number for number, line in enumerate(lines) if self._first_line.search(line)]
+        first_match = matches[0] if matches else len(lines)
+        # Lines before the first match here may continue a record that was copied while the file was idle.
+        is_continuation = first_match > 0 and self._has_matched()
+        bounds = [*([0] if is_continuation else range(first_match)), *matches, len(lines)]
+        may_grow = not takes_record or size < len(content)
+        if may_grow and (matches or is_continuation):
+            size -= sum(len(line) + 1 for line in lines[bounds[-2] :])
+            del bounds[-1]
+        if bounds[-1] > first_match:
+            self._log.parser[MATCHED_FIELD] = True
+        values = [b"\n".join(lines[start:end]) for start, end in pairwise(bounds)]
+        return [Record(value=value, headers=headers) for value in values], size
+
+    def _has_matched(self) -> bool:
+        """Return whether a line before the log's position has matched."""
+        state = self._log.parser
+        if (
+            MATCHED_FIELD not in state
+        ):  # the file is new, or was read without the pattern or by an earlier release
+            state[MATCHED_FIELD] = self._has_match_before(self._log.last_mark.position)
+        return bool(state[MATCHED_FIELD])
+
+    def _has_match_before(self, position: int) -> bool:
+        with open_listed(self._file) as content:
+            while position > 0 and (line := content.readline(min(position, LINE_BYTES_MAX))):
+                if self._first_line.search(line.removesuffix(b"\n").lstrip(b"\0")):
+                    return True
+                position -= len(line)
+        return False
