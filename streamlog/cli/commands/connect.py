@@ -72,6 +72,7 @@ Managing connectors, including those that run in another process:
 If the command is stopped or killed, run it again to resume where it left off.
 If another process runs the same connector, the exit code is 3. With --follow, the command stands by
 and takes over when that process exits.
+Without --follow, the command gives up on an unavailable server after 30 seconds without progress.
 Unreadable files and oversized lines are named and skipped, and the exit code is then 1."""
 
 FILE_DESCRIPTION: Final = """\
@@ -95,6 +96,7 @@ _NEEDS: Final = {
     "include_keys": "a CSV or JSON Lines file to write to",
     "poll": "a database as the first endpoint",
     "items": "JSON files or an HTTP source",
+    "id": "an HTTP source; for files and databases, use --key",
     "parse_logs": "a sink, as in `streamlog connect lines sqlite:///logs.db --parse-logs`",
 }
 """The endpoints without which a flag would have no effect."""
@@ -119,6 +121,13 @@ def add_parser(commands: Commands) -> None:
         type=_column_names,
         metavar="COLUMN,...",
         help="the columns that identify a row: the record key for input files, and the primary key for a database",
+    )
+    parser.add_argument(
+        "--id",
+        type=_column_names,
+        metavar="FIELD,...",
+        help="the field that identifies an item of an HTTP source, so that no run repeats it; with further "
+        "fields, such as id,updated_at, an item is copied again when they change",
     )
     parser.add_argument(
         "--parse-logs",
@@ -457,8 +466,8 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
             options.update(replace=arguments.replace, append=arguments.append, strip_cr=arguments.strip_cr)
         elif arguments.poll and not steps and "://" in source:
             options = {"poll": arguments.poll, "key": arguments.key}
-        elif source.startswith(("http://", "https://")) and arguments.items is not None:
-            options["items"] = arguments.items
+        elif source.startswith(("http://", "https://")):
+            options = {"items": arguments.items, "id": arguments.id}
         if arguments.append and ("poll" in options or endpoints.takes(target, "append")):
             options["append"] = True
         if arguments.exclude and endpoints.takes(source, "exclude", is_source=True):

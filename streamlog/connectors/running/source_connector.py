@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.client.handles import Handle, name_of
 from streamlog.connectors.running.connector import Connector
 from streamlog.connectors.running.positions import Position, Positions
+from streamlog.connectors.running.request_retries import REQUEST_RETRIES, RequestRetries
 from streamlog.connectors.running.source import SourceFunction, as_source
 from streamlog.connectors.running.source_part import SourcePart
 
@@ -50,6 +51,7 @@ class SourceConnector(Connector):
         self._topic = topic
         self.sources = {name: source} if sources is None else sources
         self._parts: list[SourcePart] = []
+        self._is_backing_off = False
 
     def offsets(self) -> Position | None:
         """Return the stored position."""
@@ -59,6 +61,21 @@ class SourceConnector(Connector):
         """Replace the stored position. `None` resets the source to the beginning."""
         with SourcePart(self.cluster, self.name, self._topic, self.refusals, lambda _: ()) as part:
             part.replace_position(position)
+
+    def _work_with_retries(self) -> None:
+        REQUEST_RETRIES.set(RequestRetries(self._back_off, lambda: self.succeed(0)))
+        super()._work_with_retries()
+
+    def _back_off(self, error: Exception) -> bool:
+        """Wait inside the source until it may repeat a request, and return whether the connector continues."""
+        if self.is_stopping:
+            return False
+        self._is_backing_off = True
+        try:
+            self._sleep(self._pause_after(error))
+            return self.should_continue()
+        finally:
+            self._is_backing_off = False
 
     def _work(self) -> None:
         is_transformed = self._options.transform is not None
@@ -73,8 +90,9 @@ class SourceConnector(Connector):
             self._copy(self._parts)
 
     def _while_paused(self) -> None:
-        for part in self._parts:
-            part.suspend()
+        if not self._is_backing_off:  # a generator cannot be closed while it runs
+            for part in self._parts:
+                part.suspend()
         super()._while_paused()
 
     def _copy(self, parts: list[SourcePart]) -> None:

@@ -59,10 +59,12 @@ class AwayError(ConnectionError):
 
     Attributes:
         retry_after_ms: The delay that the server requested before a retry.
+        is_rejected: Whether the server is known not to have executed the request.
     """
 
-    def __init__(self, message: str, retry_after_ms: int = 0) -> None:
+    def __init__(self, message: str, retry_after_ms: int = 0, *, is_rejected: bool = False) -> None:
         super().__init__(message)
+        self.is_rejected = is_rejected
         self.retry_after_ms = retry_after_ms
 
 
@@ -166,7 +168,9 @@ class HttpClient:
         # Some APIs report a rate limit with 403. Their rate limit headers also accompany unrelated errors.
         is_postponed = response.status == 403 or ("retry-after" in response.headers and response.status > 403)
         if response.status in TRANSIENT or (is_postponed and delay_ms is not None):
-            return AwayError(message, delay_ms or 0)
+            return AwayError(
+                message, delay_ms or 0, is_rejected=response.status < 500 or response.status == 503
+            )
         if response.status in REDIRECTS and "location" in response.headers:
             try:
                 self.resolve(response.headers["location"], response.target)

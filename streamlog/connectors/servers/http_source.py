@@ -7,7 +7,8 @@
       position {"seen": [digests], "etag": "...", "modified": "...", "fetched_ms": ...}, or {"cursor": {...}}
 
 Each poll starts at the URL and fetches all pages. With a cursor, it starts where the previous poll ended. The
-position is stored with the records, so everything that was read is written once.
+position is stored with the records, so everything that was read is written once. A later page that fails is
+requested again, up to `PAGE_FAILURES_MAX` times, before the poll starts over.
 
 An ETag describes one page and says nothing about later ones. Requests are therefore conditional only if the
 previous poll found a single page. Unchanged pages of a longer list are recognized by their digests.
@@ -32,6 +33,7 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.config.durations import duration_ms
+from streamlog.connectors.running.request_retries import REQUEST_RETRIES
 from streamlog.connectors.running.source import Batch, Source
 from streamlog.connectors.servers.http_client import AwayError, HttpClient, Response
 from streamlog.connectors.servers.http_headers import date_ms, media_type, next_link, parameter
@@ -45,6 +47,8 @@ EMPTY_PAGES_MAX: Final = 100
 """The number of consecutive empty pages that ends a poll. Some servers link to a next page forever."""
 EMPTY_CURSOR_PAGES_MAX: Final = 10
 """The same limit for a cursor. It is lower because the next poll continues from the last of these pages."""
+PAGE_FAILURES_MAX: Final = 5
+"""The number of failures of one page after which a poll starts over, because the link to it may have expired."""
 REFETCH_MS: Final = 3_600_000
 """The longest time for which a 304 is trusted. A full page does not change when a second page appears."""
 NO_CONTENT: Final = frozenset({204, 205})
@@ -144,6 +148,10 @@ class HttpSource(Source):
         self._cursor = cursor
         self._clock = SystemClock()
         self._checked_paths: set[str] = set()
+        self._page_count = 0
+        """The number of pages that the current poll has received."""
+        self._repeated_targets: set[str] = set()
+        """The requests of the current poll that the server may have executed twice."""
 
     def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
@@ -156,11 +164,15 @@ class HttpSource(Source):
             while True:
                 due_ms = self._clock.monotonic_ms() + self._every_ms
                 cursor = state.get("cursor")
+                self._page_count = 0
+                self._repeated_targets.clear()
                 for records in poll(state, seen):
                     self.is_provisional, cursor = cursor == state.get("cursor"), state.get("cursor")
                     if records:  # an empty batch would mean that the poll has ended
                         yield records, {**state, **seen.fields()}
                 self.is_provisional = False
+                if retries := REQUEST_RETRIES.get():
+                    retries.end_poll()
                 position = {**state, **seen.fields()}
                 yield [], position
                 while self._clock.monotonic_ms() < due_ms:
@@ -223,6 +235,8 @@ class HttpSource(Source):
         first_link, first_items = None, page.items
         while True:
             response, items, content = page
+            if listed:
+                self._check_scroll(target)
             if listed and listed.issuperset(map(self._identity, items)):
                 return
             if listed and not self._ids:
@@ -245,7 +259,12 @@ class HttpSource(Source):
             else:
                 listed.clear()
             requested.add(target := link)
-            page = self._page(self._get(target, {}))
+            page = self._fetch(target)
+
+    def _check_scroll(self, target: str) -> None:
+        """Start the poll over if a scroll may have moved past items whose response was lost."""
+        if self._ids and target in self._repeated_targets:
+            raise AwayError(f"{self._client.origin}: a page of a scroll may have been lost")
 
     def _next_target(self, response: Response, content: msgspec.Raw | None) -> str | None:
         """Return the target of the next page, or `None` if there is none."""
@@ -288,7 +307,7 @@ class HttpSource(Source):
             target := self._cursor_target(cursor := state.get("cursor", {}))
         ) not in requested and empty_pages < EMPTY_CURSOR_PAGES_MAX:
             requested.add(target)
-            _, items, content = first = fetched.pop(target, None) or self._page(self._get(target, {}))
+            _, items, content = first = fetched.pop(target, None) or self._fetch(target)
             if content is None:
                 return
             empty_pages = 0 if items else empty_pages + 1
@@ -342,7 +361,7 @@ class HttpSource(Source):
                 link = self._next_target(page.response, None)
                 if link is None or not page.items or _is_same(link, next_target):
                     return
-            fetched[next_target] = following = self._page(self._get(next_target, {}))
+            fetched[next_target] = following = self._fetch(next_target)
             ahead = set(map(self._identity, following.items)) - set(map(self._identity, page.items))
         pages = self._linked_pages(page.response.target, page)
         try:
@@ -367,6 +386,25 @@ class HttpSource(Source):
 
     # -- responses and their items ---------------------------------------------------------------------------
 
+    def _fetch(self, target: str) -> _Page:
+        """Request a page, and repeat the request after retriable failures if the poll has earlier pages."""
+        retries = REQUEST_RETRIES.get() if self._page_count else None
+        failures = 0
+        while True:
+            try:
+                return self._page(self._get(target, {}))
+            except AwayError as error:
+                failures += 1
+                if retries is None or failures == PAGE_FAILURES_MAX or not retries.back_off(error):
+                    raise
+                if not error.is_rejected:
+                    self._repeated_targets.add(target)
+            except ConnectorError as error:
+                if not failures:
+                    raise
+                # The link may have expired during the backoff. The first page leads to a new one.
+                raise AwayError(str(error)) from None
+
     def _get(self, target: str, conditions: Mapping[str, str]) -> Response:
         response = self._client.request("GET", target, headers=conditions)
         if response.status in (200, 203, *NO_CONTENT) or (response.status == 304 and conditions):
@@ -376,6 +414,14 @@ class HttpSource(Source):
         raise self._client.failure(response)
 
     def _page(self, response: Response) -> _Page:
+        """Parse a response, and count it as progress of the poll."""
+        page = self._parse(response)
+        self._page_count += 1
+        if retries := REQUEST_RETRIES.get():
+            retries.note_response(self._page_count)
+        return page
+
+    def _parse(self, response: Response) -> _Page:
         """Find a response's items and its whole JSON content, which is `None` if it has no body."""
         if response.status in NO_CONTENT:
             return _Page(response, [], None)

@@ -240,3 +240,26 @@ def test_last_record_of_a_live_log_is_noted_without_a_warning(cli: Any) -> None:
     assert "the last record of logs/a.log may still grow" in live.err and "[file-not-read]" not in live.err
     finished = cli(*command, "--complete")
     assert finished.text.startswith("copied 1 record ") and not finished.err
+
+
+def test_runs_with_id_repeat_no_item(cli: Any) -> None:
+    pytest.importorskip("urllib3")
+    items = [{"id": 1, "at": 5}, {"id": 2, "at": 5}]
+    with serving(lambda request: (200, {}, json.dumps({"data": items}).encode())) as server:
+        command = "connect", f"{server.url}/items", "items", "--items", "data", "--id", "id,at"
+        assert cli(*command).text.startswith("copied 2 records")
+        assert cli(*command).text.startswith("copied 0 records")
+        items[0]["at"] = 6
+        assert cli(*command).text.startswith("copied 1 record ")
+    cli("connect", "logs/a.log", "lines", "--id", "id").failed(2, "--id needs an HTTP source")
+
+
+def test_the_manuals_http_configuration(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    pytest.importorskip("urllib3")
+    page = (Path(__file__).parents[3] / "docs" / "sources-and-sinks.md").read_text(encoding="utf-8")
+    [settings] = re.findall(r"```toml\n(\[releases\].*?)```", page, re.DOTALL)
+    monkeypatch.setenv("API_TOKEN", "abc")
+    with serving(lambda request: (200, {}, b'{"data": {"releases": [{"id": 1}]}}')) as server:
+        Path("api.toml").write_text(settings.replace("https://api.example.org", server.url))
+        assert cli("connect", "run", "api.toml").text.startswith("copied 1 record ")
+    assert server.requests[0].headers["authorization"] == "Bearer abc"
