@@ -13,7 +13,6 @@ from benchmarks.scale import disk_bytes
 
 VALUE_BYTES = 100
 LOG_FILE_COPIES = 20
-LOG_FILE_PATHS = ("shared/data/Apache_2k.log", "../shared/data/Apache_2k.log")
 
 
 def _size_metrics(used_bytes: int, count: int) -> Metrics:
@@ -57,13 +56,11 @@ def overhead_sqlite(cell: Cell) -> Metrics:
 
 
 def log_file() -> Path:
-    """Return the path of Apache_2k.log, from STREAMLOG_BENCH_LOG or else from a `shared/data` directory."""
-    given = os.environ.get("STREAMLOG_BENCH_LOG")
-    root = Path(__file__).resolve().parent.parent
-    for path in [Path(given)] if given else [root / relative_path for relative_path in LOG_FILE_PATHS]:
-        if path.is_file():
-            return path
-    raise UnavailableError("Apache_2k.log was not found; set STREAMLOG_BENCH_LOG to its path")
+    """Return the path of Apache_2k.log in the folder that STREAMLOG_SAMPLE_DATA names."""
+    folder = os.environ.get("STREAMLOG_SAMPLE_DATA")
+    if not folder or not (path := Path(folder, "Apache_2k.log")).is_file():
+        raise UnavailableError("set STREAMLOG_SAMPLE_DATA to a folder that has Apache_2k.log")
+    return path
 
 
 def log_file_zstd(cell: Cell) -> Metrics:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
 
@@ -13,7 +13,6 @@ import pytest
 from tests.support.named_warnings import warnings_as_errors
 
 ROOT = Path(__file__).resolve().parents[2]
-REAL_DATA = ROOT.parent / "shared" / "data"
 
 
 @pytest.fixture(autouse=True)
@@ -21,20 +20,6 @@ def no_warnings() -> Iterator[None]:
     """Fail a test whose example causes a named warning."""
     with warnings_as_errors():
         yield
-
-
-@pytest.fixture
-def real() -> Callable[..., list[Path]]:
-    """Return a function that finds real data files, and skips the test if they are missing."""
-
-    def find(*names: str) -> list[Path]:
-        paths = [REAL_DATA / name for name in names]
-        missing = [path.name for path in paths if not path.is_file()]
-        if missing:
-            pytest.skip(f"no {', '.join(missing)} in {REAL_DATA}")
-        return paths
-
-    return find
 
 
 @pytest.fixture

@@ -5,15 +5,14 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Callable
 from pathlib import Path
 from types import ModuleType
 
 import pytest
 
 from tests.support.named_warnings import warnings_as_errors
+from tests.support.sample_data import LOG_NAMES, sample_files
 
-RealData = Callable[..., "list[Path]"]
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "log_aggregation.py"
 
 
@@ -63,8 +62,8 @@ def test_counts_are_correct_after_a_crash_during_copying(
     assert levels(example.aggregate(files, data)) == levels(example.aggregate(files, str(tmp_path / "quiet")))
 
 
-def test_real_logs(example: ModuleType, tmp_path: Path, real: RealData) -> None:
-    files = real("Apache_2k.log", "HDFS_2k.log", "OpenSSH_2k.log", "Spark_2k.log", "Zookeeper_2k.log")
+def test_real_logs(example: ModuleType, tmp_path: Path) -> None:
+    files = sample_files(*LOG_NAMES)
     rows = example.aggregate(files, str(tmp_path / "data"), complete=True)
     lines: Counter[str] = Counter()
     for row in rows:

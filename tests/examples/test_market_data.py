@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import csv
-from collections.abc import Callable
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -11,8 +10,7 @@ from typing import Any
 import pytest
 
 import streamlog
-
-RealData = Callable[..., "list[Path]"]
+from tests.support.sample_data import sample_files
 
 
 def ticks(path: Path, rows: list[tuple[str, float]]) -> Path:
@@ -121,8 +119,8 @@ def test_unknown_column(example: ModuleType, tmp_path: Path) -> None:
         example.main([str(ticks(tmp_path / "t.csv", [("A", 1)])), "--price-column", "last"])
 
 
-def test_real_prices(example: ModuleType, tmp_path: Path, real: RealData) -> None:
-    files = real("stocks.csv", "sp500-2000.csv")
+def test_real_prices(example: ModuleType, tmp_path: Path) -> None:
+    files = sample_files("stocks.csv", "sp500-2000.csv")
     latest, alerts = run(example, files, tmp_path / "data", window=20, jump=20)
     with files[0].open(newline="") as file:
         stocks = list(csv.DictReader(file))

@@ -12,9 +12,8 @@ from typing import Any
 
 import pytest
 
-DATA = Path(__file__).resolve().parents[4] / "shared" / "data"
-"""An optional directory of real log files next to the checkout."""
-LOGS = sorted(DATA.glob("*.log"))
+from tests.support.sample_data import LOG_NAMES, sample_files
+
 Start = Callable[..., "subprocess.Popen[bytes]"]
 
 
@@ -57,10 +56,9 @@ def test_line_longer_than_a_chunk_is_one_record(cli: Any) -> None:
     assert len(values(cli)) == 2
 
 
-@pytest.mark.parametrize("file", LOGS or [None], ids=lambda file: getattr(file, "name", "absent"))
-def test_a_real_log_through_a_group(cli: Any, file: Path | None) -> None:
-    if file is None:
-        pytest.skip(f"{DATA} is not there")
+@pytest.mark.parametrize("name", LOG_NAMES)
+def test_a_real_log_through_a_group(cli: Any, name: str) -> None:
+    [file] = sample_files(name)
     assert cli("produce", "logs", str(file), "--create").code == 0
     out = cli("consume", "logs", "--group", "archive").out
     assert sha256(out).hexdigest() == sha256(file.read_bytes()).hexdigest()
@@ -74,13 +72,13 @@ def test_bytes_round_trip_through_subprocesses(run_process: Any, tmp_path: Path,
     assert run_process("consume", "logs", "--group", "archive").out == data
 
 
-@pytest.mark.skipif(len(LOGS) != 5, reason=f"the five logs of {DATA} are not there")
 def test_the_real_logs_through_one_topic(cli: Any, tmp_path: Path) -> None:
     """Produce all files to one topic with four partitions, then restore each file with a group."""
-    files = [str(file) for file in LOGS]
+    logs = sample_files(*LOG_NAMES)
+    files = [str(file) for file in logs]
     assert cli("produce", "logs", *files, "--create", "--partitions", "4", "--key-file").code == 0
     assert cli("consume", "logs", "--group", "g", "--output-dir", str(tmp_path / "out")).code == 0
-    for file in LOGS:
+    for file in logs:
         came_out = tmp_path / "out" / str(file).lstrip("/")
         assert sha256(came_out.read_bytes()).hexdigest() == sha256(file.read_bytes()).hexdigest()
 

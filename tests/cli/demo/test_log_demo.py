@@ -16,10 +16,7 @@ import streamlog
 from streamlog.cli.demo.child_process import GROUP, Delivery, read_journal
 from streamlog.cli.demo.log_demo import verify
 from streamlog.cli.demo.log_lines import Line, LogFile, generate_log, read_input
-
-DATA = Path(__file__).resolve().parents[4] / "shared" / "data"
-"""An optional directory of real log files next to the checkout."""
-
+from tests.support.sample_data import sample_files
 
 # -- End to end ----------------------------------------------------------------------------------------------
 
@@ -190,9 +187,8 @@ def test_every_component_is_found(tmp_path: Path) -> None:
     ],
 )
 def test_components_of_real_logs(file: str, some: set[bytes]) -> None:
-    if not (DATA / file).exists():
-        pytest.skip(f"{DATA / file} does not exist")
-    lines, _ = read_input([str(DATA / file)], None)
+    [path] = sample_files(file)
+    lines, _ = read_input([str(path)], None)
     keys = {line.key for line in lines}
     assert some <= keys and len(keys) < 200
 
