@@ -513,7 +513,7 @@ class BrokerCluster:
         if image.leader < 0:
             raise LeaderNotAvailableError(
                 f"{topic}-{number} has no leader: its replicas are {image.replicas}, and none of the "
-                f"in-sync replicas {image.isr} is running",
+                f"{'in-sync' if image.isr else 'eligible'} replicas {image.electable} is running",
                 topic=topic,
                 partition=number,
                 isr=image.isr,

@@ -55,7 +55,7 @@ def open_peers(cluster: BrokerCluster, peers: Peers) -> None:
     controller = metadata.controller
     for broker_id in metadata.image.brokers:
         controller.leases.renew(broker_id, now_ms)
-    new_terms = broker_states.new_terms(metadata.image)
+    new_terms = broker_states.new_terms(metadata.image, controller.rules)
     if new_terms:
         metadata.call(AppendMetadata(new_terms, metadata.image.controller_epoch), CONTROL_WAIT_MS)
     metadata.on_records = peers.on_image
@@ -63,12 +63,14 @@ def open_peers(cluster: BrokerCluster, peers: Peers) -> None:
     inactive = [
         broker_id for broker_id, known in sorted(metadata.image.brokers.items()) if not known.is_active
     ]
-    for broker_id in inactive:  # they were down when the directory was closed, or have lost their stores
+    # They were down when the directory was closed, or have lost their stores. None counts as crashed, because
+    # `open_stores` has compared the logs and removed those that lack records from the ELRs.
+    for broker_id in inactive:
         metadata.call(RegisterBroker(broker_id, cluster.incarnation), CONTROL_WAIT_MS)
     if inactive:
         # Unfence them together, so that an unclean election cannot pass over an in-sync replica that is about
         # to return.
-        unfenced = broker_states.unfence(metadata.image, inactive, controller.allows_unclean)
+        unfenced = broker_states.unfence(metadata.image, inactive, controller.rules)
         metadata.call(AppendMetadata(unfenced, metadata.image.controller_epoch), CONTROL_WAIT_MS)
     unknown = [broker for broker in cluster.brokers if peers.running(broker.id) is not broker]
     for broker in unknown:
@@ -165,6 +167,8 @@ def _finish_leaving(cluster: BrokerCluster, broker_id: int) -> bool:
     if broker_id not in peers.leaving:
         return False
     broker, abruptly = peers.leaving[broker_id]
+    if abruptly:
+        peers.crashed.add(broker_id)
     ends = peers.left(broker)
     broker.close(down(broker.id), abruptly=abruptly)
     cluster.set_running_brokers(peers.brokers())
@@ -231,7 +235,8 @@ def start(cluster: BrokerCluster, broker_id: int) -> None:
         _cut_tails(cluster, broker, tails)
         peers.lost_tails.pop(broker_id, None)
     # Register first, so that all of the broker's messages carry its new broker epoch.
-    metadata.call(RegisterBroker(broker_id, cluster.incarnation), CONTROL_WAIT_MS)
+    metadata.call(RegisterBroker(broker_id, cluster.incarnation, broker_id in peers.crashed), CONTROL_WAIT_MS)
+    peers.crashed.discard(broker_id)
     _join(cluster, broker)
     metadata.call(RenewLease(broker_id), CONTROL_WAIT_MS)
     peers.keep_lease(broker, cluster.runtime.clock.monotonic_ms())

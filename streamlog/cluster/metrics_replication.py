@@ -8,8 +8,7 @@ values have the tag `broker`, and the same metric without the tag is their sum.
 
 Sources: Kafka ReplicaManager, AbstractFetcherManager, FetcherStats, FetcherLagStats, QuorumControllerMetrics,
 ControllerMetadataMetrics, BrokerRegistrationState (KIP-1131). `IsrChangeTimeMs` is specific to streamlog.
-Not implemented: Raft election latency (there is no quorum), ElectionFromEligibleLeaderReplicasPerSec
-(KIP-966).
+Not implemented: Raft election latency (there is no quorum).
 """
 
 from __future__ import annotations
@@ -54,6 +53,7 @@ def read_controller_counts(
     image, state = metadata.image, metadata.state
     yield f"{ELECTIONS}LeaderElectionRateAndTimeMs", counts.elections.read(now_ms)
     yield f"{ELECTIONS}UncleanLeaderElectionsPerSec", counts.unclean_elections.read(now_ms)
+    yield f"{ELECTIONS}ElectionFromEligibleLeaderReplicasPerSec", counts.elr_elections.read(now_ms)
     yield f"{EVENTS}EventQueueTimeMs", counts.queue_times.read(now_ms)
     yield f"{EVENTS}EventQueueProcessingTimeMs", counts.processing_times.read(now_ms)
     yield f"{CONTROLLER}NewActiveControllersCount", {"Value": counts.controllers}

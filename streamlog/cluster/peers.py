@@ -98,6 +98,8 @@ class Peers:
         """By broker and log id, the end offsets with which a broker last went down."""
         self.lost_tails: dict[int, dict[int, int]] = {}
         """By broker and log id, the offset to truncate to on restart, after `crash(lose_unsynced=True)`."""
+        self.crashed: set[int] = set()
+        """The brokers whose last run ended without a clean shutdown."""
 
     def __repr__(self) -> str:
         return f"<Peers {sorted(self._running)} of {sorted(self.image.brokers)}, {self.network!r}>"

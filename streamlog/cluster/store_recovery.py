@@ -97,21 +97,23 @@ def _recover(
 ) -> None:
     """Make every partition recover from its good replicas. `image` is the metadata as of `offset`."""
     from streamlog.core.cluster.broker_states import fence, replace_lost
+    from streamlog.core.cluster.partition_changes import ElectionRules
 
+    rules = ElectionRules(min_isr=cluster.metadata.min_isr_for_elr)
     lost = audit.unrecoverable(image)
     _check_recoverable(cluster, audit, image, lost)
-    records = replace_lost(image, audit.faults, audit.lagging)
+    records = replace_lost(image, audit.faults, audit.lagging, rules)
     if records:
         cluster.metadata.call(AppendMetadata(records, image.controller_epoch, offset), METADATA_WAIT_MS)
     # Fence them so that they cannot win an unclean election before better replicas have registered.
-    records = fence(cluster.metadata.image, audit.faults) if len(image.brokers) > 1 else []
+    records = fence(cluster.metadata.image, audit.faults, rules) if len(image.brokers) > 1 else []
     if records:
         cluster.metadata.call(AppendMetadata(records, image.controller_epoch), METADATA_WAIT_MS)
     for broker_id in audit.faults.keys() & stores.keys():
         # A stale store may come from a copy of the directory that has diverged, so its logs are copied from
         # scratch.
         for _, _, partition in cluster.metadata.image.partitions():
-            if broker_id not in partition.isr:
+            if broker_id not in partition.electable:
                 with cluster.stores_lock:
                     _delete_log(stores[broker_id], partition.log_id)
     found = (

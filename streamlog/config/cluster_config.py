@@ -402,6 +402,12 @@ class ClusterConfig(Role, frozen=True, kw_only=True):
     broker_session_timeout_ms: Annotated[
         int, Integer(1, INT32_MAX), "Time without a heartbeat after which a broker is fenced."
     ] = 9_000
+    eligible_leader_replicas: Annotated[
+        bool,
+        Flag(),
+        "Let replicas that left an ISR below `min.insync.replicas` become leader, and prefer them to a broker"
+        " that has crashed (KIP-966). Kafka enables this for new clusters since 4.1.",
+    ] = False
     auto_leader_rebalance_enable: Annotated[
         bool, Flag(), "Move leadership back to the preferred replicas automatically."
     ] = True

@@ -17,8 +17,9 @@ from streamlog.core.cluster.cluster_image import (
     PartitionImage,
     PartitionsChanged,
     TopicCreated,
-    TopicImage,
 )
+from streamlog.core.cluster.partition_changes import ElectionRules
+from streamlog.core.cluster.stored_records import from_stored, to_stored
 
 EPOCHS = (5, 9)
 """The leader epoch and partition epoch of every partition that `partition` creates."""
@@ -84,8 +85,8 @@ def take(image: ClusterImage, records: Sequence[MetadataRecord]) -> list[Metadat
     """Apply the records through their stored encoding, twice, as happens after an interrupt."""
     before = {(topic.topic_id, number): (topic, p) for topic, number, p in image.partitions()}
     for _ in range(2):
-        for record in _decode(msgspec.msgpack.encode(list(records))):
-            image.apply(record)
+        for record in _decode(msgspec.msgpack.encode(list(map(to_stored, records)))):
+            image.apply(from_stored(record))
     image.check_invariants()
     for topic, number, after in image.partitions():
         if (topic.topic_id, number) in before:
@@ -114,6 +115,5 @@ def changed_topics(records: Sequence[MetadataRecord]) -> list[tuple[str, int]]:
     ]
 
 
-def allow(topic: TopicImage) -> bool:
-    """Allow unclean elections for every topic."""
-    return True
+allow = ElectionRules(allows_unclean=lambda topic: True)
+"""The rules that allow unclean elections for every topic."""

@@ -79,6 +79,7 @@ TABLE = [
     (CONTROLLER + "TimedOutBrokerHeartbeatCount", 0, 0, 0, 0),
     (ELECTIONS + "LeaderElectionRateAndTimeMs", 0, 1, 1, 2),
     (ELECTIONS + "UncleanLeaderElectionsPerSec", 0, 0, 0, 0),
+    (ELECTIONS + "ElectionFromEligibleLeaderReplicasPerSec", 0, 0, 0, 0),
     (FETCHERS + "MaxLag", 0, 0, 0, 0),
     (FETCHERS + "FailedPartitionsCount", 0, 0, 0, 0),
     (PURGATORY, 0, 0, 0, 0),

@@ -27,6 +27,7 @@ from streamlog.broker.requests.replica_requests import AlterPartition
 from streamlog.core.cluster import broker_states, elections, isr_changes, reassignment
 from streamlog.core.cluster.cluster_image import MetadataRecord, TopicImage
 from streamlog.core.cluster.leases import LeaseTable
+from streamlog.core.cluster.partition_changes import ElectionRules
 from streamlog.errors import NotControllerError
 
 if TYPE_CHECKING:
@@ -46,6 +47,8 @@ class RegisterBroker(msgspec.Struct, frozen=True):
 
     broker_id: int
     incarnation: str
+    has_crashed: bool = False
+    """Whether the broker's previous run ended without a clean shutdown, so that it may have lost records."""
 
 
 class BrokerRequest(msgspec.Struct, frozen=True):
@@ -117,6 +120,10 @@ class Controller:
     def __repr__(self) -> str:
         return f"Controller({self.leases!r})"
 
+    @property
+    def rules(self) -> ElectionRules:
+        return ElectionRules(self.allows_unclean, self._metadata.min_isr_for_elr)
+
     def allows_unclean(self, topic: TopicImage) -> bool:
         own = topic.config.get(UNCLEAN_OPTION)
         return self._config.unclean_leader_election_enable if own is None else own == "true"
@@ -141,7 +148,9 @@ class Controller:
                 return topic.config.get(UNCLEAN_OPTION, "true") == "true"
             return topic.name == topic_name or self.allows_unclean(topic)
 
-        return broker_states.elect_leaderless(self._metadata.image, allowed)
+        return broker_states.elect_leaderless(
+            self._metadata.image, ElectionRules(allowed, self._metadata.min_isr_for_elr)
+        )
 
     def configure(self, config: ClusterConfig) -> None:
         """Apply changed options. The lease timings stay as they are."""
@@ -164,12 +173,12 @@ class Controller:
 
     def decide(self, turn: Turn, request: object) -> tuple[Sequence[MetadataRecord], object]:
         """Handle a request, and return the records to append and the reply. Errors propagate."""
-        image, unclean = self._metadata.image, self.allows_unclean
+        image, rules = self._metadata.image, self.rules
         match request:
             case RenewLease():
                 turn.effects.append(lambda: self.leases.renew(request.broker_id, turn.now_ms))
                 if image.brokers[request.broker_id].fenced:
-                    return broker_states.unfence(image, [request.broker_id], unclean), None
+                    return broker_states.unfence(image, [request.broker_id], rules), None
                 return (), None
             case ExpireLeases():
                 return self._expire_leases(turn, request), None
@@ -182,27 +191,28 @@ class Controller:
             case BrokerLost():
                 return self._lose(turn, request.broker_id), None
             case RegisterBroker(broker_id=-1):
-                return broker_states.add_broker(image, request.incarnation), max(
-                    image.brokers, default=-1
-                ) + 1
+                broker_id = max(image.brokers, default=-1) + 1
+                return broker_states.add_broker(image, request.incarnation, rules), broker_id
             case RegisterBroker():
-                return broker_states.register(image, request.broker_id, request.incarnation, unclean), None
+                return broker_states.register(
+                    image, request.broker_id, request.incarnation, rules, has_crashed=request.has_crashed
+                ), None
         self.check_controller(turn.now_ms)
         match request:
             case AlterPartition():
-                altered = isr_changes.alter_partition(image, request, unclean)
+                altered = isr_changes.alter_partition(image, request, rules)
                 return altered.records, altered
             case ShutDownBroker():
-                shutdown = broker_states.controlled_shutdown(image, request.broker_id, unclean)
+                shutdown = broker_states.controlled_shutdown(image, request.broker_id, rules)
                 return shutdown.records, shutdown.remaining
             case ElectLeaders():
-                elected = elections.elect_leaders(image, request.partitions, request.election)
+                elected = elections.elect_leaders(image, request.partitions, request.election, rules)
                 return elected.records, elected.errors
             case RebalanceLeaders():
                 wanted = elections.imbalanced_partitions(image, request.percentage)
-                return elections.elect_leaders(image, wanted, "preferred").records if wanted else (), None
+                return elections.elect_leaders(image, wanted, "preferred", rules).records, None
             case Reassign():
-                begun = reassignment.reassign(image, request.topic, request.targets, unclean)
+                begun = reassignment.reassign(image, request.topic, request.targets, rules)
                 return begun.records, begun.errors
         raise TypeError(f"unknown request type for the metadata log: {type(request).__name__}")
 
@@ -215,11 +225,11 @@ class Controller:
             )
         gone = [b for b in self.leases.expired(turn.now_ms) if b in image.brokers]
         turn.effects.append(lambda: self._count_timeouts(gone))  # before the records are applied
-        fenced = broker_states.fence(image, gone, self.allows_unclean)
+        fenced = broker_states.fence(image, gone, self.rules)
         if fenced or not self._elects_leaderless:
             return fenced
         turn.effects.append(self._have_elected)
-        return broker_states.elect_leaderless(image, self.allows_unclean)
+        return broker_states.elect_leaderless(image, self.rules)
 
     def _have_elected(self) -> None:
         self._elects_leaderless = False
@@ -240,4 +250,4 @@ class Controller:
             ]
             if successors:
                 records.append(broker_states.elect_controller(image, successors[0]))
-        return records + list(broker_states.fence(image, [broker_id], self.allows_unclean))
+        return records + list(broker_states.fence(image, [broker_id], self.rules))

@@ -35,10 +35,13 @@ from streamlog.core.cluster import cluster_image, topic_changes
 from streamlog.core.cluster.cluster_image import (
     INTERNAL_TOPICS,
     ClusterImage,
+    ConfigChanged,
     MetadataRecord,
     TopicConfigChanged,
     TopicCreated,
+    TopicImage,
 )
+from streamlog.core.cluster.stored_records import from_stored, to_stored
 from streamlog.core.replica.replica import ReplicaState, appended
 from streamlog.errors import (
     CorruptStoreError,
@@ -76,6 +79,7 @@ A record count alone is not enough, because one record can change thousands of p
 HISTORY_BYTES_MAX: Final = 1024 * 1024
 """On closing, a log that exceeds this size and is much larger than the image is replaced by the image."""
 _READ_BYTES: Final = 4 * 1024 * 1024
+MIN_ISR_OPTION: Final = "min.insync.replicas"
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(MetadataRecord).decode
@@ -150,7 +154,7 @@ class MetadataLog(RequestHandler):
         self.saved_offset = 0  # the offset that the image's checkpoint covers
         self._requested_offset = 0  # the end offset when a checkpoint was last requested
         self._requested_bytes = 0  # the log's size at that time
-        self._config = config
+        self._given_config = self._config = config  # as opened, and with the dynamic options applied
         self._controller: Controller | None = None
         self.on_records: Callable[[list[Any], int], None] | None = None
         """Called outside the turn with the appended records and the new log end offset."""
@@ -183,6 +187,16 @@ class MetadataLog(RequestHandler):
             assert self._config is not None
             controller = self._controller = Controller(self, self._config)
         return controller
+
+    def min_isr_for_elr(self, topic: TopicImage) -> int | None:
+        """Return a topic's `min.insync.replicas`, or None if eligible leader replicas are disabled."""
+        given = self._given_config
+        if given is None or not given.eligible_leader_replicas:
+            return None
+        # A dynamic default is read from the image, because `configure` is called only some time after it has
+        # changed. A decision in between could make replicas eligible under a minimum that no longer applies.
+        defaults = self.image.broker_configs.get(cluster_image.CLUSTER_DEFAULT, {})
+        return int(topic.config.get(MIN_ISR_OPTION, defaults.get(MIN_ISR_OPTION, given.min_insync_replicas)))
 
     # -- deciding --------------------------------------------------------------------------------------------
 
@@ -225,14 +239,18 @@ class MetadataLog(RequestHandler):
                 reply = self.image.topic(request.name)
             case api.AlterTopicConfig():
                 changed = topic_changes.decide_change_config(self.image, request.name, request.changes)
-                records = [changed, *self._elect_unclean(request.name, request.changes)]
+                records = [
+                    changed,
+                    *self._elect_unclean(request.name, request.changes),
+                    *self._clear_elrs(changed),
+                ]
                 reply = changed
             case api.AlterBrokerConfig():
                 altered = topic_changes.decide_change_broker_config(
                     self.image, request.broker_id, request.changes
                 )
                 name = None if request.broker_id == cluster_image.CLUSTER_DEFAULT else ""
-                records = [altered, *self._elect_unclean(name, request.changes)]
+                records = [altered, *self._elect_unclean(name, request.changes), *self._clear_elrs(altered)]
                 reply = altered
             case _:
                 records, reply = self.controller.decide(turn, request)
@@ -304,6 +322,20 @@ class MetadataLog(RequestHandler):
     def _elect_unclean(self, topic: str | None, changes: dict[str, str | None]) -> Sequence[MetadataRecord]:
         return () if self._controller is None else self._controller.elect_unclean(topic, changes)
 
+    def _clear_elrs(self, record: TopicConfigChanged | ConfigChanged) -> Sequence[MetadataRecord]:
+        """Clear the ELRs of the topics whose `min.insync.replicas` the record changes (Kafka's ClearElrRecord)."""
+        if self._controller is None:
+            return ()
+        from streamlog.core.cluster.broker_states import clear_elrs
+
+        if isinstance(record, TopicConfigChanged):
+            topics = [self.image.topic(record.name)]
+            before = topics[0].config
+        else:
+            topics = [topic for topic in self.image.topics.values() if MIN_ISR_OPTION not in topic.config]
+            before = self.image.broker_configs.get(record.broker_id, {})
+        return () if record.config.get(MIN_ISR_OPTION) == before.get(MIN_ISR_OPTION) else clear_elrs(topics)
+
     def configure(self, config: ClusterConfig) -> None:
         """Apply changed options."""
         self._config = config
@@ -314,7 +346,7 @@ class MetadataLog(RequestHandler):
         return type(request) is api.DeleteTopic
 
     def _append(self, turn: Turn, records: Sequence[MetadataRecord]) -> None:
-        values = [_encode(record) for record in records]
+        values = [_encode(to_stored(record)) for record in records]
         batch = batches.seal_v2_columns([None] * len(values), values, timestamps=turn.wall_ms)
         stored = log.append(
             self.transaction(turn),
@@ -365,7 +397,7 @@ class MetadataLog(RequestHandler):
             on_records = self.on_records
             end = state.log_end_offset
             self.outbox.append(lambda: on_records(records, end))
-        if self.on_config is not None and any(isinstance(r, cluster_image.ConfigChanged) for r in records):
+        if self.on_config is not None and any(isinstance(r, ConfigChanged) for r in records):
             self.outbox.append(self.on_config)
         if self.on_change is not None:
             self.outbox.append(self.on_change)
@@ -397,12 +429,12 @@ class MetadataLog(RequestHandler):
         """Save the image, so that the next open need not replay the log. Runs on close, after all turns."""
         state = self.state
         image = self.image.checkpoint()
-        value = msgspec.msgpack.encode((state.log_end_offset, image))
+        value = msgspec.msgpack.encode((state.log_end_offset, to_stored(image)))
         transaction = self.environment.write()
         try:
             if state.size_bytes > max(HISTORY_BYTES_MAX, 8 * len(value)):
                 state = replace_history(transaction, state, image)
-                value = msgspec.msgpack.encode((state.log_end_offset, image))
+                value = msgspec.msgpack.encode((state.log_end_offset, to_stored(image)))
             log.put_extra(transaction, METADATA_LOG_ID, IMAGE_KIND, value)
             transaction.commit()
         except BaseException:
@@ -449,7 +481,7 @@ def replace_history(
     first = bytes(value)
     log.delete_head(transaction, METADATA_LOG_ID, end_offset, sys.maxsize, sys.maxsize)
     transaction.put(pack_key(METADATA_LOG_ID, last_offset), first)
-    batch = batches.seal_v2_columns([None], [_encode(image)], timestamps=state.max_timestamp)
+    batch = batches.seal_v2_columns([None], [_encode(to_stored(image))], timestamps=state.max_timestamp)
     stored = log.append(
         transaction, METADATA_LOG_ID, batch, end_offset, image.controller_epoch, state.max_timestamp
     )
@@ -506,7 +538,10 @@ def load_image_checkpoint(snapshot: Snapshot) -> tuple[int, cluster_image.ImageC
     if saved is None:
         return None
     try:
-        return msgspec.msgpack.decode(b"".join(saved), type=tuple[int, cluster_image.ImageCheckpoint])
+        offset, image = msgspec.msgpack.decode(
+            b"".join(saved), type=tuple[int, cluster_image.ImageCheckpoint]
+        )
+        return offset, from_stored(image)
     except msgspec.DecodeError as error:
         raise CorruptStoreError(f"the metadata checkpoint cannot be decoded: {error}") from error
 
@@ -514,7 +549,7 @@ def load_image_checkpoint(snapshot: Snapshot) -> tuple[int, cluster_image.ImageC
 def _decoded(record: Record) -> MetadataRecord:
     try:
         decoded: MetadataRecord = _decode(record.value or b"")
-        return decoded
+        return from_stored(decoded)
     except msgspec.ValidationError as error:
         raise UnsupportedFormatError(
             f"the metadata log has an unknown record at offset {record.offset} ({error}), written by a "

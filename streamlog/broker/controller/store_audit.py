@@ -6,8 +6,8 @@ Two kinds of evidence are used:
     that comes from another broker or directory, or that was copied before the broker last started or stopped.
     They also reveal a metadata store that is older than a broker's store.
  2. Comparing replicas reveals a stale copy that is too recent for the stamps to detect, and also works in
-    directories that have no stamps yet. Every in-sync replica must have all records below the high watermark
-    of any other, and a leader must have every batch of its own epoch.
+    directories that have no stamps yet. Every in-sync or eligible replica must have all records below the
+    high watermark of any other, and a leader must have every batch of its own epoch.
 
 All snapshots must show the same instant.
 """
@@ -58,12 +58,14 @@ class Audit(msgspec.Struct, frozen=True):
     faults: dict[int, Fault] = {}
     """The faults, by broker id."""
     lagging: dict[int, set[int]] = {}
-    """By log id, the in-sync replicas that lack records which another replica has."""
+    """By log id, the in-sync and eligible replicas that lack records which another replica has."""
 
     def good_replicas(self, partition: PartitionImage) -> list[int]:
-        """Return the in-sync replicas that can be trusted."""
+        """Return the in-sync and eligible replicas that can be trusted."""
         lagging = self.lagging.get(partition.log_id, ())
-        return [broker for broker in partition.isr if broker not in self.faults and broker not in lagging]
+        return [
+            broker for broker in partition.electable if broker not in self.faults and broker not in lagging
+        ]
 
     def unrecoverable(self, image: ClusterImage) -> list[str]:
         """Return the names of the partitions that have no good replica."""
@@ -137,7 +139,7 @@ def audit_stores(
     for broker_id in sorted({*image.brokers, *stores}) if only is None else [only]:
         path, recorded = directory.broker_path(broker_id), read_stamp(metadata, recorded_kind(broker_id))
         if broker_id not in stores:
-            if not has_data(path) and (recorded is not None or _is_in_sync(image, broker_id)):
+            if not has_data(path) and (recorded is not None or _is_electable(image, broker_id)):
                 faults[broker_id] = Fault(FaultKind.MISSING, f"{path}/{DATA_FILE} is missing or empty")
             continue
         try:
@@ -164,8 +166,8 @@ def audit_stores(
     return audit
 
 
-def _is_in_sync(image: ClusterImage, broker_id: int) -> bool:
-    return any(broker_id in partition.isr for _, _, partition in image.partitions())
+def _is_electable(image: ClusterImage, broker_id: int) -> bool:
+    return any(broker_id in partition.electable for _, _, partition in image.partitions())
 
 
 def _inspect(store: Snapshot, image: ClusterImage) -> tuple[Stamp | None, bool, bool]:
@@ -215,7 +217,7 @@ def _is_ahead(stamp: Stamp | None, recorded: Stamp | None, metadata: Snapshot) -
 def _compare_replicas(
     audit: Audit, image: ClusterImage, stores: Mapping[int, Snapshot], durable: set[int]
 ) -> None:
-    """Add the in-sync replicas that lack records to `audit`.
+    """Add the in-sync and eligible replicas that lack records to `audit`.
 
     A store that syncs every commit cannot lose records, so if it lacks any, it must be a stale copy.
     """
@@ -224,7 +226,7 @@ def _compare_replicas(
             continue
         positions = {
             broker_id: position
-            for broker_id in partition.isr
+            for broker_id in partition.electable
             if broker_id in stores
             and (position := _position(stores[broker_id], partition.log_id)) is not None
         }
@@ -236,11 +238,18 @@ def _compare_replicas(
         # only if the leader syncs every commit.
         witnesses = partition.replicas if leader in durable else partition.isr
         if leader in positions and any(
-            _has_batch_of_epoch(stores[broker_id], partition, positions[leader][0])
+            _epoch_from(stores[broker_id], partition.log_id, positions[leader][0]) == partition.leader_epoch
             for broker_id in witnesses
             if broker_id != leader and broker_id in stores
         ):
             truncated.add(leader)
+        last_leader = leader if partition.isr else partition.last_known_leader
+        if (
+            last_leader in positions
+            and last_leader not in durable
+            and _has_lost_records_of_elr(stores, partition, last_leader)
+        ):
+            truncated.add(last_leader)
         if not truncated:
             continue
         # The high watermark on disk can be behind what was acknowledged, so only the longest logs are safe.
@@ -271,10 +280,28 @@ def _position(store: Snapshot, log_id: int) -> tuple[int, int] | None:
     return end_offset, checkpoint.high_watermark
 
 
-def _has_batch_of_epoch(store: Snapshot, partition: PartitionImage, offset: int) -> bool:
-    """Return whether a replica has a batch at or after `offset` that the current leader wrote."""
-    try:
-        first = next(log.iterate_headers(store, partition.log_id, offset), None)
-    except (CorruptRecordError, CorruptStoreError):
+def _has_lost_records_of_elr(stores: Mapping[int, Snapshot], partition: PartitionImage, leader: int) -> bool:
+    """Return whether a power loss has taken records from the last leader that an eligible replica still has.
+
+    Records of an epoch before the one that the leader's store has reached do not count. They were never
+    committed, and the eligible replica would have truncated them.
+    """
+    if not partition.elr:
         return False
-    return first is not None and first.header.leader_epoch == partition.leader_epoch
+    checkpoint = log.load_checkpoint(stores[leader], partition.log_id)
+    end_offset, epoch = (0, 0) if checkpoint is None else (checkpoint.log_end_offset, checkpoint.leader_epoch)
+    epochs = [
+        _epoch_from(stores[broker_id], partition.log_id, end_offset)
+        for broker_id in partition.elr
+        if broker_id in stores
+    ]
+    return any(found is not None and found >= epoch for found in epochs)
+
+
+def _epoch_from(store: Snapshot, log_id: int, offset: int) -> int | None:
+    """Return the leader epoch of a replica's first batch at or after `offset`, or None if there is none."""
+    try:
+        first = next(log.iterate_headers(store, log_id, offset), None)
+    except (CorruptRecordError, CorruptStoreError):
+        return None
+    return None if first is None else first.header.leader_epoch

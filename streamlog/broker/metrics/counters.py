@@ -232,6 +232,7 @@ class ControllerCounts:
         self._clock_us = clock.monotonic_us
         self.elections = Timer(now_ms)
         self.unclean_elections = Meter(now_ms)
+        self.elr_elections = Meter(now_ms)
         self.controllers = 0
         self.timeouts = 0
         self.queue_times = Histogram()
@@ -256,7 +257,8 @@ class ControllerCounts:
     def _elected(self, before: PartitionImage, after: PartitionImage) -> bool:
         if after.leader < 0 or after.leader == before.leader:
             return False
-        self.unclean_elections.count += after.leader not in before.isr
+        self.unclean_elections.count += after.leader not in before.isr + before.elr
+        self.elr_elections.count += after.leader in before.elr
         return True
 
     def finished(self, turn: Turn) -> None:

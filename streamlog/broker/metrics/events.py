@@ -65,7 +65,13 @@ def _record_partitions(events: EventLog, image: ClusterImage, changes: Sequence[
         before, after = topic.partitions[change.number], change.partition
         keys: list[tuple[str, str, int | None]] = []
         if after.leader != before.leader:
-            message = _OFFLINE if after.leader < 0 else _ELECTED if after.leader in before.isr else _UNCLEAN
+            message = (
+                _OFFLINE
+                if after.leader < 0
+                else _ELECTED
+                if after.leader in before.isr + before.elr
+                else _UNCLEAN
+            )
             keys.append(("election", message, None if after.leader < 0 else after.leader))
         keys += [("isr", _LEFT, broker) for broker in before.isr if broker not in after.isr]
         keys += [("isr", _JOINED, broker) for broker in after.isr if broker not in before.isr]

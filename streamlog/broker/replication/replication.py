@@ -16,7 +16,7 @@ Invariants:
     `replica.high.watermark.checkpoint.interval.ms`.
 
 Sources: Kafka Partition, ReplicaManager, DelayedProduce.
-Not implemented: eligible leader replicas (KIP-966), replication quotas, tiered storage.
+Not implemented: replication quotas, tiered storage.
 """
 
 from __future__ import annotations

@@ -125,7 +125,7 @@ def _with_new_batches(
 
 
 def broker_of(image: PartitionImage) -> int:
-    return image.leader if image.leader >= 0 else image.isr[0]
+    return image.leader if image.leader >= 0 else image.electable[0]
 
 
 class SnapshotReader(LogReader):

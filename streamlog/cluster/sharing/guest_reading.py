@@ -175,7 +175,8 @@ class GuestReader(ClusterReader):
         epoch, mark = self._watermarks.get(image.log_id, (-1, -1))
         if epoch == image.leader_epoch and mark > state.high_watermark:
             state = msgspec.structs.replace(state, high_watermark=min(mark, state.log_end_offset))
-        is_healthy = len(stores.audit(self.directory).good_replicas(image)) == len(image.replicas)
+        good = stores.audit(self.directory).good_replicas(image)
+        is_healthy = len(good) == len(image.isr) == len(image.replicas)
         if state.high_watermark < state.log_end_offset and is_healthy:
             mark = replicated_end(stores, snapshot, image, partition.leader_id, state, 1)
             self._note_watermark(image.log_id, image.leader_epoch, mark)

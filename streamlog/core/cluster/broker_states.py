@@ -8,21 +8,23 @@
                                       +-------- fence ------ SHUTTING DOWN
 
 Invariants:
- 1. A broker that becomes inactive loses all leaderships and leaves all ISRs in the same decision. The
-    exception is the last member of an ISR, which stays in the ISR. Unless there is an unclean election, that
+ 1. A broker that becomes inactive loses all leaderships and leaves all ISRs in the same decision. Without
+    eligible leader replicas, the last member of an ISR stays in it. Unless there is an unclean election, that
     partition has no leader until the broker returns.
  2. Each registration gets a higher broker epoch and starts in the fenced state.
  3. Fencing a fenced broker, or unfencing an active one, has no effect.
+ 4. A broker that registers after a crash leaves every ELR, because it may have lost records.
 
 Sources: Kafka `ReplicationControlManager.handleBrokerFenced`, `handleBrokerUnfenced`,
-`handleBrokerInControlledShutdown`, `generateLeaderAndIsrUpdates`; KIP-841. Kafka keeps the epoch when the
-same broker process retries its registration. That is unnecessary here, because the response cannot be lost.
+`handleBrokerInControlledShutdown`, `handleBrokerShutdown`, `generateLeaderAndIsrUpdates`; KIP-841, KIP-966.
+Kafka keeps the epoch when the same broker process retries its registration. That is unnecessary here, because
+the response cannot be lost.
 Not implemented: unregistering a broker.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -40,11 +42,11 @@ from streamlog.core.cluster.cluster_image import (
     TopicImage,
 )
 from streamlog.core.cluster.partition_changes import (
-    AllowsUnclean,
+    DEFAULT_RULES,
     ChangedPartitions,
-    by_override,
+    ElectionRules,
     change_partition,
-    online_or_unclean,
+    remaining_elr,
     without,
 )
 from streamlog.errors import BrokerIdNotRegisteredError, InvalidRequestError, StaleBrokerEpochError
@@ -55,7 +57,7 @@ class Shutdown(msgspec.Struct, frozen=True):
 
     records: list[MetadataRecord]
     remaining: list[tuple[str, int]]
-    """The partitions whose last in-sync replica is this broker. They are offline until it returns."""
+    """The partitions whose last in-sync replica is this broker, and that are now offline."""
 
 
 # -- broker identity -----------------------------------------------------------------------------------------
@@ -88,12 +90,14 @@ def elect_controller(image: ClusterImage, broker_id: int) -> ControllerElected:
     return ControllerElected(broker_id, image.controller_epoch + 1)
 
 
-def new_terms(image: ClusterImage) -> list[MetadataRecord]:
+def new_terms(image: ClusterImage, rules: ElectionRules = DEFAULT_RULES) -> list[MetadataRecord]:
     """Increment the leader epoch of every replicated partition after the directory is reopened.
 
     After a power failure, a leader may have lost records that its followers still have. If it kept its epoch,
     it would write different records at the same offsets, and the followers could not detect the divergence.
     Kafka does not need this step, because there every restart causes an election.
+
+    This opening may have other options than the last one, so an ELR that they make unsafe is cleared.
     """
     changes = ChangedPartitions()
     for topic, number, partition in image.partitions():
@@ -102,6 +106,7 @@ def new_terms(image: ClusterImage) -> list[MetadataRecord]:
                 partition,
                 leader_epoch=partition.leader_epoch + 1,
                 partition_epoch=partition.partition_epoch + 1,
+                elr=remaining_elr(partition, rules.min_isr(topic)),
             )
             changes.add(topic, number, after)
     return changes.records()
@@ -111,9 +116,16 @@ def new_terms(image: ClusterImage) -> list[MetadataRecord]:
 
 
 def register(
-    image: ClusterImage, broker_id: int, incarnation: str, allows_unclean: AllowsUnclean = by_override
+    image: ClusterImage,
+    broker_id: int,
+    incarnation: str,
+    rules: ElectionRules = DEFAULT_RULES,
+    *,
+    has_crashed: bool = False,
 ) -> list[MetadataRecord]:
     """Register a broker as fenced, with a new epoch, and remove it from its leaderships and ISRs.
+
+    If the broker's previous run did not end with a clean shutdown (`has_crashed`), it also leaves the ELRs.
 
     Raises InvalidRequestError if `broker_id` is not a non-negative integer.
     """
@@ -125,11 +137,13 @@ def register(
     broker_epoch = 1 if former is None else former.broker_epoch + 1
     return [
         BrokerRegistered(broker_id, incarnation, broker_epoch, fenced=True),
-        *_leave(image, [broker_id], allows_unclean),
+        *_leave(image, [broker_id], rules, has_crashed),
     ]
 
 
-def add_broker(image: ClusterImage, incarnation: str) -> list[MetadataRecord]:
+def add_broker(
+    image: ClusterImage, incarnation: str, rules: ElectionRules = DEFAULT_RULES
+) -> list[MetadataRecord]:
     """Register a fenced broker under the next free id.
 
     Internal topics with fewer than three replicas get a replica on the new broker.
@@ -138,22 +152,22 @@ def add_broker(image: ClusterImage, incarnation: str) -> list[MetadataRecord]:
 
     broker_id = max(image.brokers, default=-1) + 1
     return [
-        *register(image, broker_id, incarnation),
-        *raise_internal_factors(image, [*image.brokers, broker_id]),
+        *register(image, broker_id, incarnation, rules),
+        *raise_internal_factors(image, [*image.brokers, broker_id], rules),
     ]
 
 
 def fence(
-    image: ClusterImage, broker_ids: Collection[int], allows_unclean: AllowsUnclean = by_override
+    image: ClusterImage, broker_ids: Collection[int], rules: ElectionRules = DEFAULT_RULES
 ) -> list[MetadataRecord]:
     """Fence brokers whose sessions have expired, in one decision. Raises BrokerIdNotRegisteredError."""
     fenced = [b for b in sorted(set(broker_ids)) if not registered_broker(image, b).fenced]
     records: list[MetadataRecord] = [BrokerFenced(b, image.brokers[b].broker_epoch) for b in fenced]
-    return records + _leave(image, fenced, allows_unclean)
+    return records + _leave(image, fenced, rules)
 
 
 def unfence(
-    image: ClusterImage, broker_ids: Collection[int], allows_unclean: AllowsUnclean = by_override
+    image: ClusterImage, broker_ids: Collection[int], rules: ElectionRules = DEFAULT_RULES
 ) -> list[MetadataRecord]:
     """Unfence brokers, and elect leaders for the leaderless partitions that can now have one.
 
@@ -163,12 +177,12 @@ def unfence(
     records: list[MetadataRecord] = [BrokerUnfenced(b, image.brokers[b].broker_epoch) for b in unfenced]
     returning = {b for b in unfenced if not image.brokers[b].shutting_down}
     if returning:
-        records += elect_leaderless(image, allows_unclean, returning)
+        records += elect_leaderless(image, rules, returning)
     return records
 
 
 def controlled_shutdown(
-    image: ClusterImage, broker_id: int, allows_unclean: AllowsUnclean = by_override
+    image: ClusterImage, broker_id: int, rules: ElectionRules = DEFAULT_RULES
 ) -> Shutdown:
     """Move leaderships off a broker before it stops, where possible. Raises BrokerIdNotRegisteredError."""
     leaving = registered_broker(image, broker_id)
@@ -177,9 +191,9 @@ def controlled_shutdown(
         records.append(BrokerShuttingDown(broker_id, leaving.broker_epoch))
     changes = ChangedPartitions()
     remaining = []
-    for topic, number, after in _after_leaving(image, [broker_id], allows_unclean):
+    for topic, number, after in _after_leaving(image, [broker_id], rules):
         changes.add(topic, number, after)
-        if after.isr == (broker_id,):
+        if after.leader == NO_LEADER:
             remaining.append((topic.name, number))
     return Shutdown(records + changes.records(), remaining)
 
@@ -199,7 +213,7 @@ def catching_up(image: ClusterImage, broker_id: int) -> set[int]:
 
 
 def elect_leaderless(
-    image: ClusterImage, allows_unclean: AllowsUnclean, returning: Collection[int] = ()
+    image: ClusterImage, rules: ElectionRules, returning: Collection[int] = ()
 ) -> list[MetadataRecord]:
     """Elect leaders for leaderless partitions, when brokers return or unclean elections are enabled.
 
@@ -211,19 +225,40 @@ def elect_leaderless(
             after = change_partition(
                 partition,
                 lambda b: b in returning or image.is_active(b),
-                online_or_unclean(topic, allows_unclean),
+                rules.election(topic),
+                rules.min_isr(topic),
             )
             changes.add(topic, number, after)
     return changes.records()
 
 
-def replace_lost(
-    image: ClusterImage, lost: Collection[int], lagging: Mapping[int, Collection[int]] | None = None
-) -> list[MetadataRecord]:
-    """Remove replicas that have lost records from the ISRs.
+def clear_elrs(topics: Iterable[TopicImage]) -> list[MetadataRecord]:
+    """Clear the ELRs of topics whose `min.insync.replicas` changes, since their leaders may commit more now.
 
-    If no in-sync replica remains, an out-of-sync replica becomes the leader. Otherwise it would have to
-    truncate its log to match an empty leader, which would destroy the only surviving records.
+    Kafka also clears those of leaderless partitions, which then need an unclean election. That is
+    unnecessary, because they commit nothing, and their next election applies the new minimum.
+    """
+    changes = ChangedPartitions()
+    for topic in topics:
+        for number, partition in enumerate(topic.partitions):
+            if partition.elr and partition.leader != NO_LEADER:
+                after = msgspec.structs.replace(
+                    partition, elr=(), partition_epoch=partition.partition_epoch + 1
+                )
+                changes.add(topic, number, after)
+    return changes.records()
+
+
+def replace_lost(
+    image: ClusterImage,
+    lost: Collection[int],
+    lagging: Mapping[int, Collection[int]] | None = None,
+    rules: ElectionRules = DEFAULT_RULES,
+) -> list[MetadataRecord]:
+    """Remove replicas that have lost records from the ISRs and ELRs.
+
+    If no in-sync or eligible replica remains, an out-of-sync replica becomes the leader. Otherwise it would
+    have to truncate its log to match an empty leader, which would destroy the only surviving records.
 
     Args:
         lost: The brokers whose whole store was lost.
@@ -231,15 +266,23 @@ def replace_lost(
     """
     changes = ChangedPartitions()
     for topic, number, partition in image.partitions():
-        isr = without(without(partition.isr, lost), (lagging or {}).get(partition.log_id, ()))
-        if isr == partition.isr:
+        untrusted = {*lost, *(lagging or {}).get(partition.log_id, ())}
+        if untrusted.isdisjoint((*partition.electable, partition.last_known_leader)):
             continue
-        left = without(partition.replicas, lost)
-        if isr or not left:
-            after = change_partition(partition, image.is_active, isr=isr or partition.isr[:1])
-        else:
-            chosen = next((b for b in left if image.is_active(b)), left[0])
-            after = change_partition(partition, image.is_active, isr=(chosen,), is_recovering=True)
+        isr, is_recovering = without(partition.isr, untrusted), partition.is_recovering
+        if not isr:
+            eligible, left = without(partition.electable, untrusted), without(partition.replicas, lost)
+            candidates = eligible or left or partition.electable[:1]
+            isr = (next(filter(image.is_active, candidates), candidates[0]),)
+            is_recovering |= bool(left and not eligible)
+        after = change_partition(
+            partition,
+            image.is_active,
+            min_isr=rules.min_isr(topic),
+            isr=isr,
+            is_recovering=is_recovering,
+            untrusted=untrusted,
+        )
         changes.add(topic, number, after)
     return changes.records()
 
@@ -247,27 +290,32 @@ def replace_lost(
 # -- leaving -------------------------------------------------------------------------------------------------
 
 
-def _leave(image: ClusterImage, gone: Sequence[int], allows_unclean: AllowsUnclean) -> list[MetadataRecord]:
+def _leave(
+    image: ClusterImage, gone: Sequence[int], rules: ElectionRules, has_crashed: bool = False
+) -> list[MetadataRecord]:
     changes = ChangedPartitions()
-    for topic, number, after in _after_leaving(image, gone, allows_unclean):
+    for topic, number, after in _after_leaving(image, gone, rules, has_crashed):
         changes.add(topic, number, after)
     return changes.records()
 
 
 def _after_leaving(
-    image: ClusterImage, gone: Sequence[int], allows_unclean: AllowsUnclean
+    image: ClusterImage, gone: Sequence[int], rules: ElectionRules, has_crashed: bool = False
 ) -> Iterator[tuple[TopicImage, int, PartitionImage]]:
-    """Yield each partition whose ISR contains a broker in `gone`, with those brokers removed."""
+    """Yield the partitions that change when `gone` leave the ISRs, and after a crash also the ELRs."""
     leaving = frozenset(gone)
+    untrusted = leaving if has_crashed else frozenset()
     for topic, number, partition in image.partitions() if leaving else ():
-        if not leaving.isdisjoint(partition.isr):
+        if not (leaving.isdisjoint(partition.isr) and untrusted.isdisjoint(partition.elr)):
             yield (
                 topic,
                 number,
                 change_partition(
                     partition,
                     lambda b: b not in leaving and image.is_active(b),
-                    online_or_unclean(topic, allows_unclean),
+                    rules.election(topic),
+                    rules.min_isr(topic),
                     isr=without(partition.isr, leaving),
+                    untrusted=untrusted,
                 ),
             )

@@ -12,17 +12,18 @@ Invariants (`ClusterImage.check_invariants` checks them after each change if the
  1. A log id belongs to at most one partition, is at least `FIRST_LOG_ID` and is below `next_log_id`. Ids are
     never reused.
  2. A topic's partitions are numbered consecutively from 0.
- 3. The replica list and the ISR contain no duplicates. The ISR is never empty. The ISR, `adding` and
-    `removing` are subsets of the replicas.
- 4. The leader is an active member of the ISR. It is -1 if and only if no ISR member is active.
+ 3. The replica list and the ISR contain no duplicates. The ISR, the ELR, `adding` and `removing` are subsets
+    of the replicas. No replica is in both the ISR and the ELR.
+ 4. The leader is an active member of the ISR. It is -1 if and only if no electable replica is active.
  5. A broker that is fenced or shutting down stays in an ISR only if it is the sole member.
+ 6. The ISR is empty if and only if there is a last known leader, which is one of the replicas.
 
 Between one image and the next, `partition_changes` guarantees that the partition epoch increases with each
 change to a partition, and that the leader epoch increases whenever the leader changes, including to -1.
 
 Sources: Kafka `TopicsImage`, `PartitionRegistration`, `BrokerRegistration`; KIP-516 (topic ids), KIP-455
-(adding, removing), KIP-704 (recovering leaders), KIP-841 (fenced and shutting down).
-Not implemented: eligible leader replicas (KIP-966), racks, directories.
+(adding, removing), KIP-704 (recovering leaders), KIP-841 (fenced and shutting down), KIP-966 (the ELR).
+Not implemented: racks, directories.
 """
 
 # No `from __future__ import annotations`: msgspec would have to evaluate every annotation, which adds 0.5 ms
@@ -105,6 +106,23 @@ class PartitionImage(msgspec.Struct, frozen=True, gc=False, array_like=True):
     removing: tuple[int, ...] = ()
     is_recovering: bool = False
     """Whether the leader was elected uncleanly and has not yet reported that it has recovered."""
+    elr: tuple[int, ...] = ()
+    """The eligible leader replicas: those that are outside the ISR but have every committed record."""
+    last_known_leader: int = NO_LEADER
+    """The broker that led before the ISR became empty, or -1 if the ISR is not empty."""
+
+    @property
+    def electable(self) -> tuple[int, ...]:
+        """The replicas that can lead without enabling unclean elections, in order of preference. Never empty.
+
+        These are the ISR, followed by the ELR. If both are empty, only the last known leader remains.
+        """
+        if self.isr:
+            return self.isr + self.elr
+        if not self.elr:
+            return (self.last_known_leader,)
+        # The last leader also has the records that were not committed yet.
+        return tuple(sorted(self.elr, key=lambda broker_id: broker_id != self.last_known_leader))
 
     @property
     def is_reassigning(self) -> bool:
@@ -514,15 +532,17 @@ class ClusterImage:
             assert partition.log_id not in seen, where
             seen.add(partition.log_id)
             replicas = set(partition.replicas)
-            assert partition.isr, where
+            assert bool(partition.isr) == (partition.last_known_leader == NO_LEADER), where
+            assert partition.isr or partition.last_known_leader in replicas, where
             assert len(replicas) == len(partition.replicas), where
-            assert len(set(partition.isr)) == len(partition.isr), where
-            assert replicas.issuperset(partition.isr), where
+            electable = partition.electable
+            assert len(set(electable)) == len(electable), where
+            assert replicas.issuperset(electable), where
             assert replicas.issuperset(partition.adding), where
             assert replicas.issuperset(partition.removing), where
             active = [broker_id for broker_id in partition.isr if self.is_active(broker_id)]
             if partition.leader == NO_LEADER:
-                assert not active, (where, active)
+                assert not any(map(self.is_active, electable)), where
             else:
                 assert partition.leader in active, (where, active)
             assert len(partition.isr) in (1, len(active)), (where, active)

@@ -15,7 +15,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from streamlog.core.cluster.cluster_image import NO_LEADER, ClusterImage, PartitionImage
-from streamlog.core.cluster.partition_changes import ChangedPartitions, Election, Outcome, change_partition
+from streamlog.core.cluster.partition_changes import (
+    DEFAULT_RULES,
+    ChangedPartitions,
+    Election,
+    ElectionRules,
+    Outcome,
+    change_partition,
+)
 from streamlog.errors import (
     ElectionNotNeededError,
     EligibleLeadersNotAvailableError,
@@ -26,7 +33,10 @@ from streamlog.errors import (
 
 
 def elect_leaders(
-    image: ClusterImage, partitions: Iterable[tuple[str, int]] | None, election: Election | str
+    image: ClusterImage,
+    partitions: Iterable[tuple[str, int]] | None,
+    election: Election | str,
+    rules: ElectionRules = DEFAULT_RULES,
 ) -> Outcome:
     """Elect the preferred leader of each partition, or any live replica if `election` is "unclean".
 
@@ -43,7 +53,7 @@ def elect_leaders(
     changes, errors = ChangedPartitions(), dict[tuple[str, int], StreamlogError]()
     for name, number in dict.fromkeys(wanted):
         try:
-            after = _elected(name, number, image.partition(name, number), image, kind)
+            after = _elected(name, number, image.partition(name, number), image, kind, rules)
         except ElectionNotNeededError as error:
             if partitions is not None:
                 errors[name, number] = error
@@ -94,13 +104,18 @@ def needs_election(partition: PartitionImage, election: Election) -> bool:
 
 
 def _elected(
-    name: str, number: int, partition: PartitionImage, image: ClusterImage, election: Election
+    name: str,
+    number: int,
+    partition: PartitionImage,
+    image: ClusterImage,
+    election: Election,
+    rules: ElectionRules,
 ) -> PartitionImage:
     preferred = partition.replicas[0]
     facts = {"topic": name, "partition": number, "leader": partition.leader}
     if not needs_election(partition, election):
         raise ElectionNotNeededError(f"{name}-{number} is already led by broker {partition.leader}", **facts)
-    after = change_partition(partition, image.is_active, election)
+    after = change_partition(partition, image.is_active, election, rules.min_isr(image.topics[name]))
     if after is not partition:
         return after
     if election is Election.PREFERRED:

@@ -24,11 +24,10 @@ import msgspec
 from streamlog.core.cluster.broker_states import check_broker_epoch
 from streamlog.core.cluster.cluster_image import ClusterImage, MetadataRecord, PartitionImage
 from streamlog.core.cluster.partition_changes import (
-    AllowsUnclean,
+    DEFAULT_RULES,
     ChangedPartitions,
-    by_override,
+    ElectionRules,
     change_partition,
-    online_or_unclean,
 )
 from streamlog.errors import (
     FencedLeaderEpochError,
@@ -68,7 +67,7 @@ class Alteration(msgspec.Struct, frozen=True):
 
 
 def alter_partition(
-    image: ClusterImage, proposal: Proposal, allows_unclean: AllowsUnclean = by_override
+    image: ClusterImage, proposal: Proposal, rules: ElectionRules = DEFAULT_RULES
 ) -> Alteration:
     """Validate a proposal and return the resulting change.
 
@@ -91,7 +90,8 @@ def alter_partition(
     after = change_partition(
         partition,
         image.is_active,
-        online_or_unclean(topic, allows_unclean),
+        rules.election(topic),
+        rules.min_isr(topic),
         isr=proposal.isr,
         is_recovering=proposal.is_recovering,
     )

@@ -6,15 +6,19 @@ Every decision about leaders, ISRs and assignments uses `change_partition`, exce
 which only starts a new leader epoch. `change_partition` takes these steps in order:
  1. It completes a reassignment whose target replicas are all in the ISR.
  2. It chooses the leader (`choose_leader`; see the table in `tests/core/cluster/test_partition_changes.py`).
- 3. It keeps the last member of an ISR that would become empty, because only that replica can return without
-    data loss.
+ 3. Without eligible leader replicas, it keeps the last member of an ISR that would become empty, because only
+    that replica is known to have had every committed record. With them, it updates the ELR.
  4. It increments the partition epoch on any change. It increments the leader epoch when the leader changes,
     including to -1 (no leader). It also does so when a replica leaves the assignment, so that delayed
     requests from that replica are rejected.
 
-Source: Kafka `PartitionChangeBuilder` (without eligible leader replicas), `PartitionReassignmentReplicas`.
+Eligible leader replicas (the ELR): nothing is committed while the ISR is below `min.insync.replicas`, so a
+replica that leaves such an ISR, or makes it so small by leaving, still has every committed record. It stays
+eligible until the ISR reaches the minimum again, or until it restarts after a crash. An ISR can then become
+empty. The leader is chosen from the ELR in that case, and is the last known leader if the ELR is empty too.
+
+Sources: Kafka `PartitionChangeBuilder`, `PartitionReassignmentReplicas`; KIP-966.
 The leader epoch is not incremented when the ISR shrinks (KAFKA-15021).
-Not implemented: eligible leader replicas and the last known leader (KIP-966).
 """
 
 from __future__ import annotations
@@ -24,6 +28,7 @@ from enum import Enum
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from streamlog.core.cluster.cluster_image import (
     NO_LEADER,
@@ -33,17 +38,16 @@ from streamlog.core.cluster.cluster_image import (
     PartitionsChanged,
     TopicImage,
 )
+from streamlog.core.replica.leadership import effective_min_isr
 from streamlog.errors import StreamlogError
 
 CHANGES_PER_RECORD_MAX: Final = 10_000
 
 IsActive = Callable[[int], bool]
-AllowsUnclean = Callable[[TopicImage], bool]
-"""A predicate for whether a topic allows unclean elections, by its own option or the cluster default."""
 
 
 def by_override(topic: TopicImage) -> bool:
-    """Return whether the topic itself enables unclean elections. This is the default `AllowsUnclean`."""
+    """Return whether the topic itself enables unclean elections."""
     return topic.config.get("unclean.leader.election.enable") == "true"
 
 
@@ -58,8 +62,20 @@ class Election(Enum):
     """Like ONLINE, but fall back to any active replica. Acknowledged records may be lost."""
 
 
-def online_or_unclean(topic: TopicImage, allows_unclean: AllowsUnclean) -> Election:
-    return Election.UNCLEAN if allows_unclean(topic) else Election.ONLINE
+class ElectionRules(msgspec.Struct, frozen=True):
+    """The options that affect elections, each as a function of the topic."""
+
+    allows_unclean: Callable[[TopicImage], bool] = by_override
+    """Returns whether a topic allows unclean elections, by its own option or the cluster default."""
+    min_isr: Callable[[TopicImage], int | None] = lambda topic: None
+    """Returns a topic's `min.insync.replicas`, or None if eligible leader replicas are disabled."""
+
+    def election(self, topic: TopicImage) -> Election:
+        """Return the type of the elections that the controller holds by itself for a topic."""
+        return Election.UNCLEAN if self.allows_unclean(topic) else Election.ONLINE
+
+
+DEFAULT_RULES: Final = ElectionRules()
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -74,54 +90,118 @@ def change_partition(
     partition: PartitionImage,
     is_active: IsActive,
     election: Election = Election.ONLINE,
+    min_isr: int | None = None,
     *,
     isr: Sequence[int] | None = None,
     replicas: Sequence[int] | None = None,
     adding: Sequence[int] | None = None,
     removing: Sequence[int] | None = None,
     is_recovering: bool | None = None,
+    untrusted: Collection[int] = (),
 ) -> PartitionImage:
     """Return the partition after a change, or the same object if nothing changes.
 
     Args:
         is_active: Returns whether a broker may lead after this decision. A broker being fenced may not.
-        isr: The new ISR. If it is empty, the last member stays and the partition has no leader.
+        min_isr: The topic's `min.insync.replicas`, or None if eligible leader replicas are disabled.
+        isr: The new ISR, which may be empty.
+        untrusted: The brokers that may have lost records, and so must not be in the ELR.
     """
-    new_isr = tuple(partition.isr if isr is None else isr)
-    new_replicas = tuple(partition.replicas if replicas is None else replicas)
-    new_adding = tuple(partition.adding if adding is None else adding)
-    new_removing = tuple(partition.removing if removing is None else removing)
-    new_recovering = partition.is_recovering if is_recovering is None else is_recovering
-    if new_adding or new_removing:
-        staying = without(new_isr, new_removing)
-        targets = without(new_replicas, new_removing)
-        if targets and set(staying).issuperset(targets):
-            new_isr, new_replicas, new_adding, new_removing = staying, targets, (), ()
-    leader, is_unclean = choose_leader(partition.leader, new_replicas, new_isr, is_active, election)
-    if is_unclean:
-        new_isr, new_recovering = (leader,), True
-    elif not new_isr:
-        # Several members may leave together. Keep the leader, whose log is the longest.
-        new_isr = (partition.leader,) if partition.leader in partition.isr else partition.isr[:1]
-    has_lost = not set(new_replicas).issuperset(partition.replicas)
-    changed = PartitionImage(
-        partition.log_id,
-        new_replicas,
-        new_isr,
-        leader,
-        partition.leader_epoch + (leader != partition.leader or has_lost),
-        partition.partition_epoch,
-        new_adding,
-        new_removing,
-        new_recovering,
+    wanted = replace(
+        partition,
+        isr=tuple(partition.isr if isr is None else isr),
+        replicas=tuple(partition.replicas if replicas is None else replicas),
+        adding=tuple(partition.adding if adding is None else adding),
+        removing=tuple(partition.removing if removing is None else removing),
+        is_recovering=partition.is_recovering if is_recovering is None else is_recovering,
     )
+    wanted = _with_reassignment_completed(wanted)
+    if min_isr is None:
+        changed = _elect_without_elr(partition, wanted, is_active, election)
+    else:
+        changed = _elect_with_elr(partition, wanted, is_active, election, untrusted)
+        changed = replace(changed, elr=remaining_elr(changed, min_isr))
     if changed == partition:
         return partition
-    return msgspec.structs.replace(changed, partition_epoch=partition.partition_epoch + 1)
+    has_lost = not set(changed.replicas).issuperset(partition.replicas)
+    return replace(
+        changed,
+        leader_epoch=partition.leader_epoch + (changed.leader != partition.leader or has_lost),
+        partition_epoch=partition.partition_epoch + 1,
+    )
+
+
+def remaining_elr(partition: PartitionImage, min_isr: int | None) -> tuple[int, ...]:
+    """Return the ELR, or () if the ISR is large enough to commit records that the ELR's members lack."""
+    if min_isr is None or len(partition.isr) >= effective_min_isr(min_isr, len(partition.replicas)):
+        return ()
+    return partition.elr
+
+
+def _with_reassignment_completed(partition: PartitionImage) -> PartitionImage:
+    if not partition.is_reassigning:
+        return partition
+    staying, targets = without(partition.isr, partition.removing), partition.targets
+    if targets and set(staying).issuperset(targets):
+        return replace(partition, isr=staying, replicas=targets, adding=(), removing=())
+    return partition
+
+
+def _elect_without_elr(
+    before: PartitionImage, wanted: PartitionImage, is_active: IsActive, election: Election
+) -> PartitionImage:
+    # The ISR was empty already only if an earlier opening had enabled eligible leader replicas.
+    isr = wanted.isr if wanted.isr or before.isr else before.electable[:1]
+    leader, is_unclean = choose_leader(before.leader, wanted.replicas, isr, is_active, election)
+    if is_unclean:
+        return _with_unclean_leader(wanted, leader)
+    return replace(
+        wanted, leader=leader, isr=isr or (_last_leader(before),), elr=(), last_known_leader=NO_LEADER
+    )
+
+
+def _elect_with_elr(
+    before: PartitionImage,
+    wanted: PartitionImage,
+    is_active: IsActive,
+    election: Election,
+    untrusted: Collection[int],
+) -> PartitionImage:
+    complete = {*before.isr, *before.elr}.difference(untrusted)
+    elr = tuple(broker_id for broker_id in wanted.replicas if broker_id in complete)
+    if any(map(is_active, wanted.isr)):
+        leader, _ = choose_leader(before.leader, wanted.replicas, wanted.isr, is_active, election)
+        return replace(wanted, leader=leader, elr=without(elr, wanted.isr), last_known_leader=NO_LEADER)
+    # An ISR of inactive brokers comes from a caller that has chosen the best of the remaining replicas.
+    last_leader = wanted.isr[0] if wanted.isr else _last_leader(before)
+    offline = replace(wanted, leader=NO_LEADER, isr=(), elr=elr, last_known_leader=last_leader)
+    leader, is_unclean = choose_leader(last_leader, wanted.replicas, offline.electable, is_active, election)
+    if leader == NO_LEADER:
+        return offline
+    if (
+        is_unclean or not elr
+    ):  # without an ELR, the last known leader was elected, which may have lost records
+        return _with_unclean_leader(wanted, leader)
+    return replace(
+        wanted, leader=leader, isr=(leader,), elr=without(elr, [leader]), last_known_leader=NO_LEADER
+    )
+
+
+def _last_leader(partition: PartitionImage) -> int:
+    """Return the current leader, whose log is the longest, or else the replica that led last."""
+    if partition.leader != NO_LEADER:
+        return partition.leader
+    return partition.isr[0] if partition.isr else partition.last_known_leader
+
+
+def _with_unclean_leader(partition: PartitionImage, leader: int) -> PartitionImage:
+    return replace(
+        partition, leader=leader, isr=(leader,), is_recovering=True, elr=(), last_known_leader=NO_LEADER
+    )
 
 
 def choose_leader(
-    leader: int, replicas: Sequence[int], isr: Collection[int], is_active: IsActive, election: Election
+    leader: int, replicas: Sequence[int], electable: Collection[int], is_active: IsActive, election: Election
 ) -> tuple[int, bool]:
     """Return the leader, or -1 if there is no candidate, and whether the election was unclean."""
     if election is Election.PREFERRED:
@@ -129,7 +209,7 @@ def choose_leader(
     else:
         candidates = (leader, *replicas)
     for broker_id in candidates:
-        if broker_id in isr and is_active(broker_id):
+        if broker_id in electable and is_active(broker_id):
             return broker_id, False
     if election is Election.UNCLEAN:
         for broker_id in replicas:

@@ -33,12 +33,11 @@ from streamlog.core.cluster.cluster_image import (
     TopicImage,
 )
 from streamlog.core.cluster.partition_changes import (
-    AllowsUnclean,
+    DEFAULT_RULES,
     ChangedPartitions,
+    ElectionRules,
     Outcome,
-    by_override,
     change_partition,
-    online_or_unclean,
     without,
 )
 from streamlog.core.cluster.topic_changes import validate_assignment
@@ -53,7 +52,7 @@ def reassign(
     image: ClusterImage,
     name: str,
     targets: Mapping[int, Sequence[int] | None],
-    allows_unclean: AllowsUnclean = by_override,
+    rules: ElectionRules = DEFAULT_RULES,
 ) -> Outcome:
     """Start moving each partition in `targets` to the given brokers, or cancel its move if given None.
 
@@ -68,10 +67,10 @@ def reassign(
         try:
             partition = image.partition(name, number)
             if target is None:
-                after = _cancelled(image, topic, number, partition, allows_unclean)
+                after = _cancelled(image, topic, number, partition, rules)
             else:
                 validate_assignment(image, name, number, target)
-                after = _begun(image, topic, partition, target, allows_unclean)
+                after = _begun(image, topic, partition, target, rules)
         except StreamlogError as error:
             errors[name, number] = error
         else:
@@ -79,7 +78,9 @@ def reassign(
     return Outcome(changes.records(), errors)
 
 
-def raise_internal_factors(image: ClusterImage, brokers: Sequence[int]) -> list[MetadataRecord]:
+def raise_internal_factors(
+    image: ClusterImage, brokers: Sequence[int], rules: ElectionRules = DEFAULT_RULES
+) -> list[MetadataRecord]:
     """Raise the replication factor of internal topics to at most three, adding replicas on `brokers`.
 
     Partitions that are being reassigned are skipped.
@@ -94,7 +95,11 @@ def raise_internal_factors(image: ClusterImage, brokers: Sequence[int]) -> list[
         rotated = [others[(number + step) % len(others)] for step in range(len(others))]
         chosen = sorted(rotated, key=lambda broker_id: not image.is_active(broker_id))[:lacking]
         after = change_partition(
-            partition, image.is_active, replicas=(*partition.replicas, *chosen), adding=chosen
+            partition,
+            image.is_active,
+            min_isr=rules.min_isr(topic),
+            replicas=(*partition.replicas, *chosen),
+            adding=chosen,
         )
         changes.add(topic, number, after)
     return changes.records()
@@ -105,7 +110,7 @@ def _begun(
     topic: TopicImage,
     partition: PartitionImage,
     target: Sequence[int],
-    allows_unclean: AllowsUnclean,
+    rules: ElectionRules,
 ) -> PartitionImage:
     before = without(partition.replicas, partition.adding)
     leaving = without(partition.replicas, target)
@@ -118,7 +123,8 @@ def _begun(
     return change_partition(
         partition,
         image.is_active,
-        online_or_unclean(topic, allows_unclean),
+        rules.election(topic),
+        rules.min_isr(topic),
         isr=isr,
         replicas=(*target, *leaving),
         adding=(*without(target, before), *needless),
@@ -131,7 +137,7 @@ def _cancelled(
     topic: TopicImage,
     number: int,
     partition: PartitionImage,
-    allows_unclean: AllowsUnclean,
+    rules: ElectionRules,
 ) -> PartitionImage:
     where = f"{topic.name}-{number}"
     facts: dict[str, object] = {"topic": topic.name, "partition": number}
@@ -139,10 +145,12 @@ def _cancelled(
         raise NoReassignmentInProgressError(f"{where} is not being reassigned", **facts)
     before = without(partition.replicas, partition.adding)
     isr = without(partition.isr, partition.adding)
+    if not isr:  # an eligible replica has all acknowledged records too
+        isr = without(partition.electable, partition.adding)[:1]
     is_recovering = partition.is_recovering
     if not isr:
         # As in Kafka, this is an unclean election: no original replica has all acknowledged records.
-        if not allows_unclean(topic):
+        if not rules.allows_unclean(topic):
             raise InvalidReplicaAssignmentError(
                 f"the reassignment of {where} cannot be cancelled: none of its original replicas {list(before)} is "
                 "in sync, and unclean.leader.election.enable is false",
@@ -152,7 +160,8 @@ def _cancelled(
     return change_partition(
         partition,
         image.is_active,
-        online_or_unclean(topic, allows_unclean),
+        rules.election(topic),
+        rules.min_isr(topic),
         isr=isr,
         replicas=before,
         adding=(),

@@ -16,7 +16,6 @@ Invariants (checked by `check_invariants`):
 
 Sources: Kafka Replica, Partition (maybeIncrementLeaderHW, maybeExpandIsr, maybeShrinkIsr,
 checkEnoughReplicasReachOffset), KIP-497, KIP-966 (strict min ISR).
-Not implemented: eligible leader replicas (KIP-966).
 """
 
 from __future__ import annotations

@@ -22,11 +22,11 @@ from streamlog.wire.protocol.codec import Message
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from streamlog.broker.requests.coordinator_api import TopicImage
+
 LOG_DIR_NOT_FOUND: Final = 57
 ELECTIONS: Final = ("preferred", "unclean")
 BROKERS: Final = 1
-EMPTY_ELIGIBLE_LEADERS: Final[Message] = {"eligible_leader_replicas": [], "last_known_elr": []}
-"""No eligible leader replicas. KIP-966 also allows null, but the Java client (4.2) fails on it."""
 
 
 def describe_cluster(exchange: Exchange) -> Message:
@@ -59,6 +59,16 @@ def describe_cluster(exchange: Exchange) -> Message:
     }
 
 
+def _eligible_leaders(topic: TopicImage, number: int) -> Message:
+    partition = topic.partitions[number]
+    # KIP-966 also allows null for an empty list, but the Java client (4.2) fails on it. As in Kafka, the last
+    # known leader is reported as the only member of the last known ELR.
+    return {
+        "eligible_leader_replicas": list(partition.elr),
+        "last_known_elr": [] if partition.isr else [partition.last_known_leader],
+    }
+
+
 def describe_topic_partitions(exchange: Exchange) -> Message:
     """Handle DescribeTopicPartitions v0 (KIP-966).
 
@@ -86,7 +96,9 @@ def describe_topic_partitions(exchange: Exchange) -> Message:
         found = described(exchange, image)
         first = cursor["partition_index"] if cursor is not None and name == cursor["topic_name"] else 0
         rest = found["partitions"][first:]
-        found["partitions"] = [{**part, **EMPTY_ELIGIBLE_LEADERS} for part in rest[:left]]
+        found["partitions"] = [
+            part | _eligible_leaders(image, part["partition_index"]) for part in rest[:left]
+        ]
         topics.append(found)
         left -= len(found["partitions"])
         if len(rest) > len(found["partitions"]) or (not left and name != names[-1]):

@@ -26,6 +26,7 @@ from streamlog.core.cluster.cluster_image import (
     ClusterImage,
     ControllerElected,
 )
+from streamlog.core.cluster.partition_changes import DEFAULT_RULES
 from streamlog.errors import BrokerIdNotRegisteredError, InvalidRequestError, StaleBrokerEpochError
 from tests.core.clusters import allow, changed_topics, cluster, digits, partition, take
 
@@ -129,7 +130,7 @@ def test_unclean_election_picks_any_replica_if_the_topic_allows_it() -> None:
 def test_allowing_unclean_elections_ends_the_wait_for_the_last_member() -> None:
     image = three()
     take(image, fence(image, [2]))
-    assert elect_leaderless(image, lambda topic: False) == []
+    assert elect_leaderless(image, DEFAULT_RULES) == []
     take(image, elect_leaderless(image, allow))
     assert shown(image) == "0:01 1:10 0:0"
 

@@ -2,6 +2,8 @@
 
 A model alongside the image tracks which replica has which records. A leader commits a record once its whole
 ISR has it. A broker joins the ISR through `alter_partition` once it has caught up with its leader.
+
+With eligible leader replicas, a broker can also crash and lose its records, and the minimum ISR can change.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, initial
 from streamlog.core.cluster import topic_changes
 from streamlog.core.cluster.broker_states import (
     add_broker,
+    clear_elrs,
     controlled_shutdown,
     elect_leaderless,
     fence,
@@ -30,7 +33,9 @@ from streamlog.core.cluster.cluster_image import (
 )
 from streamlog.core.cluster.elections import elect_leaders, imbalanced_partitions
 from streamlog.core.cluster.isr_changes import Proposal, alter_partition
+from streamlog.core.cluster.partition_changes import ElectionRules
 from streamlog.core.cluster.reassignment import reassign
+from streamlog.core.cluster.stored_records import from_stored, to_stored
 from streamlog.errors import StreamlogError
 from tests.core.clusters import take
 
@@ -48,6 +53,7 @@ def allows(topic: TopicImage) -> bool:
 
 class Decisions(RuleBasedStateMachine):
     proposals = Bundle("proposals")
+    min_isr: int | None = None
 
     def __init__(self) -> None:
         super().__init__()
@@ -56,7 +62,9 @@ class Decisions(RuleBasedStateMachine):
         self.committed: dict[int, int] = {}  # number of acknowledged records, by log ID
         self.copies: dict[int, dict[int, int]] = {}  # number of stored records, by log ID and broker
         self.lost: set[int] = set()  # IDs of logs that have had an unclean election
+        self.crashed: set[int] = set()  # the brokers that the current decision registers after a crash
         self.topic_ids = 0
+        self.rules = ElectionRules(allows, lambda topic: self.min_isr)
 
     def decide(self, records: list[MetadataRecord]) -> None:
         before = {p.log_id: (t, p) for t, _, p in self.image.partitions()}
@@ -67,11 +75,22 @@ class Decisions(RuleBasedStateMachine):
 
     def watch(self, topic: TopicImage, before: PartitionImage, after: PartitionImage) -> None:
         """Check a partition change that no leader proposed (`propose` checks the proposed ones)."""
-        grown = set(after.isr) - set(before.isr)
-        if grown:
+        complete = {*before.isr, *before.elr}
+        if not complete.issuperset(after.isr):
+            # The last known leader is elected only if every replica that had all records has crashed.
+            is_last_resort = complete <= self.crashed and after.leader in (
+                *before.isr,
+                before.last_known_leader,
+            )
+            assert allows(topic) or is_last_resort, (before, after)
+            assert after.is_recovering, (before, after)
+            self.lost.add(after.log_id)
+        if after.last_known_leader not in (NO_LEADER, *complete, before.last_known_leader):
             assert allows(topic) and after.is_recovering, (before, after)
             self.lost.add(after.log_id)
-        if after.leader not in (before.leader, NO_LEADER) and not grown:
+        if after.leader != before.leader and any(
+            map(self.image.is_active, set(before.isr) & set(after.replicas))
+        ):
             assert after.leader in before.isr, (before, after)
         gone = set(before.replicas) - set(after.replicas)
         for broker_id in gone:
@@ -97,33 +116,36 @@ class Decisions(RuleBasedStateMachine):
     @rule()
     def add(self) -> None:
         if len(self.image.brokers) < BROKERS_MAX:
-            self.decide(add_broker(self.image, "added"))
+            self.decide(add_broker(self.image, "added", self.rules))
 
     @rule(broker_id=brokers)
     def restart(self, broker_id: int) -> None:
         if broker_id in self.image.brokers:
-            self.decide(register(self.image, broker_id, "again", allows))
+            self.decide(register(self.image, broker_id, "again", self.rules))
 
     @rule(broker_ids=broker_sets)
     def fence(self, broker_ids: set[int]) -> None:
-        self.attempt(fence, self.image, broker_ids, allows)
+        self.attempt(fence, self.image, broker_ids, self.rules)
 
     @rule(broker_ids=broker_sets)
     def unfence(self, broker_ids: set[int]) -> None:
-        self.attempt(unfence, self.image, broker_ids, allows)
+        self.attempt(unfence, self.image, broker_ids, self.rules)
 
     @rule()
     def unfence_all(self) -> None:
-        self.decide(unfence(self.image, self.image.brokers, allows))
+        self.decide(unfence(self.image, self.image.brokers, self.rules))
 
     @rule(broker_id=brokers)
     def shut_down(self, broker_id: int) -> None:
         if broker_id not in self.image.brokers:
             return
-        shutdown = controlled_shutdown(self.image, broker_id, allows)
+        in_sync = {p.log_id for _, _, p in self.image.partitions() if broker_id in p.isr}
+        shutdown = controlled_shutdown(self.image, broker_id, self.rules)
         self.decide(shutdown.records)
         assert shutdown.remaining == [
-            (topic.name, number) for topic, number, p in self.image.partitions() if p.isr == (broker_id,)
+            (topic.name, number)
+            for topic, number, p in self.image.partitions()
+            if p.leader == NO_LEADER and p.log_id in in_sync
         ]
 
     @rule(name=topics, partitions=numbers, factor=st.integers(1, 3))
@@ -152,27 +174,27 @@ class Decisions(RuleBasedStateMachine):
     @rule(election=st.sampled_from(["preferred", "unclean"]))
     def elect(self, election: str) -> None:
         if election == "preferred":
-            self.decide(elect_leaders(self.image, None, election).records)
+            self.decide(elect_leaders(self.image, None, election, self.rules).records)
         else:
             wanted = [("unclean", number) for number in range(4)]
-            self.decide(elect_leaders(self.image, wanted, election).records)
+            self.decide(elect_leaders(self.image, wanted, election, self.rules).records)
 
     @rule()
     def rebalance(self) -> None:
         wanted = imbalanced_partitions(self.image, 10)
-        outcome = elect_leaders(self.image, wanted, "preferred")
+        outcome = elect_leaders(self.image, wanted, "preferred", self.rules)
         assert not outcome.errors
         self.decide(outcome.records)
         assert imbalanced_partitions(self.image, 10) == []
 
     @rule()
     def elect_leaderless(self) -> None:
-        self.decide(elect_leaderless(self.image, allows))
+        self.decide(elect_leaderless(self.image, self.rules))
 
     @rule(name=topics, number=numbers, to=st.none() | st.lists(brokers, unique=True, max_size=3))
     def reassign(self, name: str, number: int, to: list[int] | None) -> None:
         if name in self.image.topics:
-            self.decide(reassign(self.image, name, {number: to}, allows).records)
+            self.decide(reassign(self.image, name, {number: to}, self.rules).records)
 
     # -- replicas --------------------------------------------------------------------------------------------
 
@@ -183,7 +205,7 @@ class Decisions(RuleBasedStateMachine):
             p = self.image.partition(name, number)
         except StreamlogError:
             return
-        if p.leader != NO_LEADER:
+        if p.leader != NO_LEADER and len(p.isr) >= min(self.min_isr or 1, len(p.replicas)):
             self.committed[p.log_id] = self.committed.get(p.log_id, 0) + 1
             for broker_id in p.isr:
                 self.copies.setdefault(p.log_id, {})[broker_id] = self.committed[p.log_id]
@@ -216,7 +238,7 @@ class Decisions(RuleBasedStateMachine):
         if proposal is None:
             return
         try:
-            alteration = alter_partition(self.image, proposal, allows)
+            alteration = alter_partition(self.image, proposal, self.rules)
         except StreamlogError:
             return
         # The proposal was accepted, so nothing changed since it was prepared and the joining broker has
@@ -240,7 +262,7 @@ class Decisions(RuleBasedStateMachine):
     def nothing_committed_is_lost(self) -> None:
         for topic, number, p in self.image.partitions():
             if p.log_id not in self.lost and self.committed.get(p.log_id):
-                for broker_id in p.isr:
+                for broker_id in p.isr + p.elr:
                     copies = self.copies[p.log_id].get(broker_id, 0)
                     assert copies == self.committed[p.log_id], (topic.name, number, p)
 
@@ -248,11 +270,40 @@ class Decisions(RuleBasedStateMachine):
         replayed, restored = ClusterImage(), ClusterImage()
         for record in self.records:
             replayed.apply(record)
-        restored.apply(
-            msgspec.msgpack.decode(msgspec.msgpack.encode(self.image.checkpoint()), type=MetadataRecord)  # type: ignore[arg-type]
-        )
+        stored = msgspec.msgpack.encode(to_stored(self.image.checkpoint()))
+        restored.apply(from_stored(msgspec.msgpack.decode(stored, type=MetadataRecord)))  # type: ignore[arg-type]
         assert replayed.checkpoint() == self.image.checkpoint() == restored.checkpoint()
+
+
+class DecisionsWithElr(Decisions):
+    min_isr = 2
+
+    @rule(broker_id=brokers)
+    def crash_and_restart(self, broker_id: int) -> None:
+        if broker_id in self.image.brokers:
+            for copies in self.copies.values():
+                copies.pop(broker_id, None)
+            self.crashed = {broker_id}
+            self.decide(register(self.image, broker_id, "crashed", self.rules, has_crashed=True))
+            self.crashed = set()
+
+    @rule(min_isr=st.integers(1, 4))
+    def change_minimum(self, min_isr: int) -> None:
+        self.min_isr = min_isr
+        self.decide(clear_elrs(self.image.topics.values()))
+
+    @invariant()
+    def stored_form_is_valid_without_elr(self) -> None:
+        """Check the image of an earlier release, which ignores the fields that it does not know."""
+        stored = msgspec.msgpack.decode(msgspec.msgpack.encode(to_stored(self.image.checkpoint())))
+        for *_, partitions in stored[5]:
+            partitions[:] = [fields[:9] for fields in partitions]
+        earlier = ClusterImage()
+        earlier.apply(msgspec.msgpack.decode(msgspec.msgpack.encode(stored), type=MetadataRecord))  # type: ignore[arg-type]
+        earlier.check_invariants()
 
 
 TestDecisions = Decisions.TestCase
 TestDecisions.settings = settings(max_examples=60, stateful_step_count=60, deadline=None)
+TestDecisionsWithElr = DecisionsWithElr.TestCase
+TestDecisionsWithElr.settings = TestDecisions.settings
