@@ -32,13 +32,14 @@ if _TYPE_CHECKING:
     from streamlog.client.events.event_store import EventStore, History
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.groups.error_policy import Reject, Retry
+    from streamlog.client.partition import Partition
     from streamlog.client.producing.producer import Producer
     from streamlog.client.queues.job import FailedJob, Job, QueueStatus, ScheduledJob
     from streamlog.client.queues.share_consumer import ShareConsumer
     from streamlog.client.queues.share_group import ShareGroup
     from streamlog.client.report import Report
     from streamlog.client.state_store import StateStore
-    from streamlog.client.topics.topic import Partition, Topic
+    from streamlog.client.topics.topic import Topic
     from streamlog.columns import Columns
     from streamlog.connectors.mirror.mirror_run import mirror
     from streamlog.maintenance.vacuum import vacuum
@@ -145,7 +146,7 @@ _LAZY_IMPORTS = {
     "History": "streamlog.client.events.event_store",
     "FailedJob": "streamlog.client.queues.job",
     "Job": "streamlog.client.queues.job",
-    "Partition": "streamlog.client.topics.topic",
+    "Partition": "streamlog.client.partition",
     "Producer": "streamlog.client.producing.producer",
     "QueueStatus": "streamlog.client.queues.job",
     "Reject": "streamlog.client.groups.error_policy",

@@ -70,8 +70,15 @@ OF_PYTHON = frozenset({"_asdict", "_fields", "_make", "_replace", "_is_owned", "
 # For each file, the private names of other folders that it uses.
 PRIVATE_STILL_USED: dict[str, tuple[str, ...]] = {
     "client/retrying.py": ("_backend",),  # of the object whose method it wraps
+    "backends/local/reader_cluster.py": ("_components", "_consumers", "_stores"),  # of its base class
 }
 ACCESSORS = "client/services/internals.py"  # it gives the private names of `Cluster` public ones
+BASES = {
+    "client/cluster_core.py": "client/cluster",
+    "client/services/cluster_clients.py": "client/cluster",
+    "client/topic_metadata.py": "client/topics",
+}
+"""The modules of base classes, each with the folder of the subclass, whose private names they share."""
 RANDOM_IN = ("runtime/__init__.py",)  # the system runtime seeds the injected generators
 
 Rule = Callable[[str, ast.Module, str], Iterator[str]]
@@ -151,7 +158,7 @@ def banned_calls(path: str, tree: ast.Module, source: str) -> Iterator[str]:
         name = ".".join(ast.unparse(node.func).split(".")[-2:])
         if name == "print" and place_of(path) != "cli":
             yield f"{path}:{node.lineno}: print outside cli"
-        if name.lower().endswith("cluster.producer") and path != ACCESSORS:
+        if name.lower().endswith("cluster.producer") and path != "client/services/cluster_clients.py":
             yield f"{path}:{node.lineno}: tracing would see this producer: use internal_producer"
         if name in BANNED_CALLS and not (path in RANDOM_IN and "random" in BANNED_CALLS[name]):
             yield f"{path}:{node.lineno}: {name}(): {BANNED_CALLS[name]}"
@@ -203,6 +210,10 @@ def private_names(tree: ast.Module) -> tuple[frozenset[str], list[tuple[int, str
     return frozenset(filter(is_private, named)), [one for one in used if is_private(one[1])]
 
 
+def folder_of(path: str) -> str:
+    return BASES.get(path, Path(path).parent.as_posix())
+
+
 @cache
 def folders_of_private_names() -> dict[str, set[str]]:
     """Map each private name to the folders that define it."""
@@ -210,12 +221,12 @@ def folders_of_private_names() -> dict[str, set[str]]:
     for file in FILES:
         named, _ = private_names(parsed(file.read_text(encoding="utf-8")))
         for name in named:
-            found.setdefault(name, set()).add(file.parent.relative_to(ROOT / "streamlog").as_posix())
+            found.setdefault(name, set()).add(folder_of(file.relative_to(ROOT / "streamlog").as_posix()))
     return found
 
 
 def privacy(path: str, tree: ast.Module, source: str) -> Iterator[str]:
-    here = Path(path).parent.as_posix()
+    here = folder_of(path)
     for line, name in private_names(tree)[1]:
         homes = folders_of_private_names().get(name, {here})
         if (

@@ -55,6 +55,8 @@ from streamlog.client.handles import (
     V,
     formats_of,
 )
+from streamlog.client.partition import Partition as BlockingPartition
+from streamlog.client.partition import PartitionInfo, ReplicaStatus
 from streamlog.client.producing.awaiting import CallersLoop
 from streamlog.client.producing.failures import attach
 from streamlog.client.queues.share_group import ShareGroup as BlockingShareGroup
@@ -71,10 +73,9 @@ from streamlog.client.services.internals import (
 )
 from streamlog.client.signatures import typed_as
 from streamlog.client.suggestions import SuggestsNames
-from streamlog.client.topics.replicas import ReplicaStatus
-from streamlog.client.topics.topic import Partition as BlockingPartition
-from streamlog.client.topics.topic import PartitionInfo, TopicInfo, records_of
+from streamlog.client.topic_metadata import TopicInfo
 from streamlog.client.topics.topic import Topic as BlockingTopic
+from streamlog.client.topics.topic import records_of
 from streamlog.client.topics.topic_reading import DecodingPolicy
 from streamlog.metrics import Metrics
 from streamlog.record import HeadersLike, Record, RecordMetadata
@@ -85,10 +86,10 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self, Unpack
 
+    from streamlog.client.admin import Listener
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.flow import Flow
     from streamlog.client.cluster.inspecting import Console
-    from streamlog.client.cluster.listening import Listener
     from streamlog.client.cluster.partition_states import PartitionState
     from streamlog.config.keywords import OpenOptions, TopicOptions
     from streamlog.runtime.activity import Event
@@ -766,7 +767,7 @@ class Topic(TopicInfo[K, V]):
         formats: Formats | None = None,
     ) -> None:
         """Create the handle. `make_consumer` is the blocking `Cluster.consumer` method."""
-        super().__init__(backend, name, make_consumer, formats=formats)
+        super().__init__(backend, name, formats)
         self._blocking = BlockingTopic(backend, name, make_consumer, cluster, formats)
         self._make_partition = partial(Partition, workers, backend, name)
         self._workers = workers
@@ -804,7 +805,7 @@ class Topic(TopicInfo[K, V]):
         records = records_of(self._blocking)
         if records.prepares_quickly and listener_thread() is None:
             self._workers.check_open()
-            writes = component_of(records.cluster, self._workers, partial(WriteQueue, self._workers))
+            writes = component_of(records.cluster, WriteQueue, self._workers)
             return await writes.put(records, value, key, headers, partition, timestamp)
         write = partial(records.write, value, key, headers, partition, timestamp)
         return await self._workers.submit(partial(copy_context().run, write), waits=True)

@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from streamlog.aio.consumer import Consumer
     from streamlog.aio.transactions import Transaction
     from streamlog.client.producing.backend import LoopBackend
-    from streamlog.client.topics.topic import TopicInfo
+    from streamlog.client.topic_metadata import TopicInfo
     from streamlog.client.transactions.backend import TransactionBackend
     from streamlog.config.durations import Seconds
 

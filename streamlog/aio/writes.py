@@ -40,9 +40,9 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from streamlog.aio.waiting import Workers
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.producer_batch import SendFuture
     from streamlog.client.row_reads import RowRead
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.client.topics.topic_records import TopicRecords
     from streamlog.record import HeadersLike, Record, RecordMetadata
 
@@ -100,7 +100,7 @@ class _Write(Struct):
 class WriteQueue:
     """The writes of one event loop to the topics of a directory."""
 
-    def __init__(self, workers: Workers, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterClients, workers: Workers) -> None:
         self._workers = workers
         self._cluster = cluster
         self._queue: SimpleQueue[_Write | None] = SimpleQueue()

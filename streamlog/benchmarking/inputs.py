@@ -19,6 +19,7 @@ from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.events.event_store import EventStore
 from streamlog.client.handles import Handle
 from streamlog.client.serde import resolve_serializer
+from streamlog.client.services.internals import creator_of
 from streamlog.client.services.record_sizes import RECORD_BYTES_MAX
 from streamlog.client.topics.topic import Topic, committed_reader
 from streamlog.connectors import files
@@ -100,7 +101,7 @@ def open_inputs(given: object, formats: Formats) -> Iterator[Inputs]:
         given = file_source(given)
     elif isinstance(given, Handle):
         given = getattr(given, "_blocking", given)  # of an asyncio topic
-        given = given._cluster.topic(given) if isinstance(given, EventStore) else given
+        given = creator_of(given).topic(given) if isinstance(given, EventStore) else given
     with ExitStack() as stack:
         if isinstance(given, FileSource):
             cluster = stack.enter_context(
@@ -108,7 +109,7 @@ def open_inputs(given: object, formats: Formats) -> Iterator[Inputs]:
             )
             yield Inputs(_of_topic(_copied(given, cluster), stack), "the file")
         elif isinstance(given, Topic):
-            yield Inputs(_of_topic(given, stack), f"topic {given.name!r}", given._cluster)
+            yield Inputs(_of_topic(given, stack), f"topic {given.name!r}", creator_of(given))
         elif callable(given):
             yield Inputs(_serialized((given(number) for number in count()), formats), "the function")
         elif isinstance(given, Iterable) and not isinstance(given, (bytes, Mapping)):

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.groups.consumer_group import ConsumerGroup
+    from streamlog.client.partition import Partition
     from streamlog.client.queues.share_group import ShareGroup
-    from streamlog.client.topics.topic import Partition
     from streamlog.record import TopicPartition
 
 POLL_MS: Final = 10

@@ -13,9 +13,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
     from pathlib import Path
 
+    from typing_extensions import Self
+
     from streamlog.broker.replication.network import Network
     from streamlog.client.cluster.brokers import BrokerHandle
-    from streamlog.client.cluster.listening import Listener
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.producing.backend import ProducerBackend
@@ -27,6 +28,24 @@ if TYPE_CHECKING:
 
 Quotas = dict[tuple[str | None, str | None], dict[str, float]]
 """The quotas of Kafka clients, keyed by `(user, client_id)`."""
+
+
+class Listener(Protocol):
+    """A running Kafka-protocol server, returned by `Cluster.listen`. It closes when a `with` block exits."""
+
+    @property
+    def bootstrap_servers(self) -> str:
+        """The value for the `bootstrap.servers` option of Kafka clients."""
+
+    @property
+    def port(self) -> int:
+        """The port of the first broker."""
+
+    def close(self) -> None:
+        """Close all connections and release the ports. This method is idempotent."""
+
+    def __enter__(self) -> Self: ...
+    def __exit__(self, *_: object) -> None: ...
 
 
 class ClientFactory(Protocol):

@@ -1,16 +1,17 @@
 """The interface between the client classes and a cluster. It has four interchangeable implementations:
 
-    open(path)               cluster/cluster.py            BrokerCluster  brokers in this process
-    open(path, mode="r")     cluster/readonly/reader.py    ClusterReader  any directory, read-only
-    open(path, shared=True)  cluster/sharing/guest.py      Guest          brokers in another process
-    connect("kafka://...")   backends/kafka/connection.py  Connection     Apache Kafka, through librdkafka
+    kind       opened with              class          module
+    exclusive  open(path)               BrokerCluster  cluster/cluster.py            brokers in this process
+    reader     open(path, mode="r")     ClusterReader  cluster/readonly/reader.py    any directory, read-only
+    shared     open(path, shared=True)  Guest          cluster/sharing/guest.py      brokers in any process
+    kafka      connect("kafka://...")   Connection     backends/kafka/connection.py  through librdkafka
 
     Cluster, Topic, Partition, ConsumerGroup --> Backend  all of them
     Consumer --> ConsumerEngine --> ConsumerBackend       consuming/backend.py: a LogBackend or librdkafka
     Producer, Transaction --> ProducerBackend             producing/backend.py: a directory or librdkafka
 
 The first three also implement `LogBackend`, because their logs are read in this process. Writing and joining a
-group require running brokers, so `ClusterReader` rejects both with ReadOnlyError.
+group require running brokers, so only `BrokerCluster` and `Guest` implement `WritableBackend`.
 
 `client.admin` has the interfaces for administration and for creating clients.
 
@@ -20,14 +21,16 @@ mypy checks each implementation against these protocols wherever it is passed as
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, TypeAlias
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
     from pathlib import Path
 
+    from streamlog.broker.coordinators.member_heartbeats import Heartbeats
     from streamlog.broker.partitions.partition import Partition
     from streamlog.broker.partitions.reading import LogReader, PartitionLog
+    from streamlog.broker.turns.pending import Pending
     from streamlog.broker.turns.watching import Watcher
     from streamlog.config import ClusterConfig, TopicConfig
     from streamlog.core.cluster.cluster_image import TopicImage
@@ -37,10 +40,21 @@ if TYPE_CHECKING:
     from streamlog.runtime import Runtime
 
 
+BackendKind: TypeAlias = Literal["exclusive", "reader", "shared", "kafka"]
+
+
 class Backend(Protocol):
     """The operations that clients need from a local or remote cluster."""
 
     closed: bool
+
+    @property
+    def kind(self) -> BackendKind:
+        """The kind of backend, which never changes. The predicates in `client.cluster_core` follow from it."""
+
+    @property
+    def is_owner(self) -> bool:
+        """Whether this process runs the brokers. That can change in a shared directory."""
 
     @property
     def directory(self) -> Directory:
@@ -180,6 +194,79 @@ class LogBackend(Backend, Protocol):
         """Copy the cluster into a new directory while it is in use."""
 
 
+class WritableBackend(LogBackend, Protocol):
+    """A cluster directory that is open for writing."""
+
+    @property
+    def incarnation(self) -> str:
+        """The id of this opening, by which coordinators know whether its members are alive."""
+
+    @property
+    def sync(self) -> str:
+        """The sync mode."""
+
+    @property
+    def has_replicas(self) -> bool:
+        """Whether brokers replicate. If not, a transaction's records, offsets and end can share one commit.
+
+        `is_replicated` only means that requests may have to be retried, which is always true for a guest.
+        """
+
+    @property
+    def metadata_version(self) -> int:
+        """A number that increases whenever a topic changes."""
+
+    @property
+    def topics(self) -> dict[str, TopicImage]:
+        """The metadata of all topics. It is always the same dict."""
+
+    # -- producing -------------------------------------------------------------------------------------------
+
+    @property
+    def always_numbers_batches(self) -> bool:
+        """Whether batches need sequence numbers even if the producer is not idempotent."""
+
+    @property
+    def writer(self) -> object | None:
+        """The object through which the C extension writes batches, if it can."""
+
+    @property
+    def timeout_hint(self) -> str:
+        """The end of the message of a timeout, if there is a likely cause."""
+
+    @property
+    def admit_produce(self) -> Callable[[], None]: ...
+
+    @property
+    def put_produce(self) -> Callable[[Pending], None]: ...
+
+    @property
+    def advance(self) -> Callable[[], None]: ...
+
+    @property
+    def wait(self) -> Callable[[Pending, int], None]: ...
+
+    def new_producer_id(self) -> int: ...
+
+    def call_transaction(self, transactional_id: str, event: Any, timeout_ms: int) -> tuple[int, int]:
+        """Send an event to a transaction coordinator, with retries. Return the new producer id and epoch."""
+
+    # -- groups ----------------------------------------------------------------------------------------------
+
+    @property
+    def heartbeats(self) -> Heartbeats: ...
+
+    @property
+    def coordinator(self) -> JoinableGroups: ...
+
+    def ensure_offsets_topic(self) -> None: ...
+
+    def post_group(
+        self, group_id: str, event: Any, on_done: Callable[[Pending], None] | None = None
+    ) -> Pending:
+        """Post an event to a group's coordinator without waiting for the reply."""
+
+
 class ReadOnlyBackend(LogBackend, Protocol):
     """A directory that is open for reading."""
 
@@ -245,3 +332,11 @@ class Groups(Protocol):
         self, group_id: str, partitions: Sequence[TopicPartition] | None
     ) -> Mapping[TopicPartition, OffsetAndMetadata]:
         """Return the committed offsets of `partitions` (None for all), omitting partitions that have none."""
+
+
+class JoinableGroups(Groups, Protocol):
+    def get_or_create(self, group_id: str) -> Any:
+        """Return the object whose `view` a member watches."""
+
+    def wait_until_accepted(self, group_id: str, pending: Pending) -> bool:
+        """Wait until the coordinator has answered or parked a request, and return whether it is answered."""

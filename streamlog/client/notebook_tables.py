@@ -13,14 +13,14 @@ from streamlog.client.rows_html import ROWS_MAX, Unknown, table_html
 from streamlog.errors import StreamlogError, UnsupportedOperationError
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.groups.consumer_group import ConsumerGroup
-    from streamlog.client.topics.topic import Topic
+    from streamlog.client.services.cluster_clients import ClusterClients
+    from streamlog.client.topic_metadata import PartitionedTopic
 
 T = TypeVar("T")
 
 
-def cluster_html(cluster: Cluster) -> str | None:
+def cluster_html(cluster: ClusterClients) -> str | None:
     """Return a table of a cluster's topics."""
 
     def row(name: str) -> Sequence[Any]:
@@ -35,7 +35,7 @@ def cluster_html(cluster: Cluster) -> str | None:
     return _table(cluster, columns, lambda: cluster.topics, row, "topic")
 
 
-def topic_html(topic: Topic) -> str | None:
+def topic_html(topic: PartitionedTopic) -> str | None:
     """Return a table of a topic's partitions."""
 
     def row(number: int) -> Sequence[Any]:

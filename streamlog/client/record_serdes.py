@@ -22,7 +22,7 @@ from streamlog.errors import ConfigError
 from streamlog.errors.schemas import SchemaRegistryUnavailableError, is_fault_of_record
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.schemas import SchemasMixin
+    from streamlog.client.cluster_core import ClusterCore
     from streamlog.client.producing.outgoing import Outgoing
     from streamlog.record import Record
 
@@ -94,9 +94,7 @@ def _is_registry_failure(error: BaseException) -> bool:
 class _Side:
     """The serde for keys or for values, which is bound to each topic on first use."""
 
-    def __init__(
-        self, spec: Any, option: str, cluster: SchemasMixin, check: WriteCheck | None = None
-    ) -> None:
+    def __init__(self, spec: Any, option: str, cluster: ClusterCore, check: WriteCheck | None = None) -> None:
         from inspect import iscoroutinefunction
 
         of_registry = _of_registry(spec)
@@ -147,7 +145,7 @@ class RecordSerializer:
         self,
         key: object,
         value: object,
-        cluster: SchemasMixin,
+        cluster: ClusterCore,
         options: tuple[str, str] = ("key_serializer", "value_serializer"),
         *,
         declared: tuple[str, Formats] | None = None,
@@ -290,7 +288,7 @@ class RecordSerializer:
 class RecordDeserializer:
     """A consumer's key or value deserializer that needs the topic and headers."""
 
-    def __init__(self, spec: object, option: str, cluster: SchemasMixin) -> None:
+    def __init__(self, spec: object, option: str, cluster: ClusterCore) -> None:
         self._side = _Side(spec, option, cluster)
         self._is_key = option.startswith("key")
         self._header = _SCHEMA_HEADERS[not self._is_key]
@@ -323,7 +321,7 @@ class RecordDeserializer:
 class ByTopic:
     """The deserializer option of a consumer whose topics have different formats. Other topics stay bytes."""
 
-    def __init__(self, serdes: Mapping[str, object], option: str, cluster: SchemasMixin) -> None:
+    def __init__(self, serdes: Mapping[str, object], option: str, cluster: ClusterCore) -> None:
         self.serdes = serdes
         self._is_key = option.startswith("key")
         self._functions = {
@@ -342,7 +340,7 @@ class ByTopic:
         return isinstance(function, RecordDeserializer) and function.may_block(record)
 
 
-def declared_deserializers(topics: Iterable[Any], cluster: SchemasMixin) -> dict[str, object]:
+def declared_deserializers(topics: Iterable[Any], cluster: ClusterCore) -> dict[str, object]:
     """Return the deserializer options that the handles among some topics bring."""
     topics = list(topics)
     declared = {topic.name: formats for topic in topics if (formats := formats_of(topic))}
@@ -354,7 +352,7 @@ def declared_deserializers(topics: Iterable[Any], cluster: SchemasMixin) -> dict
     return options
 
 
-def bound_deserializer(spec: object, option: str, cluster: SchemasMixin) -> object:
+def bound_deserializer(spec: object, option: str, cluster: ClusterCore) -> object:
     """Return the value of a deserializer option, bound to the cluster if it needs whole records."""
     return (
         RecordDeserializer(spec, option, cluster)

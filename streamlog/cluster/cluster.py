@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn
 from streamlog.broker.broker import Broker
 from streamlog.broker.controller.metadata import AppendMetadata, MetadataLog
 from streamlog.broker.controller.store_audit import check_metadata_exists, metadata_lost
+from streamlog.broker.coordinators.member_heartbeats import Heartbeats
 from streamlog.broker.partitions.direct_writes import batch_writer
 from streamlog.broker.partitions.maintenance import DropTopic, MoveHighWatermarks, RefreshTopic
 from streamlog.broker.partitions.partition import Partition
@@ -40,7 +41,6 @@ from streamlog.broker.turns.watching import Watcher
 from streamlog.cluster import coordinator_client
 from streamlog.cluster.dynamic_config import apply_stored_config, effective, remember_options
 from streamlog.cluster.group_coordinator_client import GroupCoordinatorClient
-from streamlog.cluster.heartbeats import Heartbeats
 from streamlog.cluster.housekeeping import Housekeeping
 from streamlog.cluster.marked_directory import default_factor, marked_brokers
 from streamlog.cluster.metrics import measure, measure_broker
@@ -105,6 +105,7 @@ Opener = Literal["program", "command", "vacuum"]
 class BrokerCluster:
     """All brokers of one directory. `streamlog.Cluster` is the public interface to it."""
 
+    kind: Final = "exclusive"
     own_name = ""  # needed only to tell the processes of a shared directory apart
     is_owner = True
     always_numbers_batches = False

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
         def advance(self) -> None: ...
 
     class Leaders(Protocol):
-        """A cluster, as the dispatcher sees it. `backends.local.backend` describes the properties."""
+        """A cluster, as the dispatcher sees it. `client.backend.WritableBackend` describes the properties."""
 
         closed: bool
         runtime: Runtime

@@ -7,10 +7,11 @@ from contextlib import ExitStack
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Final, overload
 
-from streamlog.client.groups.consumer_group import ConsumerGroup, cluster_of, stoppable
+from streamlog.client.groups.consumer_group import ConsumerGroup, stoppable
 from streamlog.client.groups.error_policy import ErrorPolicy, reject_argument
 from streamlog.client.groups.worker import complete
 from streamlog.client.queues.share_group import ShareGroup
+from streamlog.client.services.internals import creator_of
 from streamlog.testing.drain_run import DrainRun
 from streamlog.testing.group_drain import GroupDrain
 from streamlog.testing.observing import check_may_wait
@@ -100,9 +101,9 @@ def start_run(
 ) -> DrainRun:
     """Check the arguments of a drain, and register its run until `stack` is closed."""
     if isinstance(group, ShareGroup):
-        run = DrainRun(group._cluster, group, handler, QueueDrainPolicy(on_error, retries), max_jobs)
+        run = DrainRun(creator_of(group), group, handler, QueueDrainPolicy(on_error, retries), max_jobs)
     elif isinstance(group, ConsumerGroup):
-        run = DrainRun(cluster_of(group), group, handler, ErrorPolicy(on_error, retries), max_jobs)
+        run = DrainRun(creator_of(group), group, handler, ErrorPolicy(on_error, retries), max_jobs)
     else:
         reject_argument("queue", group, "the result of cluster.share_group() or cluster.consumer_group()")
     stack.enter_context(stoppable(run))

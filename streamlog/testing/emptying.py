@@ -9,9 +9,8 @@ from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.backends.local.admin import brokers_of
-from streamlog.client.cluster.brokers import end_faults
 from streamlog.client.cluster.sql import discard_session
-from streamlog.client.services.internals import stop_queries
+from streamlog.client.services.internals import end_faults, stop_queries
 from streamlog.client.services.schema_presence import TOPIC as SCHEMAS_TOPIC
 from streamlog.cluster.share_groups import call
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC

@@ -126,7 +126,8 @@ def unused_fault_warnings(faults: Faults) -> Iterator[str]:
 
 def describe_state(cluster: Cluster) -> str:
     """Describe the topics, their last records and each group's progress for a failed test's report."""
-    from streamlog.client.cluster.queue_reports import COUNTS, queue_names, queue_reports
+    from streamlog.client.cluster.queue_reports import COUNTS, queue_reports
+    from streamlog.client.services.queue_names import queue_names
     from streamlog.testing.settling_members import known_starts
 
     lines = []

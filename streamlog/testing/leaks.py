@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.backends.local.admin import brokers_of
 from streamlog.client.cluster.registry import registry
-from streamlog.client.services.internals import backend_of, closed_with, is_remote, stop_queries
+from streamlog.client.queues.share_consumer import ShareConsumer
+from streamlog.client.services.internals import backend_of, components_of, is_remote, stop_queries
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import StreamlogError
 from streamlog.runtime import current_frames
@@ -74,10 +75,7 @@ def _unclosed_consumers(cluster: Cluster) -> Iterator[str]:
         if not (engine.is_dropped or engine.is_internal):
             yield repr(consumer)
     yield from cluster._consumers.never_closed
-    if owners := closed_with(cluster):
-        from streamlog.client.queues.share_consumer import ShareConsumer
-
-        yield from (repr(owner) for owner in owners if isinstance(owner, ShareConsumer))
+    yield from map(repr, components_of(cluster).of_type(ShareConsumer))
 
 
 def open_handles() -> list[Cluster]:
@@ -105,7 +103,7 @@ def share_members(cluster: Cluster) -> Iterator[tuple[str, str, ShareMember]]:
     if SHARE_STATE_TOPIC not in backend_of(cluster).topics or not all_brokers_running(cluster):
         return
     from streamlog.backends.local.share_groups import LocalShareGroups
-    from streamlog.client.cluster.queue_reports import queue_names
+    from streamlog.client.services.queue_names import queue_names
 
     with suppress(StreamlogError):
         groups = LocalShareGroups(brokers_of(cluster))

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.backends.local.share_groups import LocalShareGroups
 from streamlog.broker.partitions.reading import settled_view_of
-from streamlog.client.cluster.queue_reports import call_within, queue_names
 from streamlog.client.scheduling.index import find_topic
 from streamlog.client.services.internals import admin_of, backend_of, runtime_of
+from streamlog.client.services.queue_names import call_within, queue_names
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.errors import StreamlogError, UnsupportedOperationError
 from streamlog.errors.wording import plural

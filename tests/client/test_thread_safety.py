@@ -22,6 +22,7 @@ import pytest
 import streamlog
 import streamlog.dbapi
 from streamlog import serde
+from streamlog.client.cluster_core import before_closing
 from streamlog.client.producing.producer import backend_of
 from streamlog.errors import ClosedError, QueryCancelledError, TopicAlreadyExistsError
 from streamlog.metrics import Histogram
@@ -140,7 +141,7 @@ def test_cluster_waits_for_a_producer_that_another_thread_is_closing(cluster: An
 @pytest.mark.parametrize("cluster", ["guest"], indirect=True)
 def test_only_one_closing_thread_leaves_a_shared_directory(cluster: Any, monkeypatch: Any) -> None:
     barrier, leave, leaving = threading.Barrier(THREADS), cluster._backend._leave, []
-    cluster._called_before_closing["meet"] = lambda: barrier.wait(SECONDS_MAX)
+    before_closing(cluster, lambda: barrier.wait(SECONDS_MAX))
     monkeypatch.setattr(cluster._backend, "_leave", lambda: leaving.append(1) or leave())
     together(lambda _: cluster.close())
     assert leaving == [1] and cluster.closed

@@ -189,7 +189,8 @@ from streamlog.client.queues.share_consumer import ShareConsumer
 from streamlog.client.queues.share_group import ShareGroup
 from streamlog.client.report import Report
 from streamlog.client.serde import Serde
-from streamlog.client.topics.topic import Topic, TopicInfo
+from streamlog.client.topic_metadata import TopicInfo
+from streamlog.client.topics.topic import Topic
 from streamlog.config import keywords
 from streamlog.config.durations import Seconds
 from streamlog.record import Record, RecordLike
@@ -250,7 +251,7 @@ METHODS = {
 SOURCES = (
     *("client/cluster/cluster.py", "client/cluster/queues.py", "client/groups/consumer_group.py"),
     *("client/queues/share_group.py", "aio/cluster.py", "aio/group.py", "aio/share_group.py"),
-    "client/cluster/event_stores.py",
+    *("client/cluster/event_stores.py", "client/services/cluster_clients.py"),
 )
 
 

@@ -199,7 +199,8 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.client.services.internals"] += ["internal_producer"]  # its sends are not traced
     public["streamlog.client.events.reading"] = ["has_key_index", "records_between"]
     public["streamlog.client.services.staleness"] = staleness.__all__  # these accept every kind of cluster
-    public["streamlog.client.cluster.queue_reports"] = ["QueueReport", "queue_names", "queue_reports"]
+    public["streamlog.client.cluster.queue_reports"] = ["QueueReport", "queue_reports"]
+    public["streamlog.client.services.queue_names"] = ["queue_names"]
     public["streamlog.client.queues"] = ["operations"]  # shared with the queues command
     public["streamlog.backends.local.opening"] = ["discard_if_unused"]
     checked = 0

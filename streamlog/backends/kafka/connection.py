@@ -139,6 +139,8 @@ class Address(msgspec.Struct, frozen=True):
 class Connection:
     """A connection to one Kafka cluster."""
 
+    kind: Final = "kafka"
+    is_owner = False
     is_replicated = False  # librdkafka waits for failovers, so the client classes do not have to
 
     def __init__(

@@ -41,8 +41,8 @@ from streamlog.format.compression import CODECS
 from streamlog.runtime.prefork import is_uwsgi_master
 
 if TYPE_CHECKING:
-    from streamlog.backends.local.backend import WritableBackend
     from streamlog.broker.turns.pending import Pending
+    from streamlog.client.backend import WritableBackend
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.producing.outgoing import Outgoing
     from streamlog.client.transactions.backend import TransactionBackend

@@ -20,10 +20,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from streamlog.broker.replication.network import Network
-    from streamlog.client.admin import BrokerControl, Quotas
+    from streamlog.client.admin import BrokerControl, Listener, Quotas
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.cluster.listening import Listener
     from streamlog.client.queues.backend import ShareGroups
     from streamlog.cluster.cluster import BrokerCluster
     from streamlog.cluster.readonly.reader import ClusterReader

@@ -10,7 +10,7 @@ from streamlog.config import ConsumerConfig, ProducerConfig
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from streamlog.backends.local.backend import WritableBackend
+    from streamlog.client.backend import WritableBackend
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.producing.backend import ProducerBackend

@@ -39,10 +39,9 @@ from streamlog.errors import (
 from streamlog.record import Record, TopicPartition
 
 if TYPE_CHECKING:
-    from streamlog.backends.local.backend import WritableBackend
     from streamlog.backends.local.fetch_waiting import FetchGate
     from streamlog.backends.local.membership import Membership
-    from streamlog.client.backend import LogBackend
+    from streamlog.client.backend import LogBackend, WritableBackend
     from streamlog.client.consuming.assignment import Assignment
     from streamlog.client.consuming.backend import Errors, Offsets
     from streamlog.client.consuming.engine import ConsumerEngine

@@ -17,8 +17,8 @@ from streamlog.core.group.group_events import LeaveGroup, LeavingMember
 from streamlog.errors import ClosedError
 
 if TYPE_CHECKING:
-    from streamlog.backends.local.backend import WritableBackend
     from streamlog.broker.turns.turn import Pending
+    from streamlog.client.backend import WritableBackend
 
 RETRY_BACKOFF_MS: Final = 50
 """Initial backoff before a rejected LeaveGroup is resent. It doubles up to the heartbeat interval."""

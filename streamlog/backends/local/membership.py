@@ -46,8 +46,8 @@ from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
-    from streamlog.backends.local.backend import WritableBackend
     from streamlog.broker.coordinators.hosted_group import HostedGroup
+    from streamlog.client.backend import WritableBackend
     from streamlog.client.consuming.assignment import Assignment
     from streamlog.core.group.group_state import GroupView
     from streamlog.runtime import Waiter

@@ -18,7 +18,7 @@ from streamlog.backends.local.opening_hooks import announced, runtime_for
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.registry import MEMORY, OpenCluster, identity, registry
 from streamlog.client.cluster.worker_exit import worker_exit
-from streamlog.client.services.internals import backend_of, is_shared, stop_queries
+from streamlog.client.services.internals import backend_of, is_shared, stop_queries, unsent_records
 from streamlog.cluster.dynamic_config import check_second_opening
 from streamlog.cluster.marked_directory import keep_own_factor
 from streamlog.config import ClusterConfig
@@ -410,7 +410,7 @@ def close_all() -> None:
         for cluster in list(opened.handles):
             try:
                 stop_queries(cluster)  # so that their current batches do not count as pending
-                unsent = sum(producer.pending_records for producer in list(cluster._producers))
+                unsent = unsent_records(cluster)
                 cluster._close(commit=False)
                 pending += unsent
             except Exception as error:

@@ -19,9 +19,9 @@ from streamlog import pitfalls
 from streamlog.backends.local.kinds import is_broker_cluster
 from streamlog.backends.local.reader_admin import ReaderAdmin, ReaderClients
 from streamlog.client import signatures
-from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.registry import MEMORY, OpenReader, closes_in_thread, identity, registry
+from streamlog.client.services.cluster_clients import ClusterClients
 from streamlog.client.signatures import typed_as
 from streamlog.cluster.readonly.opened_reader import OpenedReader
 from streamlog.cluster.readonly.reader import ClusterReader
@@ -59,15 +59,8 @@ class ReaderCluster(Cluster):
 
     def __init__(self, reader: OpenedReader) -> None:
         """Wrap an open reader. Use `streamlog.open(path, mode="r")` instead of calling this directly."""
+        ClusterClients.__init__(self, reader, ReaderAdmin(reader), ReaderClients(reader))
         self._reader = reader
-        self._backend = reader
-        self._admin = ReaderAdmin(reader)
-        self._clients = ReaderClients(reader)
-        self._producers = OpenProducers(reader)
-        self._consumers = OpenConsumers(reader)
-        self._stores = {}
-        self._called_before_closing = {}
-        self._closed = False
 
     def __repr__(self) -> str:
         if self._closed:
@@ -180,7 +173,7 @@ class ReaderCluster(Cluster):
         if self._closed or closes_in_thread(self):
             return
         try:
-            call_all(list(self._called_before_closing.values()))
+            self._components.close()
         finally:
             self._close_clients(exit_exception, commit)
 

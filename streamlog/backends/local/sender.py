@@ -48,8 +48,8 @@ from streamlog.format.compression import CODECS, Codec
 from streamlog.runtime import Service, holds_lock
 
 if TYPE_CHECKING:
-    from streamlog.backends.local.backend import WritableBackend
     from streamlog.broker.requests.producer_identity import ProducerIdentity
+    from streamlog.client.backend import WritableBackend
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.producing.producer_batch import ProducerBatch
     from streamlog.config import ProducerConfig

@@ -62,8 +62,8 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from streamlog.backends.local.accumulator import RecordAccumulator
-    from streamlog.backends.local.backend import WritableBackend
     from streamlog.client.admin import Admin
+    from streamlog.client.backend import WritableBackend
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.cluster.cluster import BrokerCluster
     from streamlog.cluster.readonly.reader import ClusterReader
@@ -82,6 +82,8 @@ FINISHING_MS: Final = 5_000
 
 class SharedDirectory:
     """The `Backend` of a shared directory. Attributes that are not defined here are those of its guest."""
+
+    kind: Final = "shared"
 
     def __init__(
         self,

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from streamlog.backends.local.shared import SharedDirectory
-    from streamlog.client.cluster.listening import Listener
+    from streamlog.client.admin import Listener
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.producing.backend import ProducerBackend

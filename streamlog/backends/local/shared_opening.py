@@ -79,7 +79,7 @@ def _open(location: str, terms: Terms, role: Role, runtime: Runtime | None) -> C
     handles: dict[Cluster, None] = {}
     shared = SharedDirectory(location, terms, role, runtime, partial(_plugin, handles))
     opened = OpenCluster(shared, cast("Admin", SharedAdmin(shared)), SharedClients(shared), object(), {})
-    opened.handles, opened.is_shared = handles, True
+    opened.handles = handles
     try:
         forking.watch(opened)
         cluster = Cluster(opened)

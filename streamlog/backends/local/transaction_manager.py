@@ -40,8 +40,8 @@ from streamlog.errors.kept_errors import fresh_copy
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from streamlog.backends.local.backend import WritableBackend
     from streamlog.broker.turns.pending import Pending
+    from streamlog.client.backend import WritableBackend
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.transactions.transaction import Transaction
     from streamlog.config import ProducerConfig

@@ -14,7 +14,7 @@ from streamlog.broker.requests.producer_identity import ProducerIdentity
 from streamlog.core.transaction.transaction import PRODUCER_EPOCH_MAX
 
 if TYPE_CHECKING:
-    from streamlog.backends.local.backend import WritableBackend
+    from streamlog.client.backend import WritableBackend
     from streamlog.config import ProducerConfig
     from streamlog.format.batch import Batch
 

@@ -27,7 +27,8 @@ other partitions itself, as `transaction_coordinator` does when a transaction en
 | `group_coordinator`, `hosted_group`, `offset_commits` | groups |
 | `transaction_coordinator`, `marker_sender` | transactional ids |
 | `share_coordinator` | share groups |
+| `member_heartbeats` | the heartbeat thread for in-process group members |
 
 The client side is in `streamlog.cluster`: `coordinator_client` and `group_coordinator_client` find the
-coordinator and send requests, and `heartbeats` is the heartbeat thread for in-process group members.
+coordinator and send requests.
 """

@@ -13,7 +13,8 @@ from streamlog.cli.commands.groups import require_listed
 from streamlog.cli.failures import CommandError
 from streamlog.cli.opening import reading, writing
 from streamlog.cli.terminal import Terminal, show, when
-from streamlog.client.cluster.queue_reports import COUNTS, QueueReport, queue_names, queue_reports
+from streamlog.client.cluster.queue_reports import COUNTS, QueueReport, queue_reports
+from streamlog.client.services.queue_names import queue_names
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import plural
 

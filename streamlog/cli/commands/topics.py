@@ -25,9 +25,10 @@ from streamlog.cli.records.offsets import END_HELP, Start, note_local_times, par
 from streamlog.cli.terminal import Terminal, print_error, show, size
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.listings import describe_listed
+from streamlog.client.partition import Partition
 from streamlog.client.services.internals import admin_of, backend_of
 from streamlog.client.services.topic_options import inherited_retention
-from streamlog.client.topics.topic import Partition, Topic, record_counts
+from streamlog.client.topics.topic import Topic, record_counts
 from streamlog.errors import TopicAuthorizationError
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition

@@ -24,8 +24,7 @@ from streamlog.cli.failures import DAMAGED, CommandError
 from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.opening import require_new
 from streamlog.cli.terminal import Terminal
-from streamlog.client.cluster.brokers import end_faults
-from streamlog.client.services.internals import internal_producer
+from streamlog.client.services.internals import end_faults, internal_producer
 from streamlog.cluster.replica_logs import checksums, replica_logs
 from streamlog.errors import PreferredLeaderNotAvailableError, StreamlogError
 from streamlog.errors.wording import plural

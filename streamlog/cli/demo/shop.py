@@ -21,8 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog import Cluster, Record, Streams, connectors, serde
-from streamlog.client.cluster.brokers import end_faults
-from streamlog.client.services.internals import internal_producer
+from streamlog.client.services.internals import end_faults, internal_producer
 from streamlog.errors import StreamlogError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.ui.formatting import timestamp

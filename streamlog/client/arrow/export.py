@@ -37,6 +37,7 @@ from streamlog.client.arrow.declared_columns import (
     with_converted_keys,
 )
 from streamlog.client.arrow.shapes import applied
+from streamlog.client.cluster_core import is_remote
 from streamlog.client.declarations.descriptions import description_of, descriptions_of
 from streamlog.client.declared_formats import encoding_of
 from streamlog.client.handles import Formats, UnlessDeclared
@@ -47,7 +48,6 @@ from streamlog.client.reading.log_follower import LogFollower, Span
 from streamlog.client.reading.retention_limits import RetentionLimits
 from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.client.serde import Serde, TypedSerde
-from streamlog.client.services.internals import is_remote
 from streamlog.client.services.schema_presence import may_have_schemas
 from streamlog.client.services.staleness import check_topics, reject_recreated_topics, topic_ids
 from streamlog.columns import FIELDS, Columns
@@ -68,8 +68,8 @@ from streamlog.values.numbers import DECODER, ENCODER, paired_scalars
 from streamlog.values.shapes import with_floats
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 RECORD_COLUMNS: Final = ("offset", "partition", "timestamp", "key", "headers")
 GROUP_BYTES: Final = 1 << 19
@@ -102,7 +102,7 @@ class TopicView:
         latest: bool,
         skip_resent: bool = False,
         *,
-        cluster: Cluster | None = None,
+        cluster: ClusterClients | None = None,
         formats: Formats | None = None,
     ) -> None:
         """Validate the arguments and resolve the offset ranges. `count` is the number of partitions."""
@@ -162,7 +162,7 @@ class TopicView:
         if empty is not None:
             self._schema = self._schema.set(len(RECORD_COLUMNS), self._arrow.field("value", empty.type))
 
-    def _select_current_rows(self, cluster: Cluster, name: str, start: object, end: object) -> None:
+    def _select_current_rows(self, cluster: ClusterClients, name: str, start: object, end: object) -> None:
         """Apply the rules of a table's lookups: read past open transactions, and omit expired rows."""
         expired = RetentionLimits(cluster, name).expired_times()
         if expired and (description_of(cluster, name) or Description()).kind == TABLE:

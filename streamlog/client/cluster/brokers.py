@@ -15,7 +15,6 @@ from streamlog.errors.wording import invalid_argument
 
 if TYPE_CHECKING:
     from streamlog.client.admin import BrokerControl
-    from streamlog.client.cluster.cluster import Cluster
 
 
 class Brokers(list["BrokerHandle"]):
@@ -30,16 +29,6 @@ class Brokers(list["BrokerHandle"]):
                 "`cluster.add_broker()` adds a broker",
                 broker_id=key,
             ) from None
-
-
-def end_faults(cluster: Cluster) -> None:
-    """Heal the network, resume paused brokers and start stopped ones."""
-    cluster.network.heal()
-    for broker in cluster.brokers:
-        if broker.state == "paused":
-            broker.resume()
-        elif broker.state == "down":
-            broker.start()
 
 
 class BrokerHandle:

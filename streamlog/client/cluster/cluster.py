@@ -8,13 +8,10 @@ from functools import partial
 from re import Pattern
 from typing import TYPE_CHECKING, Any, NoReturn
 
-import msgspec
-
 from streamlog import pitfalls
 from streamlog.broker.partitions.min_isr import check_min_isr
 from streamlog.client import signatures
 from streamlog.client.cluster.brokers import BrokerHandle
-from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
 from streamlog.client.cluster.connectors import ConnectorsMixin
 from streamlog.client.cluster.event_stores import EventStoresMixin
 from streamlog.client.cluster.inspecting import InspectionMixin
@@ -22,7 +19,6 @@ from streamlog.client.cluster.listening import ListenerMixin
 from streamlog.client.cluster.monitoring import MonitoringMixin
 from streamlog.client.cluster.queues import ShareGroupsMixin
 from streamlog.client.cluster.registry import closes_in_thread, registry
-from streamlog.client.cluster.schemas import SchemasMixin
 from streamlog.client.cluster.sql import SqlMixin
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.handles import (
@@ -34,33 +30,24 @@ from streamlog.client.handles import (
     listed,
     name_of,
 )
-from streamlog.client.lifeline import Lifeline
-from streamlog.client.retrying import retried
-from streamlog.client.services.internals import processing_producer, without_handle
+from streamlog.client.services.cluster_clients import ClusterClients, processing_producer
 from streamlog.client.services.topic_options import topic_overrides
 from streamlog.client.signatures import typed_as
 from streamlog.client.suggestions import SuggestsNames, check_topic_options
-from streamlog.config import ConsumerConfig, ProducerConfig
-from streamlog.core.cluster.cluster_image import INTERNAL_TOPICS, SCHEDULE_PREFIX
+from streamlog.core.cluster.cluster_image import INTERNAL_TOPICS
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import InvalidGroupIdError, InvalidTopicError, TopicAlreadyExistsError
 from streamlog.runtime import call_all
 
 if TYPE_CHECKING:
     from datetime import timedelta
-    from pathlib import Path
 
     from typing_extensions import Self, Unpack
 
-    from streamlog.broker.replication.network import Network
     from streamlog.client.cluster.registry import OpenCluster
-    from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.groups.processing import ProcessRun
-    from streamlog.client.producing.awaiting import CallersLoop
-    from streamlog.client.producing.producer import Producer
     from streamlog.client.report import Report
-    from streamlog.client.state_store import StateStore
     from streamlog.client.topics.topic import Topic
     from streamlog.config.keywords import TopicOptions
     from streamlog.record import Record
@@ -72,11 +59,11 @@ class Cluster(
     ListenerMixin,
     MonitoringMixin,
     InspectionMixin,
-    SchemasMixin,
     SqlMixin,
     ConnectorsMixin,
     ShareGroupsMixin,
     EventStoresMixin,
+    ClusterClients,
 ):
     """An open cluster, which manages topics and creates producers and consumers.
 
@@ -93,16 +80,8 @@ class Cluster(
     """
 
     def __init__(self, opened: OpenCluster) -> None:
+        super().__init__(opened.backend, opened.admin, opened.clients)
         self._opened = opened
-        self._backend = opened.backend
-        self._admin = opened.admin
-        self._clients = opened.clients
-        self._producers = OpenProducers(opened.backend)
-        self._consumers = OpenConsumers(opened.backend)
-        self._stores: dict[StateStore, None] = {}
-        self._called_before_closing: dict[object, Callable[[], None]] = {}
-        """Callbacks run before closing, so that components with their own buffers can flush them."""
-        self._closed = False
         opened.handles[self] = None
 
     def __reduce__(self) -> NoReturn:
@@ -135,38 +114,6 @@ class Cluster(
             from streamlog.client.producing.failures import attach
 
             attach(exception, error)
-
-    @property
-    def closed(self) -> bool:
-        """Whether this object, or the underlying cluster that it shares with others, has been closed."""
-        return self._closed or self._backend.closed
-
-    @property
-    def path(self) -> Path:
-        """The cluster's directory. For a `":memory:"` cluster, it exists only while the cluster is open."""
-        return self._admin.path()
-
-    @property
-    def is_owner(self) -> bool:
-        """Whether this process runs the cluster's brokers, which fault injection requires.
-
-        In a shared directory, this is true in one process, and becomes true in another when that one exits
-        or hands the directory over.
-        It is false with `mode="r"` and for Apache Kafka.
-        """
-        self._check_open()
-        return bool(getattr(self._backend, "is_owner", False))
-
-    @property
-    def brokers(self) -> list[BrokerHandle]:
-        """The brokers, indexed by id. Indexing with an unknown id raises `BrokerIdNotRegisteredError`."""
-        return self._admin.brokers()
-
-    @property
-    def network(self) -> Network:
-        """The network between the brokers. Inject faults with its `partition`, `delay`, `drop` and `heal`."""
-        self._check_open()
-        return self._admin.network()
 
     def add_broker(self) -> BrokerHandle:
         """Add a broker with the next free id and start it.
@@ -228,12 +175,6 @@ class Cluster(
         self._check_open()
         self._admin.elect_leaders(name_of(topic), partitions, election)
 
-    @property
-    def config(self) -> dict[str, str]:
-        """The effective cluster-wide options, keyed by Kafka's dotted names."""
-        self._check_open()
-        return self._admin.config()
-
     def alter_config(self, config: Mapping[str, Any], broker: int | None = None) -> None:
         """Change broker options while the cluster is open, like Kafka's IncrementalAlterConfigs (KIP-226).
 
@@ -255,12 +196,6 @@ class Cluster(
                 check_min_isr(self._backend, name, {})
 
     # -- topics ----------------------------------------------------------------------------------------------
-
-    @property
-    def topics(self) -> list[str]:
-        """The sorted names of all topics, excluding internal topics."""
-        self._check_open()
-        return sorted(topic.name for topic in list(self._backend.topics.values()) if not topic.is_hidden)
 
     def topic(self, name: str | Handle) -> Topic:
         """Return an existing topic.
@@ -415,106 +350,7 @@ class Cluster(
             check_min_isr(self._backend, name, {})
         return self._topic(name)
 
-    def delete_topic(self, name: str | Handle) -> None:
-        """Delete a topic and all its records.
-
-        Args:
-            name: The topic name.
-
-        Raises:
-            UnknownTopicOrPartitionError: The topic does not exist.
-        """
-        self._check_open()
-        self._backend.delete_topic(name_of(name))
-
-    # -- clients ---------------------------------------------------------------------------------------------
-
-    @typed_as(signatures.producer)
-    def producer(self, config: Mapping[str, Any] | None = None, **options: Any) -> Producer:
-        """Create a producer.
-
-        Args:
-            config: Producer options under Kafka's names, such as `{"linger.ms": 20}`.
-            **options: Producer options as keywords, such as `linger_ms=20`. They take precedence over
-                `config`. See `ProducerConfig`.
-
-        Returns:
-            The producer. Close it, or use it as a context manager.
-
-        Raises:
-            ConfigError: An option is unknown or has an invalid value.
-
-        Example:
-            ```python
-            with cluster.producer(key_serializer="str", value_serializer="json") as producer:
-                producer.send("orders", {"total": 42}, key="alice")
-            ```
-        """
-        return self._make_producer(self._clients.producer_config.from_options(options, config))
-
-    def _make_producer(self, config: ProducerConfig, loop: CallersLoop | None = None) -> Producer:
-        """Create a producer from parsed options. `loop` is the caller's event loop, which must not block."""
-        from streamlog.client.producing import write_hooks
-        from streamlog.client.producing.producer import Producer  # lazy: speeds up programs that only read
-        from streamlog.client.producing.tombstones import TombstoneCheck
-        from streamlog.client.record_serdes import RecordSerializer
-
-        self._check_open()
-        serializer = RecordSerializer(
-            config.key_serializer,
-            config.value_serializer,
-            without_handle(self),
-            bytes_max=config.max_request_size,
-        )
-        backend = self._clients.producer(config, loop)
-        lifeline = Lifeline()
-        tombstones = TombstoneCheck(
-            without_handle(self), self._admin, config.partitioner, may_block=loop is None
-        )
-        kind = getattr(write_hooks.observer, "producer_class", Producer)
-        producer = kind(backend, self._producers.remove, None, serializer, tombstones)
-        handle: Producer = kind(
-            backend, lambda _: self._producers.remove(producer), lifeline, serializer, tombstones
-        )
-        self._producers.add(producer, handle, lifeline)
-        return handle
-
-    @typed_as(signatures.consumer)
-    def consumer(self, config: Mapping[str, Any] | None = None, **options: Any) -> Consumer:
-        """Create a consumer.
-
-        Call `assign` on it to choose partitions, or pass a `group_id` and call `subscribe`. `consumer_group`
-        is a more convenient way to consume as a group.
-
-        Args:
-            config: Consumer options under Kafka's names, such as `{"max.poll.records": 100}`.
-            **options: Consumer options as keywords, such as `max_poll_records=100`. They take precedence over
-                `config`. See `ConsumerConfig`.
-
-        Returns:
-            The consumer. Close it, or use it as a context manager.
-
-        Raises:
-            ConfigError: An option is unknown or has an invalid value.
-        """
-        self._check_open()
-        return self._make_consumer(self._clients.consumer_config.from_options(options, config))
-
-    def _make_consumer(self, config: ConsumerConfig) -> Consumer:
-        from streamlog.client.consuming.consumer import consumer_handle
-
-        self._check_open()
-        lifeline = Lifeline()
-        given = {name: getattr(config, name) for name in ("key_deserializer", "value_deserializer")}
-        detached = {name: lifeline.function(name, function) for name, function in given.items()}
-        if any(function is not None for function in given.values()):
-            from streamlog.client.record_serdes import bound_deserializer  # not needed to read bytes
-
-            detached = {name: bound_deserializer(spec, name, self) for name, spec in detached.items()}
-        consumer = self._clients.consumer(msgspec.structs.replace(config, **detached), self._consumers.remove)
-        handle = consumer_handle(consumer, msgspec.structs.replace(consumer.config, **given), lifeline, self)
-        self._consumers.add(consumer, handle, lifeline)
-        return handle
+    # -- groups ----------------------------------------------------------------------------------------------
 
     @typed_as(signatures.consumer_group)
     def consumer_group(
@@ -544,10 +380,10 @@ class Cluster(
             InvalidGroupIdError: `group_id` is empty or is not a string.
             ConfigError: An option is unknown or has an invalid value.
         """
-        from streamlog.client.cluster.queue_reports import warn_of_queue_reset
         from streamlog.client.groups.consumer_group import ConsumerGroup
         from streamlog.client.services.letters import open_outputs
         from streamlog.client.services.offset_history import OffsetHistory
+        from streamlog.client.services.queue_names import warn_of_queue_reset
 
         self._check_open()
         if not isinstance(group_id, str) or not group_id:
@@ -681,56 +517,6 @@ class Cluster(
             options=options,
         )
 
-    def state_store(self, name: str, directory: str | os.PathLike[str] | None = None) -> StateStore:
-        """Open or create a small key-value store for state that can be recomputed.
-
-        Keys and values are bytes. A store can be open in only one process at a time.
-
-        Args:
-            name: The name of the store.
-            directory: The directory in which to keep the store. By default, it is kept with the cluster, so
-                the store of a `":memory:"` cluster is deleted along with the cluster.
-
-        Returns:
-            The open store.
-
-        Raises:
-            ClusterLockedError: The store is already open, in this process or another.
-            ConfigError: `name` is empty or is not a string.
-
-        Example:
-            ```python
-            with cluster.state_store("shop") as store:
-                store.write([(b"a", b"1"), (b"b", b"2")])
-            ```
-        """
-        from streamlog.client.state_store import StateStore, file_name
-
-        self._check_open()
-        location = os.path.join(
-            self._admin.streams_path() if directory is None else directory, file_name(name)
-        )
-        store = StateStore(
-            name,
-            os.path.abspath(location),
-            self._backend.runtime,
-            self._unregister_store,
-            directory is None,
-            self._backend.directory.location,
-        )
-        self._stores[store] = None
-        return store
-
-    def _unregister_store(self, closed: StateStore) -> None:
-        self._stores.pop(closed, None)
-
-    @property
-    @retried
-    def groups(self) -> list[str]:
-        """The sorted names of all consumer groups that have members or committed offsets."""
-        self._check_open()
-        return [name for name in self._admin.groups() if not name.startswith(SCHEDULE_PREFIX)]
-
     # -- metrics, maintenance and closing --------------------------------------------------------------------
 
     def clean(self) -> CleanerReport:
@@ -798,7 +584,7 @@ class Cluster(
         if self._sql is not None and not self._backend.closed:
             self._sql.close()  # before the clients, because running queries still use the cluster
         try:
-            call_all(list(self._called_before_closing.values()))
+            self._components.close()
         finally:
             self._close_clients(exit_exception, commit)
 
@@ -835,8 +621,3 @@ class Cluster(
             opened.closing_thread = thread
             opened.unregister()
         opened.close()  # the threads of a shared directory need the lock until they have stopped
-
-    def _check_open(self) -> None:
-        self._backend.check_usable()
-        if self._closed:
-            self._backend.raise_closed()

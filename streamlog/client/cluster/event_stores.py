@@ -5,20 +5,19 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client import signatures
+from streamlog.client.cluster_core import ClusterCore
 from streamlog.client.signatures import typed_as
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
     from streamlog.client.events.event_store import EventStore
 
 OPENING: Final = "streamlog.client.events.opening"
 
 
-class EventStoresMixin:
+class EventStoresMixin(ClusterCore):
     """The `event_store` method of `Cluster`."""
-
-    _check_open: Callable[[], None]
 
     @typed_as(signatures.event_store)
     def event_store(

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from streamlog.client.cluster.queue_reports import queue_names
 from streamlog.client.services.flow_registry import Component, FlowStep, components
+from streamlog.client.services.queue_names import queue_names
 from streamlog.client.services.queue_topics import omitted_topics
 from streamlog.errors import StreamlogError
 from streamlog.runtime.activity import PROCESS

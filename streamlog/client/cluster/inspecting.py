@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 
+from streamlog.client.cluster_core import ClusterCore
 from streamlog.client.handles import (
     TopicList,
     listed,
@@ -17,7 +18,6 @@ from streamlog.client.handles import (
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-    from streamlog.client.backend import Backend
     from streamlog.client.cluster.partition_states import PartitionState
 
 CONSOLE: Final = "streamlog.ui.console"
@@ -41,12 +41,8 @@ class Console(Protocol):
     def __exit__(self, *_: object) -> None: ...
 
 
-class InspectionMixin:
+class InspectionMixin(ClusterCore):
     """The methods of `Cluster` that show its state."""
-
-    _backend: Backend
-    _check_open: Callable[[], None]
-    _called_before_closing: dict[object, Callable[[], None]]
 
     def describe_partitions(self, topics: TopicList | None = None) -> dict[str, tuple[PartitionState, ...]]:
         """Return the leaders, replicas, offsets and sizes of many partitions in one call.
@@ -95,14 +91,14 @@ class InspectionMixin:
         from importlib import import_module
 
         self._check_open()
-        key, callbacks, directory = object(), self._called_before_closing, self._backend.directory
+        directory = self._backend.directory
         console: Console = import_module(CONSOLE).Console(
             self,
             ":memory:" if directory.in_memory else directory.location,
             port=port,
             allow_changes=allow_changes,
             allow_faults=allow_faults,
-            on_close=lambda: callbacks.pop(key, None),
+            on_close=lambda: unregister(),
         )
-        callbacks[key] = console.close
+        unregister: Callable[[], None] = self._components.add(console)
         return console

@@ -2,41 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, cast
 
+from streamlog.client.admin import Listener
 from streamlog.client.cluster.queues import SHARE_GROUP
+from streamlog.client.services.cluster_clients import ClusterClients
 from streamlog.config.durations import in_unit_of
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
-
-    from streamlog.client.admin import Admin
+    pass
 
 
-class Listener(Protocol):
-    """A running Kafka-protocol server, returned by `Cluster.listen`. It closes when a `with` block exits."""
-
-    @property
-    def bootstrap_servers(self) -> str:
-        """The value for the `bootstrap.servers` option of Kafka clients."""
-
-    @property
-    def port(self) -> int:
-        """The port of the first broker."""
-
-    def close(self) -> None:
-        """Close all connections and release the ports. This method is idempotent."""
-
-    def __enter__(self) -> Self: ...
-    def __exit__(self, *_: object) -> None: ...
-
-
-class ListenerMixin:
+class ListenerMixin(ClusterClients):
     """The methods of `Cluster` that serve Kafka clients."""
 
-    _admin: Admin
-    _check_open: Callable[[], None]
     _listener_defaults: Mapping[str, Any] = {}
 
     @property

@@ -4,25 +4,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
+from streamlog.client.services.cluster_clients import ClusterClients
 from streamlog.errors.wording import invalid_argument
 from streamlog.metrics import Metrics
 
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from streamlog.client.backend import Backend
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.cluster.flow import Flow
     from streamlog.runtime.activity import Event
 
 
-class MonitoringMixin:
+class MonitoringMixin(ClusterClients):
     """The monitoring methods of `Cluster`."""
-
-    _backend: Backend
-
-    def _check_open(self) -> None:
-        raise NotImplementedError
 
     def metrics(self) -> Metrics:
         """Take a snapshot of all metrics.
@@ -101,7 +96,7 @@ class MonitoringMixin:
         """Return a table of the topics for notebooks."""
         from streamlog.client.notebook_tables import cluster_html
 
-        return cluster_html(cast("Cluster", self))
+        return cluster_html(self)
 
 
 def _milliseconds(since: object) -> int:

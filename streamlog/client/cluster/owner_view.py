@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.client.services.internals import backend_of, is_shared
+from streamlog.client.cluster_core import backend_of, is_shared
 from streamlog.errors import StorageError, StreamlogTimeoutError, UnsupportedOperationError
 from streamlog.metrics import Metrics
 from streamlog.runtime.activity import Event

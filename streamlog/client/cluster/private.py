@@ -14,7 +14,7 @@ import gc
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.lifeline import Lifeline
@@ -23,7 +23,9 @@ from streamlog.runtime import call_in_thread
 if TYPE_CHECKING:
     from os import PathLike
 
-    from streamlog.client.cluster.listening import Listener
+    from typing_extensions import Self
+
+    from streamlog.client.admin import Listener
     from streamlog.client.state_store import StateStore
     from streamlog.runtime import Task
 
@@ -51,6 +53,9 @@ class PrivateCluster(Cluster):
 
     def state_store(self, name: str, directory: str | PathLike[str] | None = None) -> StateStore:
         return self._cluster.state_store(name, directory)  # an open store must not keep the handle alive
+
+    def _without_handle(self) -> Self:
+        return self if self._has_remote_schemas else cast("Self", self._cluster)
 
     def _close(self, *, exit_exception: BaseException | None = None, commit: bool = True) -> None:
         self._cluster._close(exit_exception=exit_exception, commit=commit)

@@ -5,25 +5,22 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client import signatures
+from streamlog.client.cluster_core import ClusterCore
 from streamlog.client.handles import (
     TopicList,
 )
 from streamlog.client.signatures import typed_as
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
-    from streamlog.client.admin import Admin
     from streamlog.client.queues.share_group import ShareGroup
 
 SHARE_GROUP: Final = "streamlog.client.queues.share_group"
 
 
-class ShareGroupsMixin:
+class ShareGroupsMixin(ClusterCore):
     """The `share_group` method and the `share_groups` property of `Cluster`."""
-
-    _admin: Admin
-    _check_open: Callable[[], None]
 
     @typed_as(signatures.share_group)
     def share_group(
@@ -58,9 +55,3 @@ class ShareGroupsMixin:
         self._check_open()
         group: ShareGroup = import_module(SHARE_GROUP).open_group(self, group_id, topics, config, options)
         return group
-
-    @property
-    def share_groups(self) -> list[str]:
-        """The sorted names of all share groups."""
-        self._check_open()
-        return self._admin.share_groups().names()

@@ -36,7 +36,6 @@ class OpenCluster:
         "key",
         "options",
         "handles",
-        "is_shared",
         "closing_thread",
         "__weakref__",
     )
@@ -50,10 +49,13 @@ class OpenCluster:
         self.key = key
         self.options = options
         self.handles: dict[Cluster, None] = {}
-        self.is_shared = False
-        """Whether it is a shared directory, which is closed without the registry's lock."""
         self.closing_thread: int | None = None
         """The thread that closes a shared directory. Only it may repeat the call, after an interrupt."""
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether it is a shared directory, which is closed without the registry's lock."""
+        return self.backend.kind == "shared"
 
     def close(self) -> None:
         """Close and unregister the backend.

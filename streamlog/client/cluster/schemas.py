@@ -1,66 +1,34 @@
-"""The `schemas` property of `Cluster`.
-
-The implementation is in a higher layer (`schemas`), so it is imported by name on first use, like a plug-in.
-"""
+"""The options of `connect` that name a remote schema registry."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Protocol
 
-from streamlog.client.services.internals import before_closing
-from streamlog.runtime import new_process_lock
+from streamlog.client.cluster_core import schemas_implementation
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.components import Component
     from streamlog.client.schema_registry import SchemaRegistry
 
-IMPLEMENTATION: Final = "streamlog.schemas.opening"
-_first_use: Final = new_process_lock()
+    class RemoteRegistry(SchemaRegistry, Component, Protocol):
+        """A client of a registry, whose connections are closed with the cluster."""
 
 
-class SchemasMixin:
-    """The `schemas` property of `Cluster`."""
-
-    _schemas: SchemaRegistry | None = None
-    _has_remote_schemas = False
-
-    @property
-    def schemas(self) -> SchemaRegistry:
-        """The schema registry: the one given as `schema_registry_url`, or else the embedded one.
-
-        Example:
-            ```python
-            registered = cluster.schemas.register("names-value", '"string"')
-            print(registered.id, registered.version)
-            ```
-        """
-        if self._schemas is None:
-            registry = _implementation().embedded_registry(self)
-            with _first_use:  # threads must share one registry, or their changes would fence each other
-                self._schemas = self._schemas or registry
-        return self._schemas
-
-
-def remote_registry(options: dict[str, Any]) -> SchemaRegistry | None:
+def remote_registry(options: dict[str, Any]) -> RemoteRegistry | None:
     """Remove the registry's options from the options of `connect`, and return a client if they name one."""
     config = options.get("config")
     names = [*options, *(config if isinstance(config, Mapping) else ())]
     if not any(str(name).replace(".", "_").startswith("schema_registry_") for name in names):
         return None
-    registry: SchemaRegistry | None = _implementation().remote_registry(options)
+    registry: RemoteRegistry | None = schemas_implementation().remote_registry(options)
     return registry
 
 
-def with_registry(cluster: Cluster, registry: Any) -> Cluster:
+def with_registry(cluster: Cluster, registry: RemoteRegistry | None) -> Cluster:
     """Make a newly opened cluster use a remote registry, if there is one, and return the cluster."""
     if registry is not None:
         cluster._schemas, cluster._has_remote_schemas = registry, True
-        before_closing(cluster, registry.close)
+        cluster._components.add(registry)
     return cluster
-
-
-def _implementation() -> Any:
-    from importlib import import_module
-
-    return import_module(IMPLEMENTATION)

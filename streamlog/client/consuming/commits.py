@@ -16,7 +16,7 @@ Source: Kafka ConsumerCoordinator (maybeAutoCommitOffsetsAsync, commitOffsetsSyn
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.retrying import COORDINATOR_MOVES
@@ -38,7 +38,6 @@ from streamlog.runtime import WARNING, Logger
 if TYPE_CHECKING:
     from streamlog.client.consuming.backend import Errors, GroupMember, Offsets
     from streamlog.client.consuming.engine import ConsumerEngine
-    from streamlog.client.transactions.transaction import Transaction
     from streamlog.runtime import Waiter
 
 RETRY_MS: Final = 20
@@ -47,6 +46,13 @@ LAST_COMMIT_MS: Final = 1_000
 KAFKA_RETENTION_MINUTES: Final = 10_080
 """Apache Kafka's default for `offsets.retention.minutes`."""
 _STALE = (UnknownMemberIdError, IllegalGenerationError, FencedInstanceIdError)
+
+
+class Undecided(Protocol):
+    """A transaction whose outcome has not been applied to the consumer's positions yet."""
+
+    def learn(self) -> None:
+        """Apply the outcome, if it is known by now."""
 
 
 class Commits:
@@ -63,7 +69,7 @@ class Commits:
         self.counts = engine.traffic.member
         self.lost: set[TopicPartition] = set()
         """Partitions taken away since the last transaction ended, while they had uncommitted records."""
-        self.undecided: Transaction | None = None
+        self.undecided: Undecided | None = None
         """The consumer's last transaction, until its outcome has been applied to the positions."""
         self.sought_from: dict[AssignedPartition, int] | None = None
         """The position to restore on abort, for each partition that had a seek in this transaction.

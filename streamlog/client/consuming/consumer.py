@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
     from streamlog.client.backend import Backend
-    from streamlog.client.cluster.schemas import SchemasMixin
+    from streamlog.client.cluster_core import ClusterCore
     from streamlog.client.consuming.assignment import Listener, Topics
     from streamlog.client.consuming.backend import ConsumerBackend
     from streamlog.client.lifeline import Lifeline
@@ -297,7 +297,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
             return
         from streamlog.client.record_serdes import bound_deserializer, declared_deserializers
 
-        cluster: SchemasMixin = vars(self)["_cluster_handle"]
+        cluster: ClusterCore = vars(self)["_cluster_handle"]
         options = declared_deserializers(topics, cluster)
         self._engine.use_formats(*(bound_deserializer(spec, name, cluster) for name, spec in options.items()))
 
@@ -635,7 +635,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
 
 
 def consumer_handle(
-    consumer: Consumer, config: ConsumerConfig, lifeline: Lifeline, cluster: SchemasMixin
+    consumer: Consumer, config: ConsumerConfig, lifeline: Lifeline, cluster: ClusterCore
 ) -> Consumer:
     """Return a handle for the application that shares the consumer's engine.
 

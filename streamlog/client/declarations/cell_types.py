@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 from streamlog.client.declarations.descriptions import declaration_of
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 
-def takes_cell_types(cluster: Cluster, topic: str) -> bool:
+def takes_cell_types(cluster: ClusterClients, topic: str) -> bool:
     """Return whether the types of a topic's columns come from its files, rather than from a class or schema."""
     declared = declaration_of(cluster, topic)
     value = None if declared is None else declared.value

@@ -17,11 +17,11 @@ from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.client import serde
+from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.client.declarations.declared_reading import other_member
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
 from streamlog.client.reading.record_decoder import records_in
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
-from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.client.services.letters import ERROR_HEADER
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import DeserializationError, StreamlogError
@@ -34,9 +34,9 @@ from streamlog.values.keys import spelling_of
 from streamlog.values.shapes import ANY
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.declarations.descriptions import Declared
     from streamlog.client.handles import Formats
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.record import Record
     from streamlog.values.descriptions import Description
 
@@ -50,7 +50,7 @@ class DeclarationCheck:
     """The check of one call of `declare_topic`."""
 
     def __init__(
-        self, cluster: Cluster, topic: str, formats: Formats, own: Description, declared: Declared
+        self, cluster: ClusterClients, topic: str, formats: Formats, own: Description, declared: Declared
     ) -> None:
         assert own.key and own.value
         self._cluster = cluster
@@ -199,7 +199,7 @@ def _fields(changes: Iterable[Change], kind: str) -> str:
     return ", ".join(sorted({change.field for change in changes if change.kind == kind}))
 
 
-def _sample(cluster: Cluster, topic: str) -> tuple[list[Record], bool]:
+def _sample(cluster: ClusterClients, topic: str) -> tuple[list[Record], bool]:
     """Return records from both ends of the partitions, except dead letters, and whether there are no others."""
     records: list[Record] = []
     try:

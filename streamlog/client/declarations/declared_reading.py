@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, get_args, get_
 import msgspec
 
 from streamlog.client import serde
+from streamlog.client.cluster_core import runtime_of, without_handle
 from streamlog.client.declarations.descriptions import descriptions_of
 from streamlog.client.declared_formats import encoding_of
-from streamlog.client.services.internals import runtime_of, without_handle
 from streamlog.errors import ClosedError, StreamlogError, UnknownTopicOrPartitionError
 from streamlog.files.column_types import HEADER
 from streamlog.files.imported_rows import ImportedRows
@@ -28,8 +28,8 @@ from streamlog.values.descriptions import Description, merged
 from streamlog.values.foreign_types import union_members
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.handles import Formats
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.record import Headers
     from streamlog.values.descriptions import Encoding
 
@@ -48,7 +48,7 @@ def other_member(error: BaseException | None) -> bool:
     return error is not None and (isinstance(error, OtherMemberError) or other_member(error.__cause__))
 
 
-def bound_formats(cluster: Cluster, topic: str, formats: Formats, stored: Encoding | None) -> Formats:
+def bound_formats(cluster: ClusterClients, topic: str, formats: Formats, stored: Encoding | None) -> Formats:
     """Return the formats of a handle. `stored` is the topic's merged description of its values."""
     codec = formats.value
     if stored is not None and stored.dataclass in stored.members:
@@ -74,7 +74,7 @@ def bound_formats(cluster: Cluster, topic: str, formats: Formats, stored: Encodi
     return formats._replace(value=serde.DeclaredSerde(**(msgspec.structs.asdict(codec) | own)))
 
 
-def _descriptions(cluster: Cluster, topic: str) -> list[Description]:
+def _descriptions(cluster: ClusterClients, topic: str) -> list[Description]:
     """Read a topic's descriptions while one of its records is being decoded."""
     check_may_block()
     try:
@@ -94,7 +94,7 @@ class _Members:
 
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: ClusterClients,
         topic: str,
         codec: serde.TypedSerde[Any],
         encoding: Encoding,

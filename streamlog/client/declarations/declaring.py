@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
+from streamlog.client.cluster_core import backend_of
 from streamlog.client.declarations.declaration_checks import DeclarationCheck
 from streamlog.client.declarations.declared_reading import bound_formats
 from streamlog.client.declarations.descriptions import declare
@@ -15,7 +16,6 @@ from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.handles import Formats
 from streamlog.client.serde import SchemaSerde, TypedSerde
 from streamlog.client.services.derived_topics import readable_config
-from streamlog.client.services.internals import backend_of
 from streamlog.client.transactions.sent_keys import declared_tables
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import ReadOnlyError, TopicAlreadyExistsError
@@ -24,7 +24,7 @@ from streamlog.files.empty_addresses import note_declaration
 from streamlog.values.descriptions import EVENTS, TABLE, Description
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 RETENTION: Final = "retention.ms"
 LIMITS: Final = (RETENTION, "retention.bytes")
@@ -34,7 +34,7 @@ WEEK_MS: Final = "604800000"
 
 
 def declare_topic(
-    cluster: Cluster,
+    cluster: ClusterClients,
     name: str,
     *,
     key: object,
@@ -92,7 +92,7 @@ def _is_limited(overrides: Mapping[str, str]) -> bool:
     return any(overrides.get(option, "-1") != "-1" for option in LIMITS)
 
 
-def _ignores_limits(cluster: Cluster, topic: str, overrides: Mapping[str, str]) -> bool:
+def _ignores_limits(cluster: ClusterClients, topic: str, overrides: Mapping[str, str]) -> bool:
     """Return whether an existing table keeps the rows that would expire in a new one with these options."""
     if POLICY in overrides or not _is_limited(overrides):
         return False
@@ -105,7 +105,7 @@ def _warn_of_ignored_limits(topic: str) -> None:
     pitfalls.warn("option-overridden", f"topic {topic!r}", message, count=0, remedy=remedy)
 
 
-def _warn_of_expiring_rows(cluster: Cluster, topic: str, overrides: Mapping[str, str]) -> None:
+def _warn_of_expiring_rows(cluster: ClusterClients, topic: str, overrides: Mapping[str, str]) -> None:
     """Warn if a topic that has become a table has a retention that the declaration does not state."""
     config = readable_config(cluster, topic)
     limits = [
@@ -129,7 +129,7 @@ def _with_defaults(overrides: Mapping[str, str], is_table: bool) -> dict[str, st
     return {**defaults, **overrides}
 
 
-def has_default_expiry(cluster: Cluster, topic: str) -> bool:
+def has_default_expiry(cluster: ClusterClients, topic: str) -> bool:
     """Return whether a topic deletes its records after a week only because it was given no retention."""
     config = readable_config(cluster, topic)
     expires = config.get(RETENTION) == WEEK_MS and "delete" in config.get(POLICY, "")

@@ -22,9 +22,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.client.cluster_core import backend_of
 from streamlog.client.services.flow_registry import latest_values, write_values
 from streamlog.client.services.flow_values import current_values
-from streamlog.client.services.internals import backend_of
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import (
     AuthorizationError,
@@ -41,7 +41,7 @@ from streamlog.values.output_types import OutputTypes, common_types
 from streamlog.values.stored_defaults import with_stored_defaults
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 TIMEOUT_MS: Final = 30_000
 _OUTPUT: Final = b"output:"
@@ -68,7 +68,7 @@ def _digest(data: bytes) -> bytes:
 class _Stored:
     """The descriptions that one topic has now."""
 
-    def __init__(self, cluster: Cluster, topic: str, *, warns: bool = True) -> None:
+    def __init__(self, cluster: ClusterClients, topic: str, *, warns: bool = True) -> None:
         self._cluster = cluster
         self._topic = topic
         self._warns = warns
@@ -178,12 +178,12 @@ class _Stored:
         pitfalls.warn("description-unavailable", f"topic {self._topic!r}", message, count=0, remedy=remedy)
 
 
-def descriptions_of(cluster: Cluster, topic: str, *, warns: bool = True) -> list[Description]:
+def descriptions_of(cluster: ClusterClients, topic: str, *, warns: bool = True) -> list[Description]:
     """Return the description of each writer of an existing topic, oldest first."""
     return _Stored(cluster, topic, warns=warns).descriptions()
 
 
-def declarations_of(cluster: Cluster, topic: str) -> list[Description]:
+def declarations_of(cluster: ClusterClients, topic: str) -> list[Description]:
     """Return each declaration of a topic, oldest first. A topic that does not exist has none."""
     try:
         return [
@@ -195,7 +195,7 @@ def declarations_of(cluster: Cluster, topic: str) -> list[Description]:
         return []
 
 
-def description_of(cluster: Cluster, topic: str, *, waits: bool = True) -> Description | None:
+def description_of(cluster: ClusterClients, topic: str, *, waits: bool = True) -> Description | None:
     """Return what a topic holds, or None if it does not exist or no writer has described it.
 
     This creates nothing. Unless `waits` is true, it also returns None while the descriptions have no leader.
@@ -209,13 +209,15 @@ def description_of(cluster: Cluster, topic: str, *, waits: bool = True) -> Descr
     return merged(descriptions) if descriptions else None
 
 
-def declaration_of(cluster: Cluster, topic: str) -> Description | None:
+def declaration_of(cluster: ClusterClients, topic: str) -> Description | None:
     """Return a topic's description if a program has declared it. Clients that handle raw records use only these."""
     description = description_of(cluster, topic, waits=False)
     return description if description is not None and description.is_declared else None
 
 
-def describe(cluster: Cluster, topic: str, description: Description, *, replaces_own: bool = False) -> None:
+def describe(
+    cluster: ClusterClients, topic: str, description: Description, *, replaces_own: bool = False
+) -> None:
     """Add a writer's description to an existing topic, before its records. A disagreement is not an error.
 
     With `replaces_own`, it replaces the earlier descriptions of the same `source`.
@@ -225,7 +227,9 @@ def describe(cluster: Cluster, topic: str, description: Description, *, replaces
     stored.write([description], own if replaces_own else ())
 
 
-def describe_output(cluster: Cluster, topic: str, description: Description, *, is_created: bool) -> None:
+def describe_output(
+    cluster: ClusterClients, topic: str, description: Description, *, is_created: bool
+) -> None:
     """Describe an output of an application or query, if the topic is new, or else keep its description true.
 
     The program may have been edited, or the topic may belong to another writer, with whom it then disagrees.
@@ -239,12 +243,12 @@ def describe_output(cluster: Cluster, topic: str, description: Description, *, i
         describe(cluster, topic, description, replaces_own=True)
 
 
-def store_output_types(cluster: Cluster, topic: str, application: str, types: OutputTypes) -> None:
+def store_output_types(cluster: ClusterClients, topic: str, application: str, types: OutputTypes) -> None:
     """Store the types that an application writes to an existing topic, in place of its earlier ones."""
     _Stored(cluster, topic, warns=False).write_outputs({_digest(application.encode()): types})
 
 
-def output_types_of(cluster: Cluster, topic: str) -> OutputTypes:
+def output_types_of(cluster: ClusterClients, topic: str) -> OutputTypes:
     """Return the types that applications write to a topic."""
     try:
         return common_types(list(_Stored(cluster, topic, warns=False).outputs.values()))
@@ -266,7 +270,7 @@ class Declared(NamedTuple):
     """Whether only its outline was stored, by an earlier release."""
 
 
-def declare(cluster: Cluster, topic: str, declaration: Description, *, replace: bool) -> Declared:
+def declare(cluster: ClusterClients, topic: str, declaration: Description, *, replace: bool) -> Declared:
     """Store the description of `declare_topic`.
 
     Raises:
@@ -317,7 +321,7 @@ def _check(stored: _Stored, topic: str, declaration: Description) -> None:
             )
 
 
-def copy_description(source: Cluster, topic: str, target: Cluster, target_topic: str) -> None:
+def copy_description(source: ClusterClients, topic: str, target: ClusterClients, target_topic: str) -> None:
     """Give the copy of a topic the descriptions of the original, in place of declarations that contradict them."""
     original = _Stored(source, topic)
     descriptions = original.descriptions()
@@ -334,7 +338,7 @@ def copy_description(source: Cluster, topic: str, target: Cluster, target_topic:
     stored.write(descriptions, replaced)
 
 
-def description_keys(cluster: Cluster) -> dict[str, set[bytes]]:
+def description_keys(cluster: ClusterClients) -> dict[str, set[bytes]]:
     """Return the record keys of each described topic, which change whenever its description does."""
     keys: dict[str, set[bytes]] = {}
     for key, value in latest_values(cluster).items():

@@ -9,16 +9,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from streamlog.client.services.internals import admin_of, backend_of, is_remote
+from streamlog.client.cluster_core import backend_of, is_remote
+from streamlog.client.services.cluster_clients import admin_of
 from streamlog.core.cluster.topic_changes import is_event_store
 from streamlog.errors import TopicAlreadyExistsError
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 
 def check_declaration(
-    cluster: Cluster,
+    cluster: ClusterClients,
     name: str,
     partitions: int | None,
     replication_factor: int | None,

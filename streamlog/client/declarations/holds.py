@@ -9,28 +9,28 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.declarations.descriptions import descriptions_of
 from streamlog.client.groups.consumer_group import committed_with_metadata
-from streamlog.client.services.internals import admin_of
+from streamlog.client.services.cluster_clients import admin_of
 from streamlog.errors import CommitFailedError, StreamlogError, UnknownTopicOrPartitionError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.values.descriptions import TABLE, merged
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.groups.consumer_group import ConsumerGroup
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.core.table_holds import Hold
 
 START: Final = "streamlog.start"
 """The metadata of an offset that was committed only to hold a table."""
 
 
-def is_table(cluster: Cluster, topic: str) -> bool:
+def is_table(cluster: ClusterClients, topic: str) -> bool:
     """Return whether an existing topic is described as a table."""
     return merged(descriptions_of(cluster, topic, warns=False)).kind == TABLE
 
 
 def hold_tables(
-    cluster: Cluster, group: ConsumerGroup, consumer: Consumer, assigned: Sequence[TopicPartition]
+    cluster: ClusterClients, group: ConsumerGroup, consumer: Consumer, assigned: Sequence[TopicPartition]
 ) -> None:
     """Commit the start of each newly assigned partition of a table, unless the group has an offset in it."""
     if not assigned:
@@ -40,7 +40,7 @@ def hold_tables(
 
 
 def _commit_starts(
-    cluster: Cluster, group: ConsumerGroup, consumer: Consumer, assigned: Sequence[TopicPartition]
+    cluster: ClusterClients, group: ConsumerGroup, consumer: Consumer, assigned: Sequence[TopicPartition]
 ) -> None:
     new = set(assigned).difference(committed_with_metadata(group, list(assigned)))
     tables = {topic for topic in {tp.topic for tp in new} if is_table(cluster, topic)}
@@ -49,7 +49,7 @@ def _commit_starts(
         consumer.commit({tp: OffsetAndMetadata(offset, START) for tp, offset in starts.items()})
 
 
-def describe_holds(cluster: Cluster, topics: Iterable[str]) -> dict[str, list[dict[str, Any]]]:
+def describe_holds(cluster: ClusterClients, topics: Iterable[str]) -> dict[str, list[dict[str, Any]]]:
     """Return the holds on those topics that have any, as commands and the console show them."""
     try:
         found = admin_of(cluster).holds(list(topics))

@@ -11,6 +11,7 @@ from typing_extensions import TypeVar
 
 from streamlog.broker.requests.conditional_batches import VERSION_MAX, Condition, conditional, version_after
 from streamlog.client import serde
+from streamlog.client.cluster_core import backend_of, check_open, component_of
 from streamlog.client.events.event_batch import EncodedEvent, EventBatch, too_large_error
 from streamlog.client.events.pending import pending_events, warn_of_pending
 from streamlog.client.events.reading import read_key
@@ -24,7 +25,6 @@ from streamlog.client.record_serdes import (
 )
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS
 from streamlog.client.services.appender import Appender
-from streamlog.client.services.internals import backend_of, check_open, component_of
 from streamlog.client.timeouts import milliseconds
 from streamlog.client.transactions.queue import warn_if_in_transaction
 from streamlog.config.durations import AWARE_DATETIME, timestamp_ms
@@ -45,7 +45,7 @@ from streamlog.values.foreign_types import is_pydantic
 
 if TYPE_CHECKING:
     from streamlog.client.backend import LogBackend
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.config.durations import Seconds
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.storage.key_reading import KeyReader
@@ -116,7 +116,7 @@ class EventStore(Handle[K, V]):
         ```
     """
 
-    def __init__(self, cluster: Cluster, name: str, formats: Formats) -> None:
+    def __init__(self, cluster: ClusterClients, name: str, formats: Formats) -> None:
         super().__init__(name, formats)
         self._cluster, self._backend = cluster, cast("LogBackend", backend_of(cluster))
         self._serializer = RecordSerializer(
@@ -284,7 +284,7 @@ class EventStore(Handle[K, V]):
                     raise self._conflict(change.key, change.expected, versions[data])
         if batch.ends:
             warn_if_in_transaction(f"{call}()", self.name)
-            appender = component_of(self._cluster, Appender, Appender)
+            appender = component_of(self._cluster, Appender)
             try:
                 produced = appender.append(
                     self.name, number, conditional(batch.seal(), conditions), timeout_ms

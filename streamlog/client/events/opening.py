@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog import pitfalls
+from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.client.declarations.declared_reading import bound_formats
 from streamlog.client.declarations.descriptions import describe, description_of
 from streamlog.client.declarations.existing_topics import check_declaration
@@ -15,7 +16,6 @@ from streamlog.client.events.event_store import EventStore, partition_of
 from streamlog.client.events.reading import index_progress
 from streamlog.client.handles import Formats
 from streamlog.client.retrying import TRANSIENT_ERRORS
-from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.client.services.topic_options import topic_overrides
 from streamlog.config import TopicConfig
 from streamlog.core.cluster.topic_changes import EVENT_STORE, is_event_store, validate_topic_name
@@ -25,7 +25,7 @@ from streamlog.values.descriptions import EVENTS, Description
 
 if TYPE_CHECKING:
     from streamlog.client.backend import LogBackend
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 INDEX_POLL_MS: Final = 5
 INDEX_STALLED_MS: Final = 5_000
@@ -33,7 +33,7 @@ INDEX_STALLED_MS: Final = 5_000
 
 
 def open_event_store(
-    cluster: Cluster,
+    cluster: ClusterClients,
     name: str,
     key: object,
     value: object,

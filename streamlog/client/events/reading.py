@@ -12,8 +12,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from streamlog.broker.partitions.reading import corrupt_at
+from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS, TRANSIENT_ERRORS
-from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.core.replica.leadership import is_readable
 from streamlog.errors import ClosedError, CorruptRecordError, OffsetNotAvailableError
 from streamlog.storage.key_reading import KeyReader
@@ -22,7 +22,7 @@ from streamlog.storage.log import indexed_end
 if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
     from streamlog.client.backend import LogBackend
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster_core import ClusterCore
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.record import Record
 
@@ -92,13 +92,13 @@ def _has_owner(backend: Any) -> bool:
     return not backend.directory.read_only or backend.owner_incarnation() is not None
 
 
-def has_key_index(cluster: Cluster, topic: str) -> bool:
+def has_key_index(cluster: ClusterCore, topic: str) -> bool:
     """Return whether `records_between` can read a topic."""
     return not is_remote(cluster) and bool(backend_of(cluster).topic_config(topic).event_store)
 
 
 def records_between(
-    cluster: Cluster, topic: str, number: int, key: bytes, start_offset: int, end_offset: int
+    cluster: ClusterCore, topic: str, number: int, key: bytes, start_offset: int, end_offset: int
 ) -> list[Record]:
     """Return a key's committed records in a range of any partition, as bytes. They include resent copies."""
 

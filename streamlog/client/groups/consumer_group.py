@@ -38,10 +38,10 @@ if TYPE_CHECKING:
 
     from streamlog.client.active_runs import ActiveRuns
     from streamlog.client.backend import Backend
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.groups.handling import GroupRun
     from streamlog.client.groups.worker import Run
     from streamlog.client.recording import HandlerRecorder
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.client.services.letters import DeadLetters
 
 Position = str | int | Mapping[TopicPartition, int]
@@ -141,7 +141,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         on_delete: Callable[[], bool] = lambda: False,
         cluster_runs: Callable[[], ActiveRuns] | None = None,
         before_reset: Callable[[str], None] = lambda group_id: None,
-        cluster: Cluster | None = None,
+        cluster: ClusterClients | None = None,
     ) -> None:
         super().__init__(backend, group_id, cluster_runs)
         self._cluster = cluster
@@ -465,12 +465,6 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         run = GroupRun(self._backend, self, handler, workers, policy, {**options, "stop_at_end": stop_at_end})
         run.takes_batches = True
         return execute_run(self, run)
-
-
-def cluster_of(group: ConsumerGroup) -> Cluster:
-    """Return the cluster whose `consumer_group` method has created a group."""
-    assert group._cluster is not None
-    return group._cluster
 
 
 def execute_run(group: ConsumerGroup, run: GroupRun) -> Report:

@@ -64,7 +64,7 @@ from streamlog.values.foreign_types import is_pydantic
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
-    from streamlog.client.cluster.schemas import SchemasMixin
+    from streamlog.client.cluster_core import ClusterCore
     from streamlog.client.groups.error_policy import ErrorPolicy
     from streamlog.client.producing.producer import Producer
     from streamlog.client.producing.topic_buffer import TopicBuffer
@@ -114,7 +114,7 @@ class ProcessRun(GroupRun):
         make_sizes: Callable[[ProducerConfig, Iterable[str]], OutputSizes],
         producer_options: Mapping[str, Any],
         options: Mapping[str, Any],
-        cluster: SchemasMixin,
+        cluster: ClusterCore,
         history: OffsetHistory,
     ) -> None:
         isolation = {"isolation_level": "read_committed"} if exactly_once else {}

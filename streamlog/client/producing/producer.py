@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from streamlog.client.producing.backend import ProducerBackend
     from streamlog.client.producing.tombstones import TombstoneCheck
     from streamlog.client.record_serdes import RecordSerializer
-    from streamlog.client.topics.topic import TopicInfo
+    from streamlog.client.topic_metadata import TopicInfo
     from streamlog.client.transactions.transaction import Transaction
     from streamlog.config.durations import Seconds
 

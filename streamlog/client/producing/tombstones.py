@@ -16,8 +16,8 @@ from streamlog.errors import StreamlogError
 
 if TYPE_CHECKING:
     from streamlog.client.admin import Admin
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.topic_buffer import TopicBuffer
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 SAMPLE_PARTITIONS: Final = 8
 SAMPLE_RECORDS: Final = 50
@@ -30,7 +30,7 @@ _HASHES: Final[dict[str, Callable[[bytes], int]]] = {
 class TombstoneCheck:
     """The check of one producer."""
 
-    def __init__(self, cluster: Cluster, admin: Admin, partitioner: object, may_block: bool) -> None:
+    def __init__(self, cluster: ClusterClients, admin: Admin, partitioner: object, may_block: bool) -> None:
         """If sending may not block, as in an event loop, the topics are sampled by `finish` instead."""
         self._cluster = cluster
         self._partitioner = str(partitioner)

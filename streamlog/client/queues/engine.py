@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 from msgspec.structs import replace
 
 from streamlog import pitfalls
+from streamlog.client.cluster_core import backend_of, runtime_of
 from streamlog.client.groups.resent_copies import record_for
 from streamlog.client.queues.job import ATTEMPTS, with_occurrence
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
-from streamlog.client.services.internals import backend_of, runtime_of
 from streamlog.client.services.letters import DeadLetters
 from streamlog.core.share.share_events import ACCEPT, REJECT, RETURN, Loss, needs_on_error
 from streamlog.errors import (
@@ -37,9 +37,9 @@ from streamlog.runtime.limited_log import LimitedLog
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.queues.backend import Outcome, ShareMembership
     from streamlog.client.queues.job import Job
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.config.share_config import ShareConsumerConfig
     from streamlog.record import Record, TopicPartition
 
@@ -56,7 +56,7 @@ class ShareEngine:
 
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: ClusterClients,
         group_id: str,
         config: ShareConsumerConfig,
         join: Callable[[], ShareMembership],

@@ -6,23 +6,23 @@ from datetime import timedelta
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster.queue_reports import queue_names
 from streamlog.client.queues.job import FailedJob, ScheduledJob
 from streamlog.client.queues.operations import described_failure, failed_jobs
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
 from streamlog.client.scheduling.recurrence import Recurrence, datetime_of
 from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.scheduling.stored import id_of
-from streamlog.client.services.internals import admin_of
+from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.letters import own_headers
+from streamlog.client.services.queue_names import queue_names
 from streamlog.errors import DeserializationError
 from streamlog.record import Record
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.scheduling.index import Entry
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.config.share_config import ShareConsumerConfig
 
 SAMPLE_JOBS: Final = 2_000
@@ -33,7 +33,7 @@ NAMES_TIMEOUT_MS: Final = 2_000
 class JobDecoder:
     """Decodes jobs for a listing, which must include those that the program can no longer read."""
 
-    def __init__(self, cluster: Cluster, config: ShareConsumerConfig) -> None:
+    def __init__(self, cluster: ClusterClients, config: ShareConsumerConfig) -> None:
         self._deserializers = {
             side: record_deserializer(bound_deserializer(getattr(config, option), option, cluster), option)
             for side, option in (("key", "key_deserializer"), ("value", "value_deserializer"))
@@ -73,7 +73,7 @@ class JobDecoder:
         return fields
 
 
-def sample_jobs(cluster: Cluster, topic: str) -> tuple[dict[str, Record], bool]:
+def sample_jobs(cluster: ClusterClients, topic: str) -> tuple[dict[str, Record], bool]:
     """Return a topic's scheduled and failed jobs by their description, and whether there are no others."""
     sample: dict[str, Record] = {}
     size_bytes = 0
@@ -94,7 +94,7 @@ def sample_jobs(cluster: Cluster, topic: str) -> tuple[dict[str, Record], bool]:
     return sample, is_complete
 
 
-def _stored_jobs(cluster: Cluster, queue: str) -> Iterator[tuple[str, Record]]:
+def _stored_jobs(cluster: ClusterClients, queue: str) -> Iterator[tuple[str, Record]]:
     for entry in schedule_of(cluster, queue).entries():
         yield f"the scheduled job {id_of(entry.key)!r}", _scheduled_record(entry)
     dead_letters = admin_of(cluster).share_groups().config(queue).dead_letters

@@ -6,24 +6,24 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streamlog import pitfalls
-from streamlog.client.services.internals import admin_of
+from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.queue_topics import omitted_topics
 from streamlog.errors import StreamlogError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.queues.backend import QueueProgress
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 
-def warn_of_history(cluster: Cluster, queue: str, topics: tuple[str, ...]) -> None:
+def warn_of_history(cluster: ClusterClients, queue: str, topics: tuple[str, ...]) -> None:
     """Warn of each topic that a queue has yet to start, and in which its former queue has finished jobs."""
     with suppress(StreamlogError):
         _check(cluster, queue, topics)
 
 
-def _check(cluster: Cluster, queue: str, topics: tuple[str, ...]) -> None:
+def _check(cluster: ClusterClients, queue: str, topics: tuple[str, ...]) -> None:
     for former, omitted in omitted_topics(cluster).items():
         for topic in omitted:
             if former != queue and topic in topics and _repeats(cluster, topic, former, queue):
@@ -36,7 +36,7 @@ def _check(cluster: Cluster, queue: str, topics: tuple[str, ...]) -> None:
                 )
 
 
-def _repeats(cluster: Cluster, topic: str, former: str, queue: str) -> bool:
+def _repeats(cluster: ClusterClients, topic: str, former: str, queue: str) -> bool:
     if admin_of(cluster).share_groups().config(queue).auto_offset_reset != "earliest":
         return False
     if any(_started_partitions(cluster, queue, topic)):
@@ -47,7 +47,9 @@ def _repeats(cluster: Cluster, topic: str, former: str, queue: str) -> bool:
     )
 
 
-def _started_partitions(cluster: Cluster, queue: str, topic: str) -> Iterator[tuple[int, QueueProgress]]:
+def _started_partitions(
+    cluster: ClusterClients, queue: str, topic: str
+) -> Iterator[tuple[int, QueueProgress]]:
     """Yield the offset of each partition's first record, with the progress of a queue that is past it."""
     for tp, progress in admin_of(cluster).share_groups().progress(queue).items():
         if tp.topic == topic:

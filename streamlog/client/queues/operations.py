@@ -9,12 +9,13 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.client.cluster_core import component_of, runtime_of
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.scheduling.index import find_topic
 from streamlog.client.scheduling.recurrence import microseconds_of
 from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.scheduling.stored import id_of, wall_us
-from streamlog.client.services.internals import admin_of, component_of, runtime_of
+from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.letters import PREFIX
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.errors import ConfigError
@@ -22,8 +23,8 @@ from streamlog.errors import ConfigError
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.queues.job import ScheduledJob
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.record import Record
 
 Position = tuple[int, int]
@@ -34,7 +35,7 @@ def _resending() -> Any:
     return import_module("streamlog.connectors.running.resending")
 
 
-def letter_topic(cluster: Cluster, group_id: str) -> str:
+def letter_topic(cluster: ClusterClients, group_id: str) -> str:
     """Return a group's dead-letter topic. Raise ConfigError if it has none."""
     topic = admin_of(cluster).share_groups().config(group_id).dead_letters
     if topic is None:
@@ -45,7 +46,7 @@ def letter_topic(cluster: Cluster, group_id: str) -> str:
     return topic
 
 
-def failed_jobs(cluster: Cluster, group_id: str, topic: str) -> Iterator[Record]:
+def failed_jobs(cluster: ClusterClients, group_id: str, topic: str) -> Iterator[Record]:
     """Iterate over a group's pending letters in a topic, which other groups may also use."""
     if find_topic(cluster, topic) is not None:
         for letter in _resending().pending_letters(cluster, topic):
@@ -81,7 +82,7 @@ def position_of(job_id: object) -> Position:
     return int(partition), int(offset)
 
 
-def described_schedule(cluster: Cluster, job: ScheduledJob[Any, Any]) -> dict[str, Any]:
+def described_schedule(cluster: ClusterClients, job: ScheduledJob[Any, Any]) -> dict[str, Any]:
     """Return the facts about a scheduled job, without its key and value. `overdue` is in seconds."""
     due_ms = microseconds_of(job.due) // 1000
     repeats = None
@@ -97,21 +98,21 @@ def described_schedule(cluster: Cluster, job: ScheduledJob[Any, Any]) -> dict[st
 class _KnownFailures:
     """By group, the positions of the failed jobs and the bounds of the topic from which they were read."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterClients) -> None:
         self.groups: dict[str, tuple[object, list[Position]]] = {}
 
     def close(self) -> None:
         self.groups.clear()
 
 
-def failed_positions(cluster: Cluster, group_id: str, topic: str) -> list[Position]:
+def failed_positions(cluster: ClusterClients, group_id: str, topic: str) -> list[Position]:
     """Return the positions of a group's failed jobs. The letters are read again only if their topic has changed."""
     if (image := find_topic(cluster, topic)) is None:
         return []
     bounds = [(partition.log_start_offset, partition.high_watermark) for partition in cluster.topic(topic)]
     if all(start == end for start, end in bounds):
         return []
-    known = component_of(cluster, _KnownFailures, _KnownFailures).groups
+    known = component_of(cluster, _KnownFailures).groups
     version, positions = known.get(group_id, (None, []))
     if version != (image.topic_id, bounds):
         positions = [(letter.partition, letter.offset) for letter in failed_jobs(cluster, group_id, topic)]
@@ -123,7 +124,7 @@ def failed_positions(cluster: Cluster, group_id: str, topic: str) -> list[Positi
 
 
 def retry_failed(
-    cluster: Cluster, group_id: str, selected: Iterable[Position] | None = None
+    cluster: ClusterClients, group_id: str, selected: Iterable[Position] | None = None
 ) -> tuple[int, int]:
     """Enqueue all or some failed jobs again, each once. Return the numbers of those enqueued and skipped.
 
@@ -142,7 +143,7 @@ def retry_failed(
     return sum(resent.topics.values()), resent.skipped
 
 
-def purge_failed(cluster: Cluster, group_id: str) -> int:
+def purge_failed(cluster: ClusterClients, group_id: str) -> int:
     """Mark the failed jobs as handled without running them, and return their number. The letters remain."""
     topic = letter_topic(cluster, group_id)
     positions = failed_positions(cluster, group_id, topic)
@@ -151,13 +152,13 @@ def purge_failed(cluster: Cluster, group_id: str) -> int:
     return len(positions)
 
 
-def purge_scheduled(cluster: Cluster, group_id: str) -> int:
+def purge_scheduled(cluster: ClusterClients, group_id: str) -> int:
     """Cancel all scheduled jobs, including periodic ones, and return their number."""
     schedule = schedule_of(cluster, group_id)
     return sum(schedule.cancel(id_of(entry.key)) for entry in schedule.entries())
 
 
-def purge_waiting(cluster: Cluster, group_id: str) -> int:
+def purge_waiting(cluster: ClusterClients, group_id: str) -> int:
     """Discard the jobs that wait for a worker or a retry, and return their number.
 
     That includes overdue scheduled jobs, unless they are periodic. Other groups still get the enqueued ones.
@@ -176,7 +177,7 @@ def purge_waiting(cluster: Cluster, group_id: str) -> int:
 PURGES: Final = {"waiting": purge_waiting, "scheduled": purge_scheduled, "failed": purge_failed}
 
 
-def purge(cluster: Cluster, group_id: str, kinds: list[str]) -> dict[str, int]:
+def purge(cluster: ClusterClients, group_id: str, kinds: list[str]) -> dict[str, int]:
     """Discard the jobs of some kinds in `PURGES`, and return the number of each."""
     if "failed" in kinds:
         letter_topic(cluster, group_id)  # fails before anything is discarded

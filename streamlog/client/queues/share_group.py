@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, cast
 from msgspec.structs import replace
 
 from streamlog.client import signatures
+from streamlog.client.cluster_core import backend_of, check_open, components_of, is_remote, runtime_of
 from streamlog.client.consuming.assignment import checked_topics
 from streamlog.client.groups.consumer_group import HandlerGroup, check_letters_unread, stoppable
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy, reject_argument
@@ -30,15 +31,7 @@ from streamlog.client.queues.worker import QueueRun
 from streamlog.client.record_serdes import declared_deserializers
 from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.services import queue_topics
-from streamlog.client.services.internals import (
-    admin_of,
-    backend_of,
-    before_closing,
-    check_open,
-    is_remote,
-    runs_of,
-    runtime_of,
-)
+from streamlog.client.services.cluster_clients import admin_of, runs_of
 from streamlog.client.services.letters import make_topic
 from streamlog.client.signatures import typed_as
 from streamlog.client.transactions.queue import warn_if_in_transaction
@@ -61,10 +54,10 @@ from streamlog.runtime.hooks.signals import ended_by_sigterm
 if TYPE_CHECKING:
     from datetime import datetime, tzinfo
 
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.queues.backend import ShareGroups
     from streamlog.client.queues.job import Job, QueueStatus
     from streamlog.client.report import Report
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.config.durations import Seconds
     from streamlog.record import HeadersLike, TopicPartition
 
@@ -91,7 +84,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
 
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: ClusterClients,
         group_id: str,
         topics: TopicList | None,
         config: Mapping[str, Any] | None,
@@ -391,7 +384,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         join = partial(self._groups.join, self.group_id, self._subscription(), config, is_worker=is_worker)
         on_close: list[Callable[[], None]] = []
         consumer = ShareConsumer(ShareEngine(cluster, self.group_id, config, join), on_close)
-        on_close.append(before_closing(cluster, consumer.close))
+        on_close.append(components_of(cluster).add(consumer))
         try:
             on_close.append(schedule.start())
             if share_engine_of(consumer).membership.group_config.delete_finished:
@@ -463,7 +456,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         return run.report()
 
 
-def open_group(cluster: Cluster, *arguments: Any) -> ShareGroup:
+def open_group(cluster: ClusterClients, *arguments: Any) -> ShareGroup:
     """Implement `Cluster.share_group`."""
     return opened(ShareGroup(cluster, *arguments))
 
@@ -550,7 +543,7 @@ def prepare_run(
     return partial(group._member, parsed, is_worker=True)
 
 
-def write_dead_letters(cluster: Cluster, group_id: str) -> None:
+def write_dead_letters(cluster: ClusterClients, group_id: str) -> None:
     """Write the letters of a group's failed jobs on behalf of the listener's clients, which cannot."""
     groups = admin_of(cluster).share_groups()
     config = ShareConsumerConfig()

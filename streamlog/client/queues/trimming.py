@@ -10,14 +10,15 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.services.internals import admin_of, backend_of, component_of, runtime_of
+from streamlog.client.cluster_core import backend_of, component_of, runtime_of
+from streamlog.client.services.cluster_clients import admin_of
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
 from streamlog.runtime import INFO, WARNING, Logger, Service
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.record import TopicPartition
 
 INTERVAL_MS: Final = 5_000
@@ -25,7 +26,7 @@ CHECK_MS: Final = 500
 """The interval is checked this often, so that it follows a clock that a test advances."""
 
 
-def delete_finished(cluster: Cluster, group_id: str) -> None:
+def delete_finished(cluster: ClusterClients, group_id: str) -> None:
     """Delete a group's finished jobs, up to the first record that any group has yet to read."""
     groups = admin_of(cluster).share_groups()
     topic_ids = {name: _topic_id(cluster, name) for name in groups.topics(group_id)}
@@ -44,13 +45,15 @@ def delete_finished(cluster: Cluster, group_id: str) -> None:
             partition.delete_records(bound)
 
 
-def _topic_id(cluster: Cluster, topic: str) -> str:
+def _topic_id(cluster: ClusterClients, topic: str) -> str:
     with suppress(UnknownTopicOrPartitionError):
         return backend_of(cluster).topic(topic).topic_id
     return ""
 
 
-def _other_readers(cluster: Cluster, group_id: str) -> Iterator[tuple[set[str], dict[TopicPartition, int]]]:
+def _other_readers(
+    cluster: ClusterClients, group_id: str
+) -> Iterator[tuple[set[str], dict[TopicPartition, int]]]:
     """Yield the topics of each other group, and the first offsets that it still needs."""
     queues = admin_of(cluster).share_groups()
     for name in queues.names():
@@ -62,15 +65,15 @@ def _other_readers(cluster: Cluster, group_id: str) -> Iterator[tuple[set[str], 
         yield {*topics, *(tp.topic for tp in offsets)}, offsets
 
 
-def start_trimming(cluster: Cluster, group_id: str) -> Callable[[], None]:
+def start_trimming(cluster: ClusterClients, group_id: str) -> Callable[[], None]:
     """Delete finished jobs periodically, and once more when every caller has called the function that it got."""
-    return component_of(cluster, (_Trimmer, group_id), lambda owner: _Trimmer(owner, group_id)).start()
+    return component_of(cluster, _Trimmer, group_id).start()
 
 
 class _Trimmer:
     """The thread that deletes one group's finished jobs."""
 
-    def __init__(self, cluster: Cluster, group_id: str) -> None:
+    def __init__(self, cluster: ClusterClients, group_id: str) -> None:
         self._cluster, self._group_id, self._runtime = cluster, group_id, runtime_of(cluster)
         self._process, self._lock = os.getpid(), self._runtime.lock()
         self._users: set[object] = set()

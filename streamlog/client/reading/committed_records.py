@@ -14,8 +14,8 @@ from streamlog.client.reading.decided_offsets import DecidedOffsets, OpenTransac
 from streamlog.client.reading.log_follower import ALL_FIELDS, LogFollower, Span
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.reading.record_decoder import Spelling
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.columns import Columns
     from streamlog.core.replica.key_claims import Ticket
     from streamlog.core.replica.replica import ReplicaState
@@ -86,7 +86,7 @@ def decided_spans(follower: LogFollower, ranges: Mapping[int, range]) -> list[Sp
 
 
 def with_later_records(
-    cluster: Cluster,
+    cluster: ClusterClients,
     topic: str,
     partitions: int,
     parts: Generator[Columns, None, None],

@@ -7,11 +7,11 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, cast
 
-from streamlog.client.services.internals import backend_of, is_remote
+from streamlog.client.cluster_core import backend_of, is_remote
 
 if TYPE_CHECKING:
     from streamlog.client.backend import LogBackend
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.record import TopicPartition
 
 READ_BYTES: Final = 1 << 20
@@ -20,7 +20,7 @@ MARKERS_MAX: Final = 16
 """Kafka's clients do not see transaction markers. A longer gap between two offsets is taken to be compaction."""
 
 
-def is_compacted_after(cluster: Cluster, tp: TopicPartition, offset: int) -> bool:
+def is_compacted_after(cluster: ClusterClients, tp: TopicPartition, offset: int) -> bool:
     """Return whether an offset from the given one on has neither a record nor a transaction marker."""
     partition = cluster.topic(tp.topic)[tp.partition]
     offset = max(offset, partition.log_start_offset)
@@ -29,7 +29,7 @@ def is_compacted_after(cluster: Cluster, tp: TopicPartition, offset: int) -> boo
 
 
 def _gap_starts(
-    cluster: Cluster, tp: TopicPartition, offset: int, end: int, markers_max: int
+    cluster: ClusterClients, tp: TopicPartition, offset: int, end: int, markers_max: int
 ) -> Iterator[int]:
     """Yield the first offset of each gap in a range, and possibly of later ones."""
     if is_remote(cluster):
@@ -59,7 +59,7 @@ def _skipped(start: int, offsets: Sequence[int], length_max: int) -> Iterator[in
 class GapFinder:
     """Follows a reader of one partition. It costs nothing per record while the offsets are consecutive."""
 
-    def __init__(self, cluster: Cluster, tp: TopicPartition, offset: int) -> None:
+    def __init__(self, cluster: ClusterClients, tp: TopicPartition, offset: int) -> None:
         self._cluster = cluster
         self._tp = tp
         self._offset = offset

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streamlog.client.cluster_core import runtime_of
 from streamlog.client.services.derived_topics import readable_config
-from streamlog.client.services.internals import runtime_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.record import TopicPartition
 
 
 def may_have_missed_tombstones(
-    cluster: Cluster, topic: str, offsets: Mapping[TopicPartition, int], has_read_since: Callable[[int], bool]
+    cluster: ClusterClients,
+    topic: str,
+    offsets: Mapping[TopicPartition, int],
+    has_read_since: Callable[[int], bool],
 ) -> bool:
     """Return whether a reader should look for rows whose keys the topic no longer has.
 

@@ -9,8 +9,8 @@ from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.broker.partitions.reading import aborted_in_read, check_end_known, corrupt_at
+from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.client.retrying import TRANSIENT_ERRORS, retried
-from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import CorruptRecordError, StreamlogTimeoutError
 from streamlog.record import TopicPartition
@@ -20,8 +20,8 @@ from streamlog.storage.log import iterate_headers
 
 if TYPE_CHECKING:
     from streamlog.client.backend import LogBackend
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.format.batch import BatchHeader
     from streamlog.storage.cleaned_transactions import AbortedTransaction
@@ -43,7 +43,7 @@ Span = tuple[int, range]
 class LogFollower:
     """Reads ranges of a topic's committed records. Only `views` is thread-safe."""
 
-    def __init__(self, cluster: Cluster, topic: str) -> None:
+    def __init__(self, cluster: ClusterClients, topic: str) -> None:
         self._cluster = cluster
         self._backend = backend_of(cluster)
         self._topic = topic

@@ -6,18 +6,18 @@ from operator import attrgetter
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.record import Record, TopicPartition
 
 
-def newest_record(cluster: Cluster, topic: str) -> Record | None:
+def newest_record(cluster: ClusterClients, topic: str) -> Record | None:
     """Return the newest committed record that is not a tombstone, if any."""
     lasts = [_last_record(cluster, partition.topic_partition) for partition in cluster.topic(topic)]
     return max((last for last in lasts if last is not None), key=attrgetter("timestamp"), default=None)
 
 
-def _last_record(cluster: Cluster, tp: TopicPartition) -> Record | None:
+def _last_record(cluster: ClusterClients, tp: TopicPartition) -> Record | None:
     with cluster.consumer(
         isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True
     ) as consumer:

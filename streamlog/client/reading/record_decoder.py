@@ -24,8 +24,8 @@ from streamlog.runtime.nonblocking import check_may_block
 from streamlog.values.identity import identity
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.handles import Formats
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.columns import Columns
 
 _SEARCHED_KEYS_MAX: Final = 4
@@ -66,7 +66,7 @@ class RecordDecoder:
     have the same canonical key, which is normally the one that `Topic.write` stores.
     """
 
-    def __init__(self, cluster: Cluster, topic: str, formats: Formats) -> None:
+    def __init__(self, cluster: ClusterClients, topic: str, formats: Formats) -> None:
         self.topic = topic
         self.formats = formats
         codec = formats.key

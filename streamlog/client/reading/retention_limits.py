@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from streamlog.client.cluster_core import backend_of, is_remote, runtime_of
 from streamlog.client.services.derived_topics import readable_config
-from streamlog.client.services.internals import backend_of, is_remote, runtime_of
 from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 ASSUMED_TOMBSTONE_RETENTION_MS: Final = 600_000
 """A cautious value for `delete.retention.ms` if the user may not read the topic's options."""
@@ -29,7 +29,7 @@ class Limits(NamedTuple):
 class RetentionLimits:
     """The limits of one topic. Thread-safe."""
 
-    def __init__(self, cluster: Cluster, topic: str) -> None:
+    def __init__(self, cluster: ClusterClients, topic: str) -> None:
         self._cluster = cluster
         self._topic = topic
         self._backend: Any = backend_of(cluster)

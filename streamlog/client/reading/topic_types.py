@@ -35,8 +35,8 @@ from streamlog.files.column_types import (
 from streamlog.record import Record, TopicPartition
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 SEARCHED_OFFSETS: Final = (8, 512, 16_384)
 """The number of offsets at the end of each partition that successive searches cover."""
@@ -65,7 +65,7 @@ class TopicTypes:
         self._first_orders: dict[str, str | None] = {}
 
     @classmethod
-    def of(cls, cluster: Cluster, topic: str) -> TopicTypes:
+    def of(cls, cluster: ClusterClients, topic: str) -> TopicTypes:
         """Return the types of an existing topic."""
         return cls(cluster.consumer, topic, len(cluster.topic(topic)))
 

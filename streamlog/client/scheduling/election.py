@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from streamlog.client.cluster_core import is_remote
 from streamlog.client.consuming.consumer import Consumer, engine_of
-from streamlog.client.services.internals import is_remote
 from streamlog.client.services.locks import NamedLock, named_lock
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 SESSION_MS: Final = 6_000
 """The lowest session timeout that Kafka allows by default."""
@@ -22,7 +22,7 @@ HEARTBEAT_MS: Final = 500
 class Election:
     """A candidacy for a named lock or, on Kafka, for the schedule's partition in a consumer group."""
 
-    def __init__(self, cluster: Cluster, name: str) -> None:
+    def __init__(self, cluster: ClusterClients, name: str) -> None:
         self._cluster, self._name = cluster, name
         self._lock: NamedLock | None = None
         self._member: Consumer | None = None

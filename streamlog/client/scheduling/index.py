@@ -23,6 +23,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.broker.partitions.reading import settled_view_of
+from streamlog.client.cluster_core import backend_of, is_remote, runtime_of
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.scheduling.stored import (
     JOB_PREFIX,
@@ -34,7 +35,6 @@ from streamlog.client.scheduling.stored import (
     decoded_job,
     is_job_key,
 )
-from streamlog.client.services.internals import backend_of, is_remote, runtime_of
 from streamlog.client.state_store import StateStore, temporary_store
 from streamlog.errors import (
     CorruptRecordError,
@@ -49,7 +49,7 @@ from streamlog.runtime import ERROR, Logger, call_all
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.core.cluster.cluster_image import TopicImage
 
 CANCELLED: Final = b"c"
@@ -110,7 +110,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 class Index:
     """The waiting jobs of one schedule. It is not thread-safe."""
 
-    def __init__(self, cluster: Cluster, name: str, *, is_of_mover: bool) -> None:
+    def __init__(self, cluster: ClusterClients, name: str, *, is_of_mover: bool) -> None:
         """Open the index. That of a mover persists if the cluster is a directory."""
         self._backend, self._partition = backend_of(cluster), TopicPartition(name, 0)
         self._consumer = cluster.consumer(isolation_level="read_committed", fetch_max_wait_ms=FETCH_WAIT_MS)
@@ -320,14 +320,14 @@ def _bound(kind: bytes, due_us: int) -> bytes:
     return kind + max(0, due_us).to_bytes(8, "big")
 
 
-def _open_store(cluster: Cluster, name: str, is_persistent: bool) -> StateStore:
+def _open_store(cluster: ClusterClients, name: str, is_persistent: bool) -> StateStore:
     if is_persistent:
         with suppress(StoreForkedError):  # the parent process had it open
             return cluster.state_store(name)
     return temporary_store(name, runtime_of(cluster))
 
 
-def find_topic(cluster: Cluster, name: str) -> TopicImage | None:
+def find_topic(cluster: ClusterClients, name: str) -> TopicImage | None:
     """Return a topic's metadata, or None if it does not exist. This never creates the topic."""
     backend = backend_of(cluster)
     try:
@@ -336,7 +336,7 @@ def find_topic(cluster: Cluster, name: str) -> TopicImage | None:
         return None
 
 
-def unreadable(cluster: Cluster, summary: Summary) -> dict[tuple[str, int], int]:
+def unreadable(cluster: ClusterClients, summary: Summary) -> dict[tuple[str, int], int]:
     """Return the offsets, by partition, of the moved jobs that `read_committed` does not deliver yet."""
     backend = backend_of(cluster)
 

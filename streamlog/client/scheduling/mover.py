@@ -15,19 +15,20 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog import errors
 from streamlog.broker.partitions.reading import settled_view_of
+from streamlog.client.cluster_core import backend_of
 from streamlog.client.scheduling.election import Election
 from streamlog.client.scheduling.index import CANCELLED, Checkpoint, Index, find_topic
 from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX, wall_us
 from streamlog.client.scheduling.transfer import LOGGER, OvertakenError, Transfer
-from streamlog.client.services.internals import backend_of, internal_producer
+from streamlog.client.services.cluster_clients import internal_producer
 from streamlog.client.transactions.transaction import FATAL
 from streamlog.errors.kept_errors import fresh_copy
 from streamlog.runtime import INFO, WARNING, Logger, Service
 from streamlog.runtime.hooks import forks
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.producer import Producer
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.runtime import Lock
     from streamlog.runtime.clock import Clock
@@ -67,7 +68,7 @@ def is_recoverable(error: errors.StreamlogError) -> bool:
 class Mover:
     """One process's mover. It runs from the first `wake` until `stop`."""
 
-    def __init__(self, cluster: Cluster, name: str, group_id: str, index_lock: Lock) -> None:
+    def __init__(self, cluster: ClusterClients, name: str, group_id: str, index_lock: Lock) -> None:
         self._cluster, self._name, self._group_id = cluster, name, group_id
         self._backend = backend_of(cluster)
         self._runtime = self._backend.runtime
@@ -205,7 +206,7 @@ class Mover:
             self._election.withdraw()
 
 
-def fencing_producer(cluster: Cluster, name: str) -> Producer:
+def fencing_producer(cluster: ClusterClients, name: str) -> Producer:
     """Take a schedule's transactional id, which ends the open transaction of its previous holder."""
     return internal_producer(
         cluster,

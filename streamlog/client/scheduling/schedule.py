@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.broker.partitions.reading import settled_view_of
+from streamlog.client.cluster_core import backend_of, check_open, component_of, is_remote
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.handles import Handle
 from streamlog.client.retrying import retried
@@ -20,7 +21,6 @@ from streamlog.client.scheduling.mover import POLL_MS, Mover, fencing_producer, 
 from streamlog.client.scheduling.recurrence import recurrence_of
 from streamlog.client.scheduling.stored import Job, Summary, key_of, new_id, wall_us
 from streamlog.client.scheduling.writer import Writer, checked_due_us
-from streamlog.client.services.internals import backend_of, check_open, component_of, is_remote
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.errors import (
     ClusterLockedError,
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
     from datetime import datetime, timedelta, tzinfo
 
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.core.cluster.cluster_image import TopicImage
 
 ResultT = TypeVar("ResultT")
@@ -59,16 +59,16 @@ class ScheduleStatus(msgspec.Struct, frozen=True):
     next_due_ms: int | None
 
 
-def schedule_of(cluster: Cluster, group_id: str) -> Schedule:
+def schedule_of(cluster: ClusterClients, group_id: str) -> Schedule:
     """Return a share group's schedule, without any I/O. A forked child must call this again."""
     forks.notice()
-    return component_of(cluster, (Schedule, group_id), lambda owner: Schedule(owner, group_id))
+    return component_of(cluster, Schedule, group_id)
 
 
 class Schedule:
     """The scheduled jobs of one share group. It is thread-safe."""
 
-    def __init__(self, cluster: Cluster, group_id: str) -> None:
+    def __init__(self, cluster: ClusterClients, group_id: str) -> None:
         self._cluster = cluster
         self._group_id = group_id
         self._name = schedule_name(group_id)

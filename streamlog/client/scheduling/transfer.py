@@ -20,6 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog import errors
+from streamlog.client.cluster_core import backend_of
 from streamlog.client.producing import write_hooks
 from streamlog.client.scheduling.index import find_topic, unreadable
 from streamlog.client.scheduling.recurrence import datetime_of
@@ -34,16 +35,16 @@ from streamlog.client.scheduling.stored import (
     Summary,
     id_of,
 )
-from streamlog.client.services.internals import admin_of, backend_of
+from streamlog.client.services.cluster_clients import admin_of
 from streamlog.record import Headers, TopicPartition
 from streamlog.runtime import INFO, WARNING, Logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.producer import Producer
     from streamlog.client.scheduling.index import Checkpoint, Entry
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.config import TopicConfig
     from streamlog.core.cluster.cluster_image import TopicImage
 
@@ -83,7 +84,7 @@ class OvertakenError(Exception):
 class Transfer:
     """Chooses and moves due jobs, and remembers the failures of earlier attempts."""
 
-    def __init__(self, cluster: Cluster, name: str, group_id: str) -> None:
+    def __init__(self, cluster: ClusterClients, name: str, group_id: str) -> None:
         self._cluster = cluster
         self._name = name
         self._group_id = group_id

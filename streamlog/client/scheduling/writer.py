@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.client.cluster_core import backend_of
 from streamlog.client.groups.error_policy import reject_argument, seconds_of
 from streamlog.client.handles import Handle
 from streamlog.client.producing.checks import check_headers, check_size
@@ -18,14 +19,14 @@ from streamlog.client.scheduling.index import find_topic
 from streamlog.client.scheduling.recurrence import Recurrence, microseconds_of
 from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX, Job
 from streamlog.client.serde import to_bytes
+from streamlog.client.services.cluster_clients import internal_producer
 from streamlog.client.services.derived_topics import COMPACTED, MESSAGE_BYTES, DerivedTopics
-from streamlog.client.services.internals import backend_of, internal_producer
 from streamlog.errors import InvalidTopicError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 PRODUCERS_MAX: Final = 8
 ENVELOPE_BYTES: Final = 1_024
@@ -47,7 +48,7 @@ def checked_due_us(now_us: int, delay: object, at: object, recurrence: Recurrenc
 class Writer:
     """Adds jobs to one schedule. It is thread-safe, and the cluster closes its producers."""
 
-    def __init__(self, cluster: Cluster, name: str) -> None:
+    def __init__(self, cluster: ClusterClients, name: str) -> None:
         self._cluster, self._name, self._backend = cluster, name, backend_of(cluster)
         self._producers: deque[tuple[dict[str, Any], Producer]] = deque(maxlen=PRODUCERS_MAX)
         self._checked_topic_id = ""

@@ -1,6 +1,9 @@
 """The functions of an open cluster that the rest of the package uses, and that are not public.
 
-internals                        access to a cluster's private state
+cluster_clients                  the base of `Cluster` that creates clients and topics
+open_clients, deferred_commits   tracking of open producers and consumers
+internals                        access to a cluster's private state, for other packages
+queue_names, queue_topics        the share groups and their topics
 topic_options, derived_topics    validation of topic options; creation of topics for streams, SQL and connectors
 appender, record_sizes, letters  writing single batches and dead letters, and the limit on their size
 flow_registry, offset_history    the stored facts about components and their committed offsets

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from streamlog.broker.requests.api import Produce, Produced, Retrying
 from streamlog.broker.requests.producer_identity import ProducerIdentity
 from streamlog.broker.turns.pending import Pending
+from streamlog.client.cluster_core import backend_of, is_shared
 from streamlog.client.producing import write_hooks
-from streamlog.client.services.internals import backend_of, is_shared
 from streamlog.client.timeouts import DELIVERY_GRACE_MS
 from streamlog.errors import (
     ClosedError,
@@ -30,7 +30,7 @@ from streamlog.errors import (
 from streamlog.errors.kept_errors import indefinite_copy
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster_core import ClusterCore
     from streamlog.format.batch import Batch
 
 REQUEST_TIMEOUT_MS: Final = 30_000
@@ -41,7 +41,7 @@ BACKOFF_MS_MAX: Final = 64
 class Appender:
     """The sender of a cluster's single batches. Thread-safe."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterCore) -> None:
         self._backend: Any = backend_of(cluster)  # a `WritableBackend`, which belongs to a higher layer
         self._is_shared = is_shared(cluster)
         self._clock = self._backend.runtime.clock

@@ -18,7 +18,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.services.internals import backend_of, is_remote
+from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.errors import (
     AuthorizationError,
     ConfigError,
@@ -32,7 +32,7 @@ from streamlog.runtime import INFO, Logger
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 LOGGER: Final = "streamlog.topics"
 REPLICAS_WITHOUT_INPUTS: Final = 3
@@ -49,7 +49,7 @@ EVENT_TIME: Final = {"message.timestamp.type": "CreateTime", **dict.fromkeys(TIM
 COMPACTED: Final = {"cleanup.policy": "compact"}
 
 
-def readable_config(cluster: Cluster, topic: str) -> dict[str, str]:
+def readable_config(cluster: ClusterClients, topic: str) -> dict[str, str]:
     """Return a topic's effective options, or an empty dict if the user may not read them."""
     try:
         return cluster.topic(topic).config
@@ -57,7 +57,7 @@ def readable_config(cluster: Cluster, topic: str) -> dict[str, str]:
         return {}
 
 
-def readable_broker_config(cluster: Cluster) -> dict[str, str]:
+def readable_broker_config(cluster: ClusterClients) -> dict[str, str]:
     """Return the options of the brokers, or an empty dict if the user may not read them."""
     try:
         return cluster.config
@@ -65,7 +65,7 @@ def readable_broker_config(cluster: Cluster) -> dict[str, str]:
         return {}
 
 
-def missing_brokers(cluster: Cluster, topic: str, prefix: str) -> str:
+def missing_brokers(cluster: ClusterClients, topic: str, prefix: str) -> str:
     """Return why Kafka cannot create the topic of one of its coordinators, or an empty string if it can.
 
     `prefix` is that of the brokers' options for the topic.
@@ -87,7 +87,7 @@ def missing_brokers(cluster: Cluster, topic: str, prefix: str) -> str:
 class DerivedTopics:
     """Creates and checks topics whose records are computed from the same inputs."""
 
-    def __init__(self, cluster: Cluster, inputs: Iterable[str] = ()) -> None:
+    def __init__(self, cluster: ClusterClients, inputs: Iterable[str] = ()) -> None:
         self._cluster = cluster
         self._inputs = list(dict.fromkeys(inputs))
 

@@ -14,16 +14,17 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from streamlog.client.cluster_core import backend_of
+from streamlog.client.services.cluster_clients import internal_producer
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.services.flow_values import current_values
-from streamlog.client.services.internals import backend_of, internal_producer
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC, SHARE_STATE_TOPIC
 from streamlog.errors import StreamlogError
 from streamlog.errors.redacting import without_passwords
 from streamlog.runtime import INFO, Logger
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 TIMEOUT_MS: Final = 2_000
 
@@ -74,7 +75,7 @@ class Component(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.kind}:{self.name}" if self.group is None else f"group:{self.group}"
 
 
-def publish(cluster: Cluster, component: Component, *, error: str | None = None) -> None:
+def publish(cluster: ClusterClients, component: Component, *, error: str | None = None) -> None:
     """Store a description unless it is already stored. A failure is only logged.
 
     With `error`, change only that in the stored description, if there is one.
@@ -91,7 +92,7 @@ def publish(cluster: Cluster, component: Component, *, error: str | None = None)
         Logger("streamlog.topics").log(INFO, message, component.kind, component.name, failure)
 
 
-def note_handler(cluster: Cluster, group_id: str) -> None:
+def note_handler(cluster: ClusterClients, group_id: str) -> None:
     """Record that a group runs a handler without outputs, unless the group is already described.
 
     Nothing is written to a cluster that has neither descriptions nor queues.
@@ -105,7 +106,7 @@ def note_handler(cluster: Cluster, group_id: str) -> None:
             publish(cluster, component)
 
 
-def components(cluster: Cluster) -> dict[str, Component]:
+def components(cluster: ClusterClients) -> dict[str, Component]:
     """Return the latest descriptions by key, ignoring records that are not descriptions."""
     found = {}
     for value in filter(None, latest_values(cluster).values()):
@@ -116,7 +117,7 @@ def components(cluster: Cluster) -> dict[str, Component]:
 
 
 def write_values(
-    cluster: Cluster, values: Mapping[bytes, bytes | None], timeout_ms: int = TIMEOUT_MS
+    cluster: ClusterClients, values: Mapping[bytes, bytes | None], timeout_ms: int = TIMEOUT_MS
 ) -> None:
     """Write records to the topic, which is created if necessary."""
     if FLOW_TOPIC not in backend_of(cluster).topics:
@@ -128,12 +129,12 @@ def write_values(
             sent.result()
 
 
-def end_offset(cluster: Cluster) -> int:
+def end_offset(cluster: ClusterClients) -> int:
     """Return a number that changes with each write to the topic, which must exist."""
     return cluster.topic(FLOW_TOPIC)[0].high_watermark
 
 
-def latest_values(cluster: Cluster) -> dict[bytes | None, bytes | None]:
+def latest_values(cluster: ClusterClients) -> dict[bytes | None, bytes | None]:
     """Return the latest value of each key in the topic, in the order in which the keys were added."""
     if FLOW_TOPIC not in backend_of(cluster).topics:
         return {}

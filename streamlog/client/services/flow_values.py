@@ -5,24 +5,24 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from streamlog.client.services.internals import backend_of, component_of
+from streamlog.client.cluster_core import backend_of, component_of
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.record import Record
 
 RECORDS_MAX: Final = 2**31 - 1
 Values: TypeAlias = dict[bytes | None, bytes | None]
 
 
-def current_values(cluster: Cluster, subject: bytes | None = None) -> Values:
+def current_values(cluster: ClusterClients, subject: bytes | None = None) -> Values:
     """Return the latest value of each key, in the order in which the keys were added.
 
     A `subject`, such as `b"topic:orders"`, selects the keys with those first two parts.
     Raises UnknownTopicOrPartitionError if the topic does not exist.
     """
-    idle = component_of(cluster, _Copies, _Copies).idle
+    idle = component_of(cluster, _Copies).idle
     try:
         earlier = idle.pop()
     except IndexError:
@@ -36,7 +36,7 @@ def current_values(cluster: Cluster, subject: bytes | None = None) -> Values:
 class _Copies:
     """The copies that no thread is using. A lookup borrows one, so it needs no lock, and drops it after an error."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterClients) -> None:
         self.idle: list[_Copy] = []
 
     def close(self) -> None:
@@ -67,7 +67,7 @@ class _Copy:
         self.end_offset = max(self.end_offset, high_watermark)
 
 
-def _updated(cluster: Cluster, copy: _Copy | None) -> _Copy:
+def _updated(cluster: ClusterClients, copy: _Copy | None) -> _Copy:
     """Add the new records to a copy, or return a new one if the log does not simply continue it."""
     backend = backend_of(cluster)
     with backend.together():

@@ -1,25 +1,77 @@
-"""Accessors that give the rest of the package a cluster's private state without adding to its public API."""
+"""Accessors that give other packages a cluster's private state without adding to its public API.
+
+This module names `Cluster`, so the modules below that class import their accessors from its two bases.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any, cast
 
+from streamlog.client.cluster_core import (
+    backend_of,
+    before_closing,
+    check_open,
+    component_of,
+    components_of,
+    is_embedded,
+    is_reader,
+    is_remote,
+    is_shared,
+    runtime_of,
+)
+from streamlog.client.components import Components
+from streamlog.client.services.cluster_clients import (
+    admin_of,
+    internal_producer,
+    processing_producer,
+    runs_of,
+)
 from streamlog.client.services.topic_options import topic_overrides
 
 if TYPE_CHECKING:
-    from streamlog.client.active_runs import ActiveRuns
-    from streamlog.client.admin import Admin
-    from streamlog.client.backend import Backend
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.events.event_store import EventStore
+    from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.groups.processing import ProcessRun
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.producing.producer import Producer
+    from streamlog.client.queues.share_group import ShareGroup
+    from streamlog.client.topics.topic import Topic
     from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.runtime import Runtime
 
-ComponentT = TypeVar("ComponentT")
+__all__ = [
+    "AsyncCluster",
+    "abandon",
+    "admin_of",
+    "backend_of",
+    "before_closing",
+    "blocking_of",
+    "check_open",
+    "component_of",
+    "components_of",
+    "consumers_of",
+    "creator_of",
+    "end_faults",
+    "images_of",
+    "internal_producer",
+    "is_embedded",
+    "is_reader",
+    "is_remote",
+    "is_shared",
+    "make_producer",
+    "process_run",
+    "processing_producer",
+    "producers_of",
+    "renew_after_fork",
+    "runs_of",
+    "runtime_of",
+    "stop_queries",
+    "topic_options",
+    "unsent_records",
+    "use_registry_of",
+]
 
 
 class AsyncCluster:
@@ -34,54 +86,19 @@ def blocking_of(cluster: AsyncCluster) -> Cluster:
     return cluster._blocking
 
 
-def backend_of(cluster: Cluster) -> Backend:
-    """Return the cluster's backend."""
-    return cluster._backend
-
-
-def check_open(cluster: Cluster) -> None:
-    """Raise ClosedError if the cluster is closed, or StoreForkedError in a forked child."""
-    cluster._check_open()
-
-
-def admin_of(cluster: Cluster) -> Admin:
-    """Return the operations on the cluster as a whole."""
-    return cluster._admin
-
-
-def runtime_of(cluster: Cluster) -> Runtime:
-    """Return the runtime that provides the cluster's clock, random numbers and threads."""
-    return cluster._backend.runtime
-
-
-def is_embedded(cluster: Cluster) -> bool:
-    """Return whether the cluster was opened for writing with `open`, as opposed to `connect`."""
-    return hasattr(cluster, "_opened")
-
-
-def is_remote(cluster: Cluster) -> bool:
-    """Return whether the cluster is a `kafka://` connection."""
-    return cluster._backend.directory.location.startswith("kafka://")
-
-
-def is_shared(cluster: Cluster) -> bool:
-    """Return whether the cluster is a directory that other processes may have open for writing too."""
-    return is_embedded(cluster) and cluster._opened.is_shared
-
-
 def producers_of(cluster: Cluster) -> list[Producer]:
     """Return the open producers of all `Cluster` objects that share this cluster."""
     return [producer for handle in list(cluster._opened.handles) for producer in list(handle._producers)]
 
 
+def unsent_records(cluster: Cluster) -> int:
+    """Return the number of records that are pending in the producers of this `Cluster` object."""
+    return sum(producer.pending_records for producer in list(cluster._producers))
+
+
 def consumers_of(cluster: Cluster) -> list[Consumer]:
     """Return the open consumers of all `Cluster` objects that share this cluster."""
     return [consumer for handle in list(cluster._opened.handles) for consumer in list(handle._consumers)]
-
-
-def runs_of(cluster: Cluster) -> ActiveRuns:
-    """Return the runs that closing the cluster stops."""
-    return cluster._consumers.runs
 
 
 def abandon(cluster: Cluster, producer: Producer) -> None:
@@ -109,7 +126,9 @@ def renew_after_fork(cluster: Cluster) -> list[list[Producer]]:
     producers.renew_after_fork([both[0] for both in kept])
     cluster._consumers.renew_after_fork(())
     cluster._consumers = type(cluster._consumers)(cluster._backend)
-    cluster._stores, cluster._called_before_closing, cluster._sql = {}, {}, None
+    cluster._stores = {}
+    cluster._components = Components()
+    cluster._sql = None
     return kept
 
 
@@ -134,48 +153,6 @@ def topic_options(options: Mapping[str, str | None]) -> Mapping[str, Any]:
     return topic_overrides(options, resets=True)
 
 
-def before_closing(cluster: Cluster, call: Callable[[], None]) -> Callable[[], None]:
-    """Register a callback that runs at the start of `close`, while the cluster still accepts records.
-
-    Return a function that unregisters it.
-    """
-    key = object()
-    cluster._called_before_closing[key] = call
-    return lambda: cluster._called_before_closing.pop(key, None) and None
-
-
-def closed_with(cluster: Cluster) -> list[object]:
-    """Return the objects that have registered a method with `before_closing`."""
-    calls = cluster._called_before_closing.copy().values()
-    return [call.__self__ for call in calls if hasattr(call, "__self__")]
-
-
-def without_handle(cluster: Cluster) -> Cluster:
-    """Return an object that does not keep a private cluster's handle alive, unless that holds the schema registry."""
-    return cluster if cluster._has_remote_schemas else getattr(cluster, "_cluster", cluster)
-
-
-def component_of(cluster: Cluster, key: object, create: Callable[[Cluster], ComponentT]) -> ComponentT:
-    """Return the cluster's object for `key`, whose `close` method runs like a `before_closing` callback.
-
-    It is created on first use, and again in a forked child. `create` must have no side effects, because
-    concurrent callers may each run it.
-    """
-    close: Any = cluster._called_before_closing.get(key)
-    if close is None:
-        created: Any = create(without_handle(cluster))
-        close = cluster._called_before_closing.setdefault(key, created.close)
-    component: ComponentT = close.__self__
-    return component
-
-
-def internal_producer(cluster: Cluster, *config: Any, **options: Any) -> Producer:
-    """Create a producer like `cluster.producer`, for the records that streamlog itself sends."""
-    from streamlog.client.producing.producer import mark_internal
-
-    return mark_internal(cluster.producer(*config, **options))
-
-
 def make_producer(
     cluster: Cluster, config: Mapping[str, Any] | None, options: dict[str, Any], loop: CallersLoop
 ) -> Producer:
@@ -183,20 +160,22 @@ def make_producer(
     return cluster._make_producer(cluster._clients.producer_config.from_options(options, config), loop)
 
 
-def processing_producer(
-    cluster: Cluster, config: Mapping[str, Any] | None = None, **options: Any
-) -> Producer:
-    """Create a producer for a worker that runs handlers.
-
-    If other processes may run the same program, add a per-process suffix to the transactional id so that they
-    do not fence each other.
-    """
-    name, own_name = options.get("transactional_id"), cluster._backend.own_name
-    if name is not None and own_name:
-        options["transactional_id"] = f"{name}-{own_name}"
-    return internal_producer(cluster, config, **options)
-
-
 def process_run(cluster: Cluster, *arguments: Any) -> ProcessRun:
     """Create the `ProcessRun` that `cluster.process` would execute."""
     return cluster._process_run(*arguments)
+
+
+def end_faults(cluster: Cluster) -> None:
+    """Heal the network, resume paused brokers and start stopped ones."""
+    cluster.network.heal()
+    for broker in cluster.brokers:
+        if broker.state == "paused":
+            broker.resume()
+        elif broker.state == "down":
+            broker.start()
+
+
+def creator_of(handle: Topic | ConsumerGroup | ShareGroup | EventStore) -> Cluster:
+    """Return the cluster that created a topic, a group or an event store, which knows it only by a base class."""
+    assert handle._cluster is not None
+    return cast("Cluster", handle._cluster)

@@ -19,9 +19,11 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from streamlog import pitfalls
+from streamlog.client.cluster_core import backend_of, runtime_of
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.resent_copies import original_of
 from streamlog.client.groups.worker import RecordSource, current_worker, describe_record
+from streamlog.client.services.cluster_clients import internal_producer
 from streamlog.client.services.derived_topics import (
     EVENT_TIME,
     MESSAGE_BYTES,
@@ -30,7 +32,6 @@ from streamlog.client.services.derived_topics import (
     readable_config,
 )
 from streamlog.client.services.flow_registry import Component, note_handler, publish
-from streamlog.client.services.internals import backend_of, internal_producer, is_embedded, runtime_of
 from streamlog.errors import OffsetOutOfRangeError
 from streamlog.errors.redacting import without_passwords
 from streamlog.errors.tracebacks import shortened, stored_traceback
@@ -38,8 +39,8 @@ from streamlog.record import NO_TIMESTAMP, Headers, Record
 from streamlog.runtime import new_lock
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.producer import Producer
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 PREFIX: Final = "__connect.errors."
 STREAMS_PREFIX: Final = "__streams.errors."
@@ -122,7 +123,7 @@ def fitted(letter: Record, bytes_max: int) -> Record:
     return replace(letter, headers=tuple(headers.values()))
 
 
-def make_topic(cluster: Cluster, topic: str, inputs: Iterable[str] = ()) -> None:
+def make_topic(cluster: ClusterClients, topic: str, inputs: Iterable[str] = ()) -> None:
     """Create a dead-letter topic, replicated like the topics that the records come from, or check its options."""
     if topic in cluster.topics:
         _keep_letters(cluster, topic)
@@ -130,7 +131,7 @@ def make_topic(cluster: Cluster, topic: str, inputs: Iterable[str] = ()) -> None
         DerivedTopics(cluster, inputs).create(topic, None, {**EVENT_TIME, **KEPT})
 
 
-def _keep_letters(cluster: Cluster, topic: str) -> None:
+def _keep_letters(cluster: ClusterClients, topic: str) -> None:
     """Remove the limits that a topic has inherited from the brokers."""
     effective = readable_config(cluster, topic)
     limited = [option for option, value in KEPT.items() if effective.get(option, value) != value]
@@ -138,7 +139,7 @@ def _keep_letters(cluster: Cluster, topic: str) -> None:
         DerivedTopics(cluster).check(topic, {option: KEPT[option] for option in sorted(inherited)})
 
 
-def expires_by_time(cluster: Cluster, topic: str) -> bool:
+def expires_by_time(cluster: ClusterClients, topic: str) -> bool:
     """Return whether retention may delete a topic's records because of their timestamps."""
     return _expires(readable_config(cluster, topic))
 
@@ -150,7 +151,7 @@ def _expires(config: Mapping[str, str]) -> bool:
 class LetterTopic:
     """An existing dead-letter topic, which decides the timestamps and the size of its letters."""
 
-    def __init__(self, cluster: Cluster, topic: str, prefix: str = PREFIX) -> None:
+    def __init__(self, cluster: ClusterClients, topic: str, prefix: str = PREFIX) -> None:
         self.topic = topic
         self._prefix = prefix
         self._bytes_max = MESSAGE_BYTES_DEFAULT
@@ -163,8 +164,6 @@ class LetterTopic:
         """Notice if the topic was deleted, recreated or given other limits."""
         cluster, now_ms = self._cluster, runtime_of(self._cluster).clock.monotonic_ms()
         is_due = self._next_check_ms is None or now_ms >= self._next_check_ms
-        if not (is_due or is_embedded(cluster)):  # over a connection, each lookup is a request
-            return
         if (
             self.topic not in backend_of(cluster).topics
             or cluster.topic(self.topic).topic_id != self._topic_id
@@ -206,7 +205,7 @@ class LetterTopic:
 class DeadLetters(LetterTopic):
     """Builds and writes the dead letters of records that a handler has failed on. Any thread may use it."""
 
-    def __init__(self, cluster: Cluster, topic: str) -> None:
+    def __init__(self, cluster: ClusterClients, topic: str) -> None:
         super().__init__(cluster, topic)
         self._lock = new_lock()
         self._producer: Producer | None = None
@@ -268,7 +267,7 @@ class DeadLetters(LetterTopic):
 
 
 def open_outputs(
-    cluster: Cluster, group_id: str, inputs: Iterable[str], to: str | None, dead_letters: str | None
+    cluster: ClusterClients, group_id: str, inputs: Iterable[str], to: str | None, dead_letters: str | None
 ) -> DeadLetters | None:
     """Record the outputs of a group's handler for `Cluster.flow`, and prepare its dead letters, if any."""
     if to is None and dead_letters is None:

@@ -11,7 +11,7 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.services.internals import backend_of, check_open
+from streamlog.client.cluster_core import backend_of, check_open
 from streamlog.errors import UnsupportedOperationError
 from streamlog.storage.directory import LOCKS, ClusterDirectory
 from streamlog.storage.file_locks import FileLock, is_locked
@@ -19,7 +19,7 @@ from streamlog.storage.ownership import Owner, parse_owner, read_text, write_own
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster_core import ClusterCore
 
 POLL_MS_MAX: Final = 32
 NAME_LENGTH_MAX: Final = 48
@@ -71,7 +71,7 @@ class NamedLock:
         return lock_holder(self._backend.directory.location, self.name)
 
 
-def named_lock(cluster: Cluster, name: str) -> NamedLock:
+def named_lock(cluster: ClusterCore, name: str) -> NamedLock:
     """Return a lock in the cluster's directory, without acquiring it."""
     check_open(cluster)
     backend = backend_of(cluster)

@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.client.cluster_core import backend_of, is_embedded
 from streamlog.client.services.flow_registry import latest_values, write_values
-from streamlog.client.services.internals import backend_of, is_embedded
 from streamlog.config.cluster_config import OFFSETS_KEPT_MINUTES
 from streamlog.errors import AuthorizationError, NoOffsetForPartitionError, StreamlogError
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 SAVE_INTERVAL_MS: Final = 600_000
 
@@ -32,7 +32,7 @@ _Saved = list[tuple[str, str, int, int]]
 class OffsetHistory:
     """The copy of one group's offsets. It is not updated on a cluster whose offsets never expire."""
 
-    def __init__(self, cluster: Cluster, group_id: str) -> None:
+    def __init__(self, cluster: ClusterClients, group_id: str) -> None:
         self._cluster, self._backend, self._group_id = cluster, backend_of(cluster), group_id
         self._key = f"offsets:{group_id}".encode()
         retention_minutes = self._backend.config.offsets_retention_minutes

@@ -9,21 +9,22 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from streamlog.client.cluster_core import backend_of, is_remote
+from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.flow_registry import latest_values, write_values
-from streamlog.client.services.internals import admin_of, backend_of, is_remote
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import StreamlogError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 KEY_PREFIX: Final = "omitted-topics:"
 """It is followed by the queue's name. The value has the topics, separated by spaces."""
 
 
-def note_declaration(cluster: Cluster, queue: str, topics: Iterable[str]) -> None:
+def note_declaration(cluster: ClusterClients, queue: str, topics: Iterable[str]) -> None:
     """Store which of its earlier topics a queue is now declared without."""
     with suppress(StreamlogError):  # a queue also works for a user who may not write the flow topic
         if is_remote(cluster) and FLOW_TOPIC not in backend_of(cluster).topics:
@@ -33,17 +34,17 @@ def note_declaration(cluster: Cluster, queue: str, topics: Iterable[str]) -> Non
             _store(cluster, queue, sorted(known.difference(topics)))
 
 
-def note_deletion(cluster: Cluster, queue: str) -> None:
+def note_deletion(cluster: ClusterClients, queue: str) -> None:
     with suppress(StreamlogError):
         _store(cluster, queue, [])
 
 
-def _store(cluster: Cluster, queue: str, omitted: list[str]) -> None:
+def _store(cluster: ClusterClients, queue: str, omitted: list[str]) -> None:
     if omitted_topics(cluster).get(queue, []) != omitted:
         write_values(cluster, {(KEY_PREFIX + queue).encode(): " ".join(omitted).encode() or None})
 
 
-def omitted_topics(cluster: Cluster) -> dict[str, list[str]]:
+def omitted_topics(cluster: ClusterClients) -> dict[str, list[str]]:
     """Return the omitted topics of each queue that has any."""
     if FLOW_TOPIC not in backend_of(cluster).topics or cluster.topic(FLOW_TOPIC)[0].leader is None:
         return {}  # a read would wait for a leader

@@ -11,22 +11,22 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.client.cluster_core import is_remote
 from streamlog.client.producing.checks import check_size
 from streamlog.client.producing.failures import rejection_of
 from streamlog.client.services.derived_topics import MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT, readable_config
-from streamlog.client.services.internals import is_remote
 from streamlog.config import ProducerConfig
 from streamlog.errors import RecordTooLargeError, StreamlogError
 from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 RECORD_BYTES_MAX: Final = 100_000_000
 """Apache Kafka closes a connection for a larger request by default, and readers decompress little more."""
 
 
-def any_size(cluster: Cluster) -> dict[str, Any]:
+def any_size(cluster: ClusterClients) -> dict[str, Any]:
     """Return the options with which a producer leaves the size limit to the topics."""
     options = {"max_request_size": RECORD_BYTES_MAX}
     if is_remote(cluster):  # librdkafka never accepts a record that is larger than its buffer
@@ -34,13 +34,13 @@ def any_size(cluster: Cluster) -> dict[str, Any]:
     return options
 
 
-def size_limit(cluster: Cluster, topic: str) -> int | None:
+def size_limit(cluster: ClusterClients, topic: str) -> int | None:
     """Return a topic's current `max.message.bytes`, or None if the user may not read it."""
     limit = readable_config(cluster, topic).get(MESSAGE_BYTES)
     return None if limit is None else int(limit)
 
 
-def too_large(cluster: Cluster, topic: str, size_bytes: int | None) -> RecordTooLargeError:
+def too_large(cluster: ClusterClients, topic: str, size_bytes: int | None) -> RecordTooLargeError:
     """Return the error for a record that was rejected for its size, which Apache Kafka does not report."""
     limit = size_limit(cluster, topic)
     record = "a record" if size_bytes is None else f"a record of {size_bytes} bytes"
@@ -62,7 +62,7 @@ def too_large(cluster: Cluster, topic: str, size_bytes: int | None) -> RecordToo
     )
 
 
-def check_fits(cluster: Cluster, topic: str, size_bytes: int) -> None:
+def check_fits(cluster: ClusterClients, topic: str, size_bytes: int) -> None:
     """Raise RecordTooLargeError for a large record that its topic would reject, before anything is sent.
 
     The topic's options are read only for a record above Kafka's default limit.
@@ -76,7 +76,7 @@ def check_fits(cluster: Cluster, topic: str, size_bytes: int) -> None:
         raise too_large(cluster, topic, size_bytes)
 
 
-def explained(cluster: Cluster, error: Exception) -> Exception:
+def explained(cluster: ClusterClients, error: Exception) -> Exception:
     """Replace a rejection for size, whose advice concerns the producer, by `too_large`. Return others as they are."""
     rejection = rejection_of(error)
     if not isinstance(rejection, RecordTooLargeError) or "topic" not in rejection.facts:
@@ -86,7 +86,7 @@ def explained(cluster: Cluster, error: Exception) -> Exception:
 
 
 @contextmanager
-def explaining_sizes(cluster: Cluster) -> Iterator[None]:
+def explaining_sizes(cluster: ClusterClients) -> Iterator[None]:
     """Apply `explained` to the errors of a block that writes records."""
     try:
         yield
@@ -103,7 +103,7 @@ class OutputSizes:
         options: The size options of its producers. They also write dead letters, which only their topic limits.
     """
 
-    def __init__(self, cluster: Cluster, config: ProducerConfig, chosen: Iterable[str]) -> None:
+    def __init__(self, cluster: ClusterClients, config: ProducerConfig, chosen: Iterable[str]) -> None:
         """`chosen` has the names of the options in `config` that the program has set."""
         names = ProducerConfig.dotted_names(chosen)
         self._cluster = cluster

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.services.internals import backend_of
+from streamlog.client.cluster_core import backend_of
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster_core import ClusterCore
 
 TOPIC: Final = "_schemas"
 
 
-def has_remote_registry(cluster: Cluster) -> bool:
+def has_remote_registry(cluster: ClusterCore) -> bool:
     """Return whether the cluster was opened with `schema_registry_url`."""
     return cluster._has_remote_schemas
 
 
-def may_have_schemas(cluster: Cluster) -> bool:
+def may_have_schemas(cluster: ClusterCore) -> bool:
     """Return false if no record can have a registered schema. This sends no request and imports nothing."""
     backend = backend_of(cluster)
     return (

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster_core import ClusterCore
     from streamlog.record import Record
 
 CATALOGUE: Final = "_sql"
@@ -38,7 +38,7 @@ class SqlExport(Protocol):
         """Add the declared column types to records, in a header of `files.column_types`."""
 
 
-def sql_export(cluster: Cluster, topics: Sequence[str]) -> SqlExport | None:
+def sql_export(cluster: ClusterCore, topics: Sequence[str]) -> SqlExport | None:
     """Return the SQL support for reading topics, or None without importing SQL if there is no catalogue."""
     if CATALOGUE not in cluster.topics:
         return None

@@ -7,15 +7,15 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.client.consuming.consumer import Consumer, engine_of
-from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.runtime.clock import SystemClock
 from streamlog.storage.directory import ClusterDirectory
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 __all__ = [
     "CHECK_SECONDS",
@@ -36,7 +36,7 @@ CHECK_SECONDS: Final = 1
 class CheckSchedule:
     """Limit the requests to Kafka. Without new records it may be unreachable, and a request would block."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterClients) -> None:
         self._clock = SystemClock()
         self._is_kafka = is_remote(cluster)
         self._has_unchecked_records = False
@@ -57,7 +57,7 @@ class CheckSchedule:
 class AddedPartitions:
     """The partitions that topics gain after a consumer was assigned all that they had."""
 
-    def __init__(self, cluster: Cluster, consumer: Consumer) -> None:
+    def __init__(self, cluster: ClusterClients, consumer: Consumer) -> None:
         self._cluster, self._consumer, self._schedule = cluster, consumer, CheckSchedule(cluster)
         self._counts = Counter(tp.topic for tp in consumer.assignment)
         self._ids = {} if engine_of(consumer).reads_recreated_topics else topic_ids(cluster, self._counts)
@@ -90,7 +90,7 @@ class AddedPartitions:
             self._counts.update(tp.topic for tp in added)
 
 
-def check_directory(cluster: Cluster) -> None:
+def check_directory(cluster: ClusterClients) -> None:
     """Raise StaleDirectoryError if the cluster's path no longer leads to its directory.
 
     A read-only cluster does this by itself. A writable one keeps using the files that it has open.
@@ -102,7 +102,7 @@ def check_directory(cluster: Cluster) -> None:
         backend.directory.check_in_place(str(cluster.path))
 
 
-def topic_ids(cluster: Cluster, names: Iterable[str] | None = None) -> dict[str, str]:
+def topic_ids(cluster: ClusterClients, names: Iterable[str] | None = None) -> dict[str, str]:
     """Return the ids of the named topics that exist, or of all topics. Kafka lists its topics without ids."""
     backend = backend_of(cluster)
     if names is None:
@@ -114,7 +114,7 @@ def topic_ids(cluster: Cluster, names: Iterable[str] | None = None) -> dict[str,
     return ids
 
 
-def check_topics(cluster: Cluster, ids: Mapping[str, str]) -> None:
+def check_topics(cluster: ClusterClients, ids: Mapping[str, str]) -> None:
     """Raise UnknownTopicOrPartitionError if a topic no longer has the given id."""
     current = topic_ids(cluster, ids)
     for name, topic_id in ids.items():

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streamlog.client.services.internals import backend_of, is_embedded
+from streamlog.client.cluster_core import backend_of, is_embedded
 from streamlog.storage.timelines import read_timelines
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster_core import ClusterCore
 
 
 class Timelines:
     """The timelines of a cluster; see `storage/timelines.py`. They do not change while a directory is open."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterCore) -> None:
         self._backend = backend_of(cluster)
         directory = self._backend.directory
         is_readable = is_embedded(cluster) and not directory.in_memory

@@ -1,10 +1,10 @@
-"""The `Topic` and `Partition` classes.
+"""The `Topic` class. Its bases are in `client.topic_metadata`.
 
-topic                            the public classes
+topic                            the public class
 topic_records, topic_reading     `write` and `read`
 table_rows, table_replica, stored_rows, stale_reads
                                  `get` and `items`, and the copy of a table that they share with SQL
 row_update, class_versions       `update`, and the fields that only other declarations know
 hidden_writes                    the warning about open transactions on Apache Kafka
-backlogs, replicas               the check for added partitions, and the state of replicas
+backlogs                         the check for added partitions
 """

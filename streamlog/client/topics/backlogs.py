@@ -12,12 +12,12 @@ from streamlog.errors import StreamlogError
 from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 SAMPLE_RECORDS: Final = 100
 
 
-def warn_of_backlogs(cluster: Cluster, topic: str) -> None:
+def warn_of_backlogs(cluster: ClusterClients, topic: str) -> None:
     """Warn about each consumer group that has unread records with keys in a topic that has just grown."""
     if pitfalls.is_ignored("partitions-added-with-lag"):
         return
@@ -40,7 +40,7 @@ def warn_of_backlogs(cluster: Cluster, topic: str) -> None:
             )
 
 
-def _keyed_lag(cluster: Cluster, group: str, topic: str) -> int:
+def _keyed_lag(cluster: ClusterClients, group: str, topic: str) -> int:
     """Return a group's lag in a topic, or 0 if a sample of the unread records has no keys."""
     lags = {tp.partition: lag for tp, lag in cluster.consumer_group(group).lag().items() if tp.topic == topic}
     for number, lag in lags.items():

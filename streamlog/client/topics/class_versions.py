@@ -18,8 +18,8 @@ from streamlog.values.accepted_types import Types, implied_by
 from streamlog.values.foreign_fields import may_drop_fields, with_foreign_fields
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.handles import Formats
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.values.descriptions import Encoding
 
 
@@ -33,7 +33,7 @@ class _Others(NamedTuple):
 class ClassVersions:
     """One declaration of a table among the others. Thread-safe."""
 
-    def __init__(self, cluster: Cluster, topic: str, formats: Formats) -> None:
+    def __init__(self, cluster: ClusterClients, topic: str, formats: Formats) -> None:
         self._cluster = cluster
         self._topic = topic
         self._formats = formats

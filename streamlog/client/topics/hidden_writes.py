@@ -7,14 +7,14 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog import pitfalls
+from streamlog.client.cluster_core import backend_of
 from streamlog.client.reading.log_follower import LogFollower
-from streamlog.client.services.internals import backend_of
 from streamlog.errors import StreamlogError
 from streamlog.record import Record
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.reading.record_decoder import Spelling
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.core.replica.replica import ReplicaState
 
 WRITES_MAX: Final = 1_000
@@ -24,7 +24,7 @@ WRITES_MAX: Final = 1_000
 class HiddenWrites:
     """The recent writes of this process to one table. It takes no lock, so a write never waits for a lookup."""
 
-    def __init__(self, cluster: Cluster, topic: str) -> None:
+    def __init__(self, cluster: ClusterClients, topic: str) -> None:
         self._cluster = cluster
         self._topic = topic
         self._writes: dict[tuple[int, int], bytes] = {}

@@ -17,17 +17,17 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from streamlog import pitfalls
+from streamlog.client.cluster_core import runtime_of
 from streamlog.client.groups.row_claims import ticket_of
 from streamlog.client.reading.decided_offsets import DecidedOffsets, joined_ranges
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.reading.record_decoder import AS_STORED, Spelling, records_in
-from streamlog.client.services.internals import runtime_of
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.errors import StreamlogError
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.row_reads import RowRead
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.core.replica.key_claims import Ticket
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.record import Record
@@ -76,7 +76,7 @@ class Rivals(Struct):
 class Overwrites:
     """The checks of one declared table. Thread-safe."""
 
-    def __init__(self, cluster: Cluster, topic: str, spelling: Spelling) -> None:
+    def __init__(self, cluster: ClusterClients, topic: str, spelling: Spelling) -> None:
         self._cluster = cluster
         self._follower = LogFollower(cluster, topic)
         self._spelling = spelling

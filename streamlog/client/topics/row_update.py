@@ -25,9 +25,9 @@ from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.broker.requests.update_batches import OUTDATED, RowCondition, update_batch
+from streamlog.client.cluster_core import component_of, runtime_of
 from streamlog.client.producing.producer import place_alone
 from streamlog.client.services.appender import Appender
-from streamlog.client.services.internals import component_of, runtime_of
 from streamlog.client.services.record_sizes import explained
 from streamlog.client.topics.missing_returns import omits_a_result, returns_nothing
 from streamlog.client.topics.table_replica import Found, replica_of
@@ -36,8 +36,8 @@ from streamlog.errors.wording import invalid_argument
 
 if TYPE_CHECKING:
     from streamlog.broker.requests.api import Produced
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.producer import Producer
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.client.topics.table_rows import CurrentRow
     from streamlog.client.topics.topic_records import TopicRecords
     from streamlog.record import Record
@@ -62,7 +62,7 @@ class RowUpdate:
 
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: ClusterClients,
         records: TopicRecords,
         producer: Producer,
         key: Any,
@@ -257,9 +257,7 @@ class RowUpdate:
         )
         batch = update_batch(record, timestamp_ms, condition)
         try:
-            return component_of(self._cluster, Appender, Appender).append(
-                record.topic, number, batch, self._timeout_ms
-            )
+            return component_of(self._cluster, Appender).append(record.topic, number, batch, self._timeout_ms)
         except RecordTooLargeError as error:
             raise error if error.indefinite else explained(self._cluster, error) from None
 

@@ -7,9 +7,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streamlog import pitfalls
+from streamlog.client.cluster_core import backend_of, runtime_of
 from streamlog.client.groups.processing import ProcessWorker
 from streamlog.client.groups.worker import current_worker
-from streamlog.client.services.internals import backend_of, runtime_of
 from streamlog.client.services.sql_exports import CATALOGUE, sql_export
 from streamlog.client.services.staleness import CHECK_SECONDS
 from streamlog.client.topics.table_replica import replica_of
@@ -18,14 +18,14 @@ from streamlog.record import NO_TIMESTAMP, Record
 from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.reading.record_decoder import Spelling
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 
 class QueryCheck:
     """The check that the persistent queries of a table run. It takes far longer than a lookup, so it is periodic."""
 
-    def __init__(self, cluster: Cluster, topic: str) -> None:
+    def __init__(self, cluster: ClusterClients, topic: str) -> None:
         self._cluster = cluster
         self._topic = topic
         self._clock = runtime_of(cluster).clock
@@ -50,7 +50,11 @@ class QueryCheck:
 
 
 def check_pending_outputs(
-    cluster: Cluster, topic: str, keys: Iterable[bytes | None] | None, spelling: Spelling, since_ms: int = 0
+    cluster: ClusterClients,
+    topic: str,
+    keys: Iterable[bytes | None] | None,
+    spelling: Spelling,
+    since_ms: int = 0,
 ) -> None:
     """Warn if the calling worker has outputs with these canonical keys, or with any key if `keys` is None."""
     if not isinstance(worker := current_worker.get(), ProcessWorker):

@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from streamlog import pitfalls
 from streamlog.client.cancellation import check_cancelled
+from streamlog.client.cluster_core import backend_of, component_of, components_of, runtime_of
 from streamlog.client.reading.committed_records import CommittedRecords
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
@@ -28,7 +29,6 @@ from streamlog.client.reading.record_decoder import AS_STORED, Spelling
 from streamlog.client.reading.retention_limits import RetentionLimits
 from streamlog.client.reading.shared_requests import SharedRequests
 from streamlog.client.reading.stale_copies import LogPosition, may_have_diverged, may_lack_tombstones
-from streamlog.client.services.internals import backend_of, closed_with, component_of, runtime_of
 from streamlog.client.topics.hidden_writes import HiddenWrites
 from streamlog.client.topics.stored_rows import Check, StoredRows
 from streamlog.columns import columns_of
@@ -37,7 +37,7 @@ from streamlog.errors.wording import invalid_argument
 from streamlog.runtime.nonblocking import NeedsThread, may_block
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.columns import Columns
     from streamlog.core.replica.key_claims import Ticket
     from streamlog.core.replica.replica import ReplicaState
@@ -76,15 +76,15 @@ class _Ends(Struct, frozen=True):
     views: Sequence[ReplicaState]
 
 
-def replica_of(cluster: Cluster, topic: str) -> TableReplica:
+def replica_of(cluster: ClusterClients, topic: str) -> TableReplica:
     """Return the cluster's replica of a topic. A forked child gets a new one."""
-    return component_of(cluster, (TableReplica, topic), lambda cluster: TableReplica(cluster, topic))
+    return component_of(cluster, TableReplica, topic)
 
 
 class TableReplica:
     """The rows of one topic. Thread-safe."""
 
-    def __init__(self, cluster: Cluster, topic: str) -> None:
+    def __init__(self, cluster: ClusterClients, topic: str) -> None:
         self._cluster = cluster
         self._topic = topic
         self._clock = runtime_of(cluster).clock
@@ -234,7 +234,7 @@ class TableReplica:
         self._rows = None  # an exception must not leave rows that are partly updated
         if topic_id != self._topic_id:
             self._follower.close()
-            component_of(self._cluster, _DeletedTables, _DeletedTables).free_if_due()
+            component_of(self._cluster, _DeletedTables).free_if_due()
             rows = None
             self._topic_id = topic_id
             self._retry_ms = 0
@@ -316,7 +316,7 @@ class TableReplica:
 class _DeletedTables:
     """Frees the rows of topics that no longer exist, since no lookup may ever notice that."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterClients) -> None:
         self._cluster = cluster
         self._loads_to_skip = 0
 
@@ -328,9 +328,7 @@ class _DeletedTables:
         if self._loads_to_skip > 0:
             self._loads_to_skip -= 1
             return
-        loaded = [
-            other for other in closed_with(self._cluster) if isinstance(other, TableReplica) and other._rows
-        ]
+        loaded = [other for other in components_of(self._cluster).of_type(TableReplica) if other._rows]
         self._loads_to_skip = len(loaded) // VISITS_PER_LOAD
         topics = backend_of(self._cluster).topics if loaded else {}
         for other in loaded:

@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from streamlog import pitfalls
+from streamlog.client.cluster_core import backend_of, check_open
 from streamlog.client.groups.processing import ProcessWorker
 from streamlog.client.groups.worker import current_worker
 from streamlog.client.reading.latest import LatestRecords
@@ -25,7 +26,6 @@ from streamlog.client.row_reads import (
     remember_read,
     take_read,
 )
-from streamlog.client.services.internals import backend_of, check_open
 from streamlog.client.topics.class_versions import ClassVersions
 from streamlog.client.topics.overwrites import Change, Overwrites, PartitionChanges
 from streamlog.client.topics.stale_reads import QueryCheck
@@ -38,7 +38,7 @@ from streamlog.record import Record, RecordMetadata
 from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.core.replica.key_claims import Ticket
     from streamlog.core.replica.replica import ReplicaState
 
@@ -64,7 +64,7 @@ class CurrentRow(Struct, frozen=True):
 class TableRows:
     """The current rows of a declared table. Thread-safe."""
 
-    def __init__(self, cluster: Cluster, decoder: RecordDecoder) -> None:
+    def __init__(self, cluster: ClusterClients, decoder: RecordDecoder) -> None:
         self._cluster = cluster
         self._decoder = decoder
         self.topic = decoder.topic

@@ -1,295 +1,40 @@
-"""The `Topic` and `Partition` classes, which query the cluster each time."""
+"""The `Topic` class, which writes and reads a topic's records."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast, overload
 
 from streamlog import pitfalls
-from streamlog.broker.partitions.min_isr import check_min_isr
-from streamlog.broker.partitions.reading import corrupt_at, settled_view_of, view_of
 from streamlog.client.handles import DEFAULT_BYTES, DEFAULT_JSON, Formats, Handle, K, NoneT, RowT, T, V
-from streamlog.client.retrying import FAILING_OVER, retried, through_failover
-from streamlog.client.services.topic_options import topic_overrides
-from streamlog.client.suggestions import check_topic_options
-from streamlog.client.topics.replicas import ReplicaStatus, replica_states
-from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC, PartitionImage, TopicImage
-from streamlog.core.replica.replica import HIGH_WATERMARK, ReplicaState
+from streamlog.client.partition import Partition, PartitionInfo
+from streamlog.client.topic_metadata import PartitionedTopic
+from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.errors import (
-    ClosedError,
-    ConfigError,
-    CorruptRecordError,
-    InvalidRecordError,
-    LeaderNotAvailableError,
-    OffsetNotAvailableError,
     SerializationError,
-    StoreForkedError,
-    UnknownTopicOrPartitionError,
     UnsupportedOperationError,
 )
-from streamlog.errors.wording import invalid_argument, plural
-from streamlog.record import HeadersLike, Record, RecordMetadata, TopicPartition
+from streamlog.record import HeadersLike, Record, RecordMetadata
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
 
-    from streamlog.broker.partitions.reading import PartitionLog
     from streamlog.client.arrow.export import TopicView
     from streamlog.client.backend import Backend, LogBackend
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.client.topics.topic_records import TopicRecords
 
-READ_BYTES_MAX = 8 * 1024 * 1024
+__all__ = [
+    "Partition",
+    "Topic",
+    "committed_reader",
+    "record_counts",
+    "records_of",
+]  # pickles find `Partition` here
+
 _VIEW_CONSUMER_OPTIONS: Final[dict[str, Any]] = {"stop_at_end": True, "isolation_level": "read_committed"}
-
-
-class PartitionInfo:
-    """The metadata and offsets of a partition, shared by the blocking and asyncio APIs.
-
-    Attributes:
-        topic (str): The topic name.
-        number (int): The partition number.
-    """
-
-    __slots__ = ("topic", "number", "_backend")
-
-    def __init__(self, backend: Backend, topic: str, number: int) -> None:
-        self.topic = topic
-        self.number = number
-        self._backend = backend
-
-    def __repr__(self) -> str:
-        try:
-            image = self._image()
-            try:
-                view = settled_view_of(self._hosted())
-                state = f"[{view.log_start_offset}, {view.high_watermark})"
-            except (*FAILING_OVER, LeaderNotAvailableError):
-                state = "unavailable"
-            if len(image.replicas) > 1 or image.leader < 0:
-                state += f" leader={self.leader} isr={list(image.isr)} of {list(image.replicas)}"
-        except UnknownTopicOrPartitionError:
-            state = "deleted"
-        except (ClosedError, StoreForkedError):
-            state = "of a closed cluster"
-        return f"<Partition {self.topic}-{self.number} {state}>"
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, PartitionInfo) and (other._backend, other.topic, other.number) == (
-            self._backend,
-            self.topic,
-            self.number,
-        )
-
-    def __hash__(self) -> int:
-        return self.topic_partition.__hash__()
-
-    @property
-    def topic_partition(self) -> TopicPartition:
-        """The topic name and partition number as a `TopicPartition`."""
-        return TopicPartition(self.topic, self.number)
-
-    @property
-    def leader(self) -> int | Any:  # not `| None`, so that `cluster.brokers[leader]` passes a type check
-        """The id of the leader broker, or `None` if the partition has no leader."""
-        leader = self._image().leader
-        return None if leader < 0 else leader
-
-    @property
-    def replicas(self) -> tuple[int, ...]:
-        """The ids of the brokers that have a replica. The first is the preferred leader."""
-        return self._image().replicas
-
-    @property
-    def isr(self) -> tuple[int, ...]:
-        """The broker ids of the in-sync replicas (ISR)."""
-        return self._image().isr
-
-    @property
-    def leader_epoch(self) -> int:
-        """The leader epoch, which increases with each change of leader."""
-        epoch = self._image().leader_epoch
-        return epoch if epoch >= 0 else view_of(self._hosted()).leader_epoch
-
-    @property
-    @through_failover
-    def log_start_offset(self) -> int:
-        """The lowest offset that can be read."""
-        return view_of(self._hosted()).log_start_offset
-
-    @property
-    def high_watermark(self) -> int:
-        """The offset below which all records are replicated and readable.
-
-        During a leader change, this and the other offset properties wait up to 1 second for the new leader.
-        If the new leader has not confirmed the high watermark by then, its current value is returned.
-
-        Raises:
-            LeaderNotAvailableError: No replica can become the leader.
-        """
-        return self._readable_view().high_watermark
-
-    @property
-    @through_failover
-    def log_end_offset(self) -> int:
-        """The offset that the next record will get."""
-        return view_of(self._hosted()).log_end_offset
-
-    @property
-    @through_failover
-    def size_bytes(self) -> int:
-        """The total size of the stored batches, in bytes.
-
-        Raises:
-            UnsupportedOperationError: The partition belongs to an Apache Kafka cluster.
-        """
-        size_bytes = view_of(self._hosted()).size_bytes
-        if size_bytes < 0:
-            raise UnsupportedOperationError(
-                "partition sizes are not available for an Apache Kafka cluster; use `kafka-log-dirs.sh --describe`"
-            )
-        return size_bytes
-
-    def _readable_view(self) -> ReplicaState:
-        try:
-            return self._confirmed_view()
-        except OffsetNotAvailableError:
-            return view_of(self._hosted())
-
-    @through_failover
-    def _confirmed_view(self) -> ReplicaState:
-        return settled_view_of(self._hosted())
-
-    def _image(self) -> PartitionImage:
-        self._backend.check_usable()
-        image = self._backend.topic(self.topic)
-        if not 0 <= self.number < len(image.partitions):
-            raise UnknownTopicOrPartitionError(
-                f"topic {self.topic!r} has no partition {self.number}; expected 0 to {len(image.partitions) - 1}",
-                topic=self.topic,
-                partition=self.number,
-            )
-        return image.partitions[self.number]
-
-    def _hosted(self) -> PartitionLog:
-        return self._backend.partition(self.topic, self.number)
-
-
-class Partition(PartitionInfo):
-    """One partition of a topic, which can be read directly without a consumer.
-
-    Get one by indexing a topic, as in `topic[0]`.
-
-    Attributes:
-        topic (str): The topic name.
-        number (int): The partition number.
-    """
-
-    __slots__ = ()
-
-    @retried
-    def read(self, offset: int = 0, max_records: int = 100) -> list[Record]:
-        """Read records, starting at an offset.
-
-        Control records are skipped. If the record at `offset` was removed, for example by compaction, reading
-        starts at the next one. If the partition has no leader, this method waits up to a minute for one.
-
-        Args:
-            offset: The first offset to read. 0 always means the start of the log, even after retention has
-                deleted records.
-            max_records: The maximum number of records to return.
-
-        Returns:
-            The records, with keys and values as bytes. The list ends early at a corrupt batch.
-
-        Raises:
-            OffsetOutOfRangeError: `offset` is past the end of the log, or is nonzero and below its start.
-            CorruptRecordError: The first batch is corrupt. Read from the error's `next_offset` to skip it.
-            LeaderNotAvailableError: No leader was elected in time.
-            ConfigError: An argument is invalid.
-        """
-        from streamlog.client.consuming.offsets import checked_count
-
-        checked_count("max_records", max_records)
-        if isinstance(offset, bool) or not isinstance(offset, int) or offset < 0:
-            raise invalid_argument("offset", offset, "an integer >= 0", allowed="an int >= 0")
-        hosted = self._hosted()
-        reader = self._backend.leader_of(hosted).reader
-        readable = self._readable_view()
-        if offset == 0:
-            offset = readable.log_start_offset
-        records: list[Record] = []
-        while len(records) < max_records:
-            bytes_max = min(READ_BYTES_MAX, 256 * (max_records - len(records)) + 1)
-            try:
-                view, batches = reader.read(hosted, offset, bytes_max)
-            except CorruptRecordError:
-                if records:
-                    break
-                raise
-            if not batches:
-                break
-            for batch in batches:
-                if not batch.is_control:
-                    try:
-                        records += batch.records(self.topic, self.number, offset)
-                    except (CorruptRecordError, InvalidRecordError) as error:
-                        if records:
-                            return records[:max_records]
-                        raise corrupt_at(self.topic, self.number, offset, error, batch.last_offset) from error
-                offset = batch.next_offset
-            if offset >= view.high_watermark:
-                break
-        return records[:max_records]
-
-    def replica_states(self) -> dict[int, ReplicaStatus]:
-        """Describe each replica, including those on paused and stopped brokers.
-
-        Returns:
-            The `log_end_offset`, `lag` and `in_sync` of each replica, by broker id. For a replicated partition
-            on `kafka://`, only `in_sync` is known.
-        """
-        return replica_states(self._image(), self._backend.replica_end_offsets(self.topic, self.number))
-
-    def delete_records(self, before_offset: int) -> int:
-        """Delete all records before an offset.
-
-        Args:
-            before_offset: The first offset to keep, or -1 to delete all records that are currently readable.
-
-        Returns:
-            The new log start offset, which all replicas on live brokers have reached.
-
-        Raises:
-            OffsetOutOfRangeError: The offset is above the high watermark.
-            PolicyViolationError: The topic is compacted and its `cleanup.policy` does not include `delete`.
-            StreamlogTimeoutError: A follower did not delete the records within 30 seconds. It will do so on
-                its next fetch.
-            ConfigError: `before_offset` is not an integer.
-        """
-        if isinstance(before_offset, bool) or not isinstance(before_offset, int):
-            raise ConfigError(
-                f"invalid before_offset={before_offset!r}: expected an offset, or -1 for all records that "
-                "are currently readable",
-                option="before_offset",
-                value=before_offset,
-                allowed="an int >= -1",
-            )
-        if before_offset == HIGH_WATERMARK and self._backend.is_replicated:
-            before_offset = self._replicated_end()  # resolve once, so a retry cannot delete newer records
-        return self._delete_below(before_offset)
-
-    @retried
-    def _delete_below(self, before_offset: int) -> int:
-        if self._backend.is_replicated:
-            settled_view_of(self._hosted())  # a new leader rejects offsets until it knows its high watermark
-        return self._backend.delete_records(self.topic, self.number, before_offset)
-
-    @retried
-    def _replicated_end(self) -> int:
-        return settled_view_of(self._hosted()).high_watermark
 
 
 def committed_reader(topic: Topic) -> Consumer:
@@ -325,92 +70,7 @@ def record_counts(topic: Topic) -> dict[int, int]:
     }
 
 
-class TopicInfo(Handle[K, V]):
-    """The metadata and configuration of a topic, shared by the blocking and asyncio APIs.
-
-    Attributes:
-        name (str): The topic name.
-    """
-
-    __slots__ = ("_backend", "_make_consumer", "_cluster", "_records")
-
-    def __init__(
-        self,
-        backend: Backend,
-        name: str,
-        make_consumer: Callable[..., Consumer],
-        cluster: Cluster | None = None,
-        formats: Formats | None = None,
-    ) -> None:
-        """Create a handle. Use `Cluster.topic` instead of calling this directly."""
-        super().__init__(name, formats)
-        self._backend = backend
-        self._make_consumer = make_consumer
-        self._cluster = cluster
-        self._records: TopicRecords | None = None
-
-    def __repr__(self) -> str:
-        try:
-            partitions = self._image().partitions
-        except UnknownTopicOrPartitionError:
-            return f"<Topic {self.name!r} deleted>"
-        except (ClosedError, StoreForkedError):
-            return f"<Topic {self.name!r} of a closed cluster>"
-        count = len(partitions)
-        summary = plural(count, "partition")
-        if any(len(partition.replicas) > 1 or partition.leader < 0 for partition in partitions):
-            leaders = sorted({partition.leader for partition in partitions if partition.leader >= 0})
-            summary += f" led by {', '.join(map(str, leaders)) or 'no broker'}"
-            under_replicated = sum(len(partition.isr) < len(partition.replicas) for partition in partitions)
-            leaderless = sum(partition.leader < 0 for partition in partitions)
-            summary += (
-                f"; {plural(under_replicated, 'partition')} out of sync"
-                if under_replicated
-                else ", all in sync"
-            )
-            summary += f", {leaderless} without a leader" if leaderless else ""
-        return f"<Topic {self.name!r} {summary}>"
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, TopicInfo) and (other._backend, other.name) == (self._backend, self.name)
-
-    def __hash__(self) -> int:
-        return self.name.__hash__()
-
-    def __len__(self) -> int:
-        return len(self._image().partitions)
-
-    def __bool__(self) -> bool:
-        return True
-
-    @property
-    def topic_id(self) -> str:
-        """The unique id of the topic. A topic that is deleted and recreated gets a new id."""
-        return self._image().topic_id
-
-    @property
-    def replication_factor(self) -> int:
-        """The number of replicas, taken from the first partition."""
-        return len(self._image().partitions[0].replicas)
-
-    @property
-    def config(self) -> dict[str, str]:
-        """The effective options of the topic, including defaults, keyed by Kafka's dotted names."""
-        self._backend.check_usable()
-        return self._backend.topic_options(self.name)
-
-    @property
-    def config_overrides(self) -> dict[str, str]:
-        """The options that were explicitly set for this topic, keyed by Kafka's dotted names."""
-        self._backend.check_usable()
-        return self._backend.topic_overrides(self.name)
-
-    def _image(self) -> TopicImage:
-        self._backend.check_usable()
-        return self._backend.topic(self.name)
-
-
-class Topic(TopicInfo[K, V]):
+class Topic(PartitionedTopic[K, V]):
     """A topic, which behaves as a sequence of its partitions.
 
     Get one from `Cluster.declare_topic`, which gives it formats, or from `Cluster.create_topic` or `Cluster.topic`.
@@ -426,38 +86,27 @@ class Topic(TopicInfo[K, V]):
         ```
     """
 
-    __slots__ = ()
+    __slots__ = ("_make_consumer", "_cluster", "_records")
+
+    def __init__(
+        self,
+        backend: Backend,
+        name: str,
+        make_consumer: Callable[..., Consumer],
+        cluster: ClusterClients | None = None,
+        formats: Formats | None = None,
+    ) -> None:
+        """Create a handle. Use `Cluster.topic` instead of calling this directly."""
+        super().__init__(backend, name, formats)
+        self._make_consumer = make_consumer
+        self._cluster = cluster
+        self._records: TopicRecords | None = None
 
     def _repr_html_(self) -> str | None:
         """Return a table of the partitions for notebooks."""
         from streamlog.client.notebook_tables import topic_html
 
         return topic_html(self)
-
-    def __getitem__(self, number: int) -> Partition:
-        count = len(self._image().partitions)
-        if isinstance(number, bool) or not isinstance(number, int):
-            raise ConfigError(
-                f"invalid partition number {number!r}: expected an integer{self._lookup_hint(number)}",
-                option="partition",
-                value=number,
-                allowed="an int",
-            )
-        if not -count <= number < count:
-            raise UnknownTopicOrPartitionError(
-                f"topic {self.name!r} has no partition {number}; expected 0 to {count - 1}"
-                + self._lookup_hint(number),
-                topic=self.name,
-                partition=number,
-            )
-        return Partition(self._backend, self.name, number % count)
-
-    def _lookup_hint(self, key: object) -> str:
-        is_table = self._formats is not None and self._formats.is_table
-        return f"; to look up a row, call get({key!r:.80})" if is_table else ""
-
-    def __iter__(self) -> Iterator[Partition]:
-        return iter(self.partitions)
 
     def __contains__(self, item: object) -> bool:
         """Return whether `item` is one of the partitions, or a key that has a row in this table."""
@@ -473,11 +122,6 @@ class Topic(TopicInfo[K, V]):
                 "key-never-matches", f"topic {self.name!r}", f"`in` is always false: {error}", count=0
             )
             return False
-
-    @property
-    def partitions(self) -> tuple[Partition, ...]:
-        """The partitions, in order of their numbers."""
-        return tuple(Partition(self._backend, self.name, number) for number in range(len(self)))
 
     def write(
         self,
@@ -643,23 +287,6 @@ class Topic(TopicInfo[K, V]):
         self._backend.create_partitions(self.name, total)
         if self._cluster is not None:
             warn_of_backlogs(self._cluster, self.name)
-
-    def alter_config(self, config: Mapping[str, Any] | None = None, **options: Any) -> None:
-        """Change options of the topic. A value of `None` resets an option to its default.
-
-        Args:
-            config: Topic options under Kafka's names, such as `{"retention.ms": 3_600_000}`.
-            **options: Topic options as keywords, such as `retention_ms=3_600_000`. They take precedence over
-                `config`. See `TopicConfig`.
-
-        Raises:
-            ConfigError: An option is unknown or has an invalid value. Nothing was changed.
-        """
-        check_topic_options(self.alter_config, options)
-        changes = {**topic_overrides(config, resets=True), **topic_overrides(options, resets=True)}
-        self._backend.alter_topic(self.name, changes)
-        if "min.insync.replicas" in changes:
-            check_min_isr(self._backend, self.name, changes)
 
     def to_arrow(
         self,

@@ -9,11 +9,11 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog import pitfalls
+from streamlog.client.cluster_core import check_open, runtime_of
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
 from streamlog.client.reading.record_decoder import RecordDecoder, records_in
-from streamlog.client.services.internals import check_open, runtime_of
 from streamlog.columns import FIELDS, Columns
 from streamlog.config.durations import AWARE_DATETIME, parse_duration, timestamp_ms
 from streamlog.errors import DeserializationError
@@ -22,7 +22,7 @@ from streamlog.record import Record, TopicPartition
 from streamlog.runtime import INFO, Logger
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 POLL_SECONDS: Final = 1.0
 BATCH_RECORDS: Final = 160
@@ -75,7 +75,7 @@ class TopicReading:
 
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: ClusterClients,
         decoder: RecordDecoder,
         key: Any,
         since: object,

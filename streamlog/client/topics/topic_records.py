@@ -7,6 +7,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client import serde
+from streamlog.client.cluster_core import backend_of, check_open, component_of, is_remote, is_shared
 from streamlog.client.handles import Formats
 from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.producer import Producer, place_alone
@@ -16,14 +17,7 @@ from streamlog.client.record_serdes import (
 )
 from streamlog.client.row_reads import RowRead, forget_reads
 from streamlog.client.services.appender import Appender
-from streamlog.client.services.internals import (
-    backend_of,
-    check_open,
-    component_of,
-    internal_producer,
-    is_remote,
-    is_shared,
-)
+from streamlog.client.services.cluster_clients import internal_producer
 from streamlog.client.services.record_sizes import any_size, check_fits, explained
 from streamlog.client.topics.row_update import RowUpdate
 from streamlog.client.topics.table_replica import replica_of
@@ -38,7 +32,7 @@ from streamlog.record import Record, RecordMetadata
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.client.topics.table_rows import TableRows
     from streamlog.record import HeadersLike
 
@@ -52,7 +46,7 @@ class _Writer:
     them too, because its C extension commits a record faster than a request can.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterClients) -> None:
         self._cluster = cluster
         self._shared: Any = backend_of(cluster) if is_shared(cluster) else None
         self._created: list[Producer] = []
@@ -77,7 +71,7 @@ class _Writer:
             timestamps=timestamp_ms,
             codec=CODECS[buffer.topic_config.compression_type] or Codec.NONE,
         )
-        appender = component_of(self._cluster, Appender, Appender)
+        appender = component_of(self._cluster, Appender)
         produced = appender.append(topic, number, batch, producer.config.delivery_timeout_ms)
         if produced.log_append_time >= 0:
             timestamp_ms = produced.log_append_time
@@ -97,7 +91,7 @@ class TopicRecords:
     """Writes and reads the records of one topic in its formats. Thread-safe."""
 
     def __init__(
-        self, cluster: Cluster, name: str, formats: Formats | None, checks_sizes: bool = False
+        self, cluster: ClusterClients, name: str, formats: Formats | None, checks_sizes: bool = False
     ) -> None:
         """With `checks_sizes`, `serialized` rejects what is too large for `write`. Connectors may compress it."""
         self.cluster = cluster
@@ -147,7 +141,7 @@ class TopicRecords:
     ) -> RecordMetadata:
         """Write a prepared record by itself."""
         try:
-            written = component_of(self.cluster, _Writer, _Writer).write(record, partition, timestamp)
+            written = component_of(self.cluster, _Writer).write(record, partition, timestamp)
         except RecordTooLargeError as error:
             raise error if error.indefinite else explained(self.cluster, error) from None
         if self._is_remote and self._formats.is_table:
@@ -169,7 +163,7 @@ class TopicRecords:
             raise invalid_argument(
                 "function", function, "a function that takes a row's value and returns the new one"
             )
-        producer = component_of(self.cluster, _Writer, _Writer).producer()
+        producer = component_of(self.cluster, _Writer).producer()
         update = RowUpdate(self.cluster, self, producer, key, function, default)
         update.step()
         warn_if_in_transaction("update()", self._name)

@@ -28,7 +28,7 @@ import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, TypeVar, cast
 
 import msgspec
 
@@ -87,6 +87,8 @@ ResultT = TypeVar("ResultT")
 class ClusterReader:
     """The read-only counterpart of `BrokerCluster`, with the same interface for reading."""
 
+    kind: Literal["reader", "shared"] = "reader"
+    is_owner = False
     is_replicated = False
     own_name = ""
     leaders_version = 0  # never changes, since every read looks up the leader in the image

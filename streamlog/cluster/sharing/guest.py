@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 import msgspec
 
 from streamlog.broker.coordinators.host import COORDINATORS
+from streamlog.broker.coordinators.member_heartbeats import Heartbeats
 from streamlog.broker.requests import api
 from streamlog.broker.requests.update_batches import old_owner_error
 from streamlog.cluster.dispatching import Dispatcher
-from streamlog.cluster.heartbeats import Heartbeats
 from streamlog.cluster.sharing import frames
 from streamlog.cluster.sharing.calls import PRODUCER_IDS
 from streamlog.cluster.sharing.guest_groups import GuestGroups
@@ -65,6 +65,7 @@ WATERMARK_WAIT_MS: Final = 2_000
 class Guest(GuestReader):
     """A cluster whose brokers run in the directory's owner."""
 
+    kind = "shared"
     is_replicated = True
     always_numbers_batches = True
     writer = None

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.backends.local.admin import brokers_of
-from streamlog.client.cluster.brokers import end_faults
+from streamlog.client.services.internals import end_faults
 from streamlog.errors import StreamlogError
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ class _Cache:
 
 def recent_description(cluster: Cluster, topic: str) -> Description:
     """Return a topic's description as it was at most `CACHED_MS` ago. Without one, all its parts are unknown."""
-    entries, now_ms = component_of(cluster, _Cache, _Cache).entries, runtime_of(cluster).clock.monotonic_ms()
+    entries, now_ms = component_of(cluster, _Cache).entries, runtime_of(cluster).clock.monotonic_ms()
     expiry_ms, description = entries.get(topic, (now_ms, Description()))
     if expiry_ms <= now_ms:
         with suppress(StreamlogError):  # the records can still be shown

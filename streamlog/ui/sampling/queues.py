@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from streamlog.client.cluster.queue_reports import QueueReport, queue_names, queue_reports
+from streamlog.client.cluster.queue_reports import QueueReport, queue_reports
+from streamlog.client.services.queue_names import queue_names
 from streamlog.errors import UnsupportedOperationError
 from streamlog.ui.sampling.probe import Probe
 

@@ -9,6 +9,7 @@ import pytest
 
 import streamlog
 from streamlog.client.cluster import queue_reports
+from streamlog.client.services import queue_names
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.testing import Simulation
 from tests.support.busy_queue import COUNTS, busy_queue
@@ -25,7 +26,7 @@ def test_metrics_count_the_jobs() -> None:
 
 
 def test_no_thread_is_started_without_queues(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(queue_reports, "_run")
+    monkeypatch.delattr(queue_names, "_run")
     with streamlog.open(":memory:", sync="off") as cluster:
         assert not [name for name in cluster.metrics() if name.startswith(queue_reports.MBEAN)]
 
@@ -59,9 +60,9 @@ def test_overdue_call_is_not_repeated_and_hides_no_other() -> None:
     with streamlog.open(":memory:", sync="off") as cluster:
 
         def again() -> dict[str, Any]:
-            return queue_reports.call_within(cluster, {"slow": lambda: 1, "other": lambda: 2}, 30_000)
+            return queue_names.call_within(cluster, {"slow": lambda: 1, "other": lambda: 2}, 30_000)
 
-        queue_reports.call_within(cluster, {"slow": release.wait}, 0)
+        queue_names.call_within(cluster, {"slow": release.wait}, 0)
         results = again()
         release.set()
         assert isinstance(results["slow"], StreamlogTimeoutError) and results["other"] == 2

@@ -33,7 +33,7 @@ def test_integers_are_written_as_by_the_general_check(cluster, declared, side):
 def test_first_lookups_share_the_search_for_deleted_tables(cluster, monkeypatch):
     monkeypatch.setattr(table_replica, "VISITS_PER_LOAD", 1)
     tables = [cluster.declare_topic(f"t{number}", table=True) for number in range(32)]
-    with mock.patch.object(table_replica, "closed_with", wraps=table_replica.closed_with) as search:
+    with mock.patch.object(table_replica, "components_of", wraps=table_replica.components_of) as search:
         for table in tables:
             table.get(b"a")
             if table is tables[9]:

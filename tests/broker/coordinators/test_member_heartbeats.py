@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from streamlog.broker.coordinators.deadlines import LATE_MS_MAX
-from streamlog.cluster.heartbeats import Heartbeats
+from streamlog.broker.coordinators.member_heartbeats import Heartbeats
 from streamlog.errors import ClosedError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import ManualClock

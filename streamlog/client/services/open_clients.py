@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from streamlog.client.active_runs import ActiveRuns
-from streamlog.client.cluster.deferred_commits import DeferredCommits
+from streamlog.client.services.deferred_commits import DeferredCommits
 from streamlog.errors import StreamlogError
 from streamlog.runtime import WARNING, Logger, Service, ThreadedRuntime, call_all
 

@@ -1,0 +1,164 @@
+"""The lower of the two bases of `Cluster`, and the functions that read its private state.
+
+A module that needs only a cluster's backend, runtime, components or schemas names this class. One that also
+creates clients or topics names `services.cluster_clients.ClusterClients`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from typing_extensions import TypeVarTuple, Unpack
+
+from streamlog.client.components import Components, ComponentT
+from streamlog.runtime import new_process_lock
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+    from streamlog.client.backend import Backend
+    from streamlog.client.schema_registry import SchemaRegistry
+    from streamlog.runtime import Runtime
+
+ClusterT = TypeVar("ClusterT", bound="ClusterCore")
+Arguments = TypeVarTuple("Arguments")
+
+SCHEMAS: Final = "streamlog.schemas.opening"
+_first_use: Final = new_process_lock()
+
+
+class ClusterCore:
+    """A cluster's backend, components and schema registry."""
+
+    _schemas: SchemaRegistry | None = None
+    _has_remote_schemas = False
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._components = Components()
+        self._closed = False
+
+    @property
+    def closed(self) -> bool:
+        """Whether this object, or the underlying cluster that it shares with others, has been closed."""
+        return self._closed or self._backend.closed
+
+    @property
+    def is_owner(self) -> bool:
+        """Whether this process runs the cluster's brokers, which fault injection requires.
+
+        In a shared directory, this is true in one process, and becomes true in another when that one exits
+        or hands the directory over.
+        It is false with `mode="r"` and for Apache Kafka.
+        """
+        self._check_open()
+        return self._backend.is_owner
+
+    @property
+    def topics(self) -> list[str]:
+        """The sorted names of all topics, excluding internal topics."""
+        self._check_open()
+        return sorted(topic.name for topic in list(self._backend.topics.values()) if not topic.is_hidden)
+
+    @property
+    def schemas(self) -> SchemaRegistry:
+        """The schema registry: the one given as `schema_registry_url`, or else the embedded one.
+
+        Example:
+            ```python
+            registered = cluster.schemas.register("names-value", '"string"')
+            print(registered.id, registered.version)
+            ```
+        """
+        if self._schemas is None:
+            registry = schemas_implementation().embedded_registry(self)
+            with _first_use:  # threads must share one registry, or their changes would fence each other
+                self._schemas = self._schemas or registry
+        return self._schemas
+
+    def _check_open(self) -> None:
+        self._backend.check_usable()
+        if self._closed:
+            self._backend.raise_closed()
+
+    def _without_handle(self) -> Self:
+        return self
+
+
+def schemas_implementation() -> Any:
+    """Import the schema registries by name, because they belong to a higher layer."""
+    from importlib import import_module
+
+    return import_module(SCHEMAS)
+
+
+def backend_of(cluster: ClusterCore) -> Backend:
+    """Return the cluster's backend."""
+    return cluster._backend
+
+
+def check_open(cluster: ClusterCore) -> None:
+    """Raise ClosedError if the cluster is closed, or StoreForkedError in a forked child."""
+    cluster._check_open()
+
+
+def runtime_of(cluster: ClusterCore) -> Runtime:
+    """Return the runtime that provides the cluster's clock, random numbers and threads."""
+    return cluster._backend.runtime
+
+
+def is_embedded(cluster: ClusterCore) -> bool:
+    """Return whether the cluster is a directory that is open for writing, shared or not."""
+    return cluster._backend.kind in ("exclusive", "shared")
+
+
+def is_shared(cluster: ClusterCore) -> bool:
+    """Return whether the cluster is a directory that other processes may have open for writing too."""
+    return cluster._backend.kind == "shared"
+
+
+def is_reader(cluster: ClusterCore) -> bool:
+    """Return whether the cluster is a directory that was opened with `mode="r"`."""
+    return cluster._backend.kind == "reader"
+
+
+def is_remote(cluster: ClusterCore) -> bool:
+    """Return whether the cluster is a `kafka://` connection."""
+    return cluster._backend.kind == "kafka"
+
+
+def without_handle(cluster: ClusterT) -> ClusterT:
+    """Return an object that does not keep a private cluster's handle alive, unless that holds the schema registry."""
+    return cluster._without_handle()
+
+
+def components_of(cluster: ClusterCore) -> Components:
+    """Return the objects that the cluster closes at the start of `close`, while it still accepts records."""
+    return cluster._components
+
+
+def component_of(
+    cluster: ClusterT,
+    kind: Callable[[ClusterT, Unpack[Arguments]], ComponentT],
+    *arguments: Unpack[Arguments],
+) -> ComponentT:
+    """Return the cluster's only `kind(cluster, *arguments)`, which is closed with the cluster.
+
+    It is created on first use, and again in a forked child. Creating it must have no side effects, because
+    concurrent callers may each do so.
+    """
+    components = cluster._components
+    component = components.find(kind, arguments)
+    if component is None:
+        component = components.keep(kind, arguments, kind(without_handle(cluster), *arguments))
+    return component
+
+
+class _Callback(NamedTuple):
+    close: Callable[[], object]
+
+
+def before_closing(cluster: ClusterCore, call: Callable[[], object]) -> Callable[[], None]:
+    """Register a function to be called when the components are closed. Return a function that unregisters it."""
+    return cluster._components.add(_Callback(call))

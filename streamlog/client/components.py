@@ -1,0 +1,51 @@
+"""The registry of the objects that a cluster closes first, while it still accepts records."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Protocol, TypeVar, cast
+
+from streamlog.runtime import call_all
+
+
+class Component(Protocol):
+    """An object that belongs to a cluster, such as the copy of a table or a share consumer."""
+
+    @property
+    def close(self) -> Callable[[], object]: ...
+
+
+ComponentT = TypeVar("ComponentT", bound=Component)
+
+
+class Components:
+    """The components of one cluster. Each change is a single dict operation, so threads need no lock."""
+
+    def __init__(self) -> None:
+        self._by_key: dict[object, Component] = {}
+
+    def add(self, component: Component) -> Callable[[], None]:
+        """Register a component, and return a function that unregisters it."""
+        key = object()
+        self._by_key[key] = component
+        return partial(self._remove, key)
+
+    def find(self, kind: Callable[..., ComponentT], arguments: object) -> ComponentT | None:
+        """Return the component that was created by `kind` from `arguments`, if there is one."""
+        return cast("ComponentT | None", self._by_key.get((kind, arguments)))
+
+    def keep(self, kind: Callable[..., ComponentT], arguments: object, created: ComponentT) -> ComponentT:
+        """Register a component for `find` and return it, or return the one that another thread registered first."""
+        return cast("ComponentT", self._by_key.setdefault((kind, arguments), created))
+
+    def of_type(self, kind: type[ComponentT]) -> list[ComponentT]:
+        """Return the components that are instances of a class."""
+        return [component for component in self._by_key.copy().values() if isinstance(component, kind)]
+
+    def close(self) -> None:
+        """Close all components in the order of their registration, even if some of them raise."""
+        call_all([component.close for component in self._by_key.copy().values()])
+
+    def _remove(self, key: object) -> None:
+        self._by_key.pop(key, None)

@@ -1,0 +1,304 @@
+"""The `Partition` class, which queries the cluster each time."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from streamlog.broker.partitions.reading import corrupt_at, settled_view_of, view_of
+from streamlog.client.retrying import FAILING_OVER, retried, through_failover
+from streamlog.core.cluster.cluster_image import PartitionImage
+from streamlog.core.replica.replica import HIGH_WATERMARK, ReplicaState
+from streamlog.errors import (
+    ClosedError,
+    ConfigError,
+    CorruptRecordError,
+    InvalidRecordError,
+    LeaderNotAvailableError,
+    OffsetNotAvailableError,
+    StoreForkedError,
+    UnknownTopicOrPartitionError,
+    UnsupportedOperationError,
+)
+from streamlog.errors.wording import invalid_argument
+from streamlog.record import Record, TopicPartition
+
+if TYPE_CHECKING:
+    from streamlog.broker.partitions.reading import PartitionLog
+    from streamlog.client.backend import Backend
+
+READ_BYTES_MAX = 8 * 1024 * 1024
+
+
+class ReplicaStatus(msgspec.Struct, frozen=True):
+    """One broker's copy of a partition, as returned by `Partition.replica_states`.
+
+    Attributes:
+        log_end_offset: The offset after its last record, or `None` if that is unknown.
+        lag: The number of offsets by which it is behind the leader, or `None` if either end is unknown.
+        in_sync: Whether it is in the ISR. A follower stays there for a while after it has begun to lag.
+    """
+
+    log_end_offset: int | None
+    lag: int | None
+    in_sync: bool
+
+
+def _replica_states(image: PartitionImage, end_offsets: Mapping[int, int]) -> dict[int, ReplicaStatus]:
+    """Describe each replica, given the end offsets that are known."""
+    states, leader_end = {}, end_offsets.get(image.leader)
+    for broker_id in sorted(image.replicas):
+        end = end_offsets.get(broker_id)
+        # A former leader can be ahead, until it truncates its log.
+        lag = None if end is None or leader_end is None else max(0, leader_end - end)
+        states[broker_id] = ReplicaStatus(end, lag, broker_id in image.isr)
+    return states
+
+
+class PartitionInfo:
+    """The metadata and offsets of a partition, shared by the blocking and asyncio APIs.
+
+    Attributes:
+        topic (str): The topic name.
+        number (int): The partition number.
+    """
+
+    __slots__ = ("topic", "number", "_backend")
+
+    def __init__(self, backend: Backend, topic: str, number: int) -> None:
+        self.topic = topic
+        self.number = number
+        self._backend = backend
+
+    def __repr__(self) -> str:
+        try:
+            image = self._image()
+            try:
+                view = settled_view_of(self._hosted())
+                state = f"[{view.log_start_offset}, {view.high_watermark})"
+            except (*FAILING_OVER, LeaderNotAvailableError):
+                state = "unavailable"
+            if len(image.replicas) > 1 or image.leader < 0:
+                state += f" leader={self.leader} isr={list(image.isr)} of {list(image.replicas)}"
+        except UnknownTopicOrPartitionError:
+            state = "deleted"
+        except (ClosedError, StoreForkedError):
+            state = "of a closed cluster"
+        return f"<Partition {self.topic}-{self.number} {state}>"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, PartitionInfo) and (other._backend, other.topic, other.number) == (
+            self._backend,
+            self.topic,
+            self.number,
+        )
+
+    def __hash__(self) -> int:
+        return self.topic_partition.__hash__()
+
+    @property
+    def topic_partition(self) -> TopicPartition:
+        """The topic name and partition number as a `TopicPartition`."""
+        return TopicPartition(self.topic, self.number)
+
+    @property
+    def leader(self) -> int | Any:  # not `| None`, so that `cluster.brokers[leader]` passes a type check
+        """The id of the leader broker, or `None` if the partition has no leader."""
+        leader = self._image().leader
+        return None if leader < 0 else leader
+
+    @property
+    def replicas(self) -> tuple[int, ...]:
+        """The ids of the brokers that have a replica. The first is the preferred leader."""
+        return self._image().replicas
+
+    @property
+    def isr(self) -> tuple[int, ...]:
+        """The broker ids of the in-sync replicas (ISR)."""
+        return self._image().isr
+
+    @property
+    def leader_epoch(self) -> int:
+        """The leader epoch, which increases with each change of leader."""
+        epoch = self._image().leader_epoch
+        return epoch if epoch >= 0 else view_of(self._hosted()).leader_epoch
+
+    @property
+    @through_failover
+    def log_start_offset(self) -> int:
+        """The lowest offset that can be read."""
+        return view_of(self._hosted()).log_start_offset
+
+    @property
+    def high_watermark(self) -> int:
+        """The offset below which all records are replicated and readable.
+
+        During a leader change, this and the other offset properties wait up to 1 second for the new leader.
+        If the new leader has not confirmed the high watermark by then, its current value is returned.
+
+        Raises:
+            LeaderNotAvailableError: No replica can become the leader.
+        """
+        return self._readable_view().high_watermark
+
+    @property
+    @through_failover
+    def log_end_offset(self) -> int:
+        """The offset that the next record will get."""
+        return view_of(self._hosted()).log_end_offset
+
+    @property
+    @through_failover
+    def size_bytes(self) -> int:
+        """The total size of the stored batches, in bytes.
+
+        Raises:
+            UnsupportedOperationError: The partition belongs to an Apache Kafka cluster.
+        """
+        size_bytes = view_of(self._hosted()).size_bytes
+        if size_bytes < 0:
+            raise UnsupportedOperationError(
+                "partition sizes are not available for an Apache Kafka cluster; use `kafka-log-dirs.sh --describe`"
+            )
+        return size_bytes
+
+    def _readable_view(self) -> ReplicaState:
+        try:
+            return self._confirmed_view()
+        except OffsetNotAvailableError:
+            return view_of(self._hosted())
+
+    @through_failover
+    def _confirmed_view(self) -> ReplicaState:
+        return settled_view_of(self._hosted())
+
+    def _image(self) -> PartitionImage:
+        self._backend.check_usable()
+        image = self._backend.topic(self.topic)
+        if not 0 <= self.number < len(image.partitions):
+            raise UnknownTopicOrPartitionError(
+                f"topic {self.topic!r} has no partition {self.number}; expected 0 to {len(image.partitions) - 1}",
+                topic=self.topic,
+                partition=self.number,
+            )
+        return image.partitions[self.number]
+
+    def _hosted(self) -> PartitionLog:
+        return self._backend.partition(self.topic, self.number)
+
+
+class Partition(PartitionInfo):
+    """One partition of a topic, which can be read directly without a consumer.
+
+    Get one by indexing a topic, as in `topic[0]`.
+
+    Attributes:
+        topic (str): The topic name.
+        number (int): The partition number.
+    """
+
+    __slots__ = ()
+
+    @retried
+    def read(self, offset: int = 0, max_records: int = 100) -> list[Record]:
+        """Read records, starting at an offset.
+
+        Control records are skipped. If the record at `offset` was removed, for example by compaction, reading
+        starts at the next one. If the partition has no leader, this method waits up to a minute for one.
+
+        Args:
+            offset: The first offset to read. 0 always means the start of the log, even after retention has
+                deleted records.
+            max_records: The maximum number of records to return.
+
+        Returns:
+            The records, with keys and values as bytes. The list ends early at a corrupt batch.
+
+        Raises:
+            OffsetOutOfRangeError: `offset` is past the end of the log, or is nonzero and below its start.
+            CorruptRecordError: The first batch is corrupt. Read from the error's `next_offset` to skip it.
+            LeaderNotAvailableError: No leader was elected in time.
+            ConfigError: An argument is invalid.
+        """
+        from streamlog.client.consuming.offsets import checked_count
+
+        checked_count("max_records", max_records)
+        if isinstance(offset, bool) or not isinstance(offset, int) or offset < 0:
+            raise invalid_argument("offset", offset, "an integer >= 0", allowed="an int >= 0")
+        hosted = self._hosted()
+        reader = self._backend.leader_of(hosted).reader
+        readable = self._readable_view()
+        if offset == 0:
+            offset = readable.log_start_offset
+        records: list[Record] = []
+        while len(records) < max_records:
+            bytes_max = min(READ_BYTES_MAX, 256 * (max_records - len(records)) + 1)
+            try:
+                view, batches = reader.read(hosted, offset, bytes_max)
+            except CorruptRecordError:
+                if records:
+                    break
+                raise
+            if not batches:
+                break
+            for batch in batches:
+                if not batch.is_control:
+                    try:
+                        records += batch.records(self.topic, self.number, offset)
+                    except (CorruptRecordError, InvalidRecordError) as error:
+                        if records:
+                            return records[:max_records]
+                        raise corrupt_at(self.topic, self.number, offset, error, batch.last_offset) from error
+                offset = batch.next_offset
+            if offset >= view.high_watermark:
+                break
+        return records[:max_records]
+
+    def replica_states(self) -> dict[int, ReplicaStatus]:
+        """Describe each replica, including those on paused and stopped brokers.
+
+        Returns:
+            The `log_end_offset`, `lag` and `in_sync` of each replica, by broker id. For a replicated partition
+            on `kafka://`, only `in_sync` is known.
+        """
+        return _replica_states(self._image(), self._backend.replica_end_offsets(self.topic, self.number))
+
+    def delete_records(self, before_offset: int) -> int:
+        """Delete all records before an offset.
+
+        Args:
+            before_offset: The first offset to keep, or -1 to delete all records that are currently readable.
+
+        Returns:
+            The new log start offset, which all replicas on live brokers have reached.
+
+        Raises:
+            OffsetOutOfRangeError: The offset is above the high watermark.
+            PolicyViolationError: The topic is compacted and its `cleanup.policy` does not include `delete`.
+            StreamlogTimeoutError: A follower did not delete the records within 30 seconds. It will do so on
+                its next fetch.
+            ConfigError: `before_offset` is not an integer.
+        """
+        if isinstance(before_offset, bool) or not isinstance(before_offset, int):
+            raise ConfigError(
+                f"invalid before_offset={before_offset!r}: expected an offset, or -1 for all records that "
+                "are currently readable",
+                option="before_offset",
+                value=before_offset,
+                allowed="an int >= -1",
+            )
+        if before_offset == HIGH_WATERMARK and self._backend.is_replicated:
+            before_offset = self._replicated_end()  # resolve once, so a retry cannot delete newer records
+        return self._delete_below(before_offset)
+
+    @retried
+    def _delete_below(self, before_offset: int) -> int:
+        if self._backend.is_replicated:
+            settled_view_of(self._hosted())  # a new leader rejects offsets until it knows its high watermark
+        return self._backend.delete_records(self.topic, self.number, before_offset)
+
+    @retried
+    def _replicated_end(self) -> int:
+        return settled_view_of(self._hosted()).high_watermark

@@ -1,0 +1,83 @@
+"""List the share groups of a cluster with a time limit, because a request to a broker that is down can block."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from streamlog import pitfalls
+from streamlog.client.cluster_core import backend_of, component_of, is_remote, runtime_of
+from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
+from streamlog.errors import StreamlogError, StreamlogTimeoutError
+
+if TYPE_CHECKING:
+    from streamlog.client.services.cluster_clients import ClusterClients
+    from streamlog.runtime import Waiter
+
+T = TypeVar("T")
+NAMES_TIMEOUT_MS: Final = 5_000
+
+
+def queue_names(cluster: ClusterClients, timeout_ms: int) -> list[str]:
+    """Return `ClusterClients.share_groups`. A directory that has never had one needs no request."""
+    if not is_remote(cluster) and SHARE_STATE_TOPIC not in backend_of(cluster).topics:
+        return []
+    names = call_within(cluster, {"": lambda: cluster.share_groups}, timeout_ms)[""]
+    if isinstance(names, StreamlogError):
+        raise names
+    return names
+
+
+def warn_of_queue_reset(cluster: ClusterClients, group_id: str) -> None:
+    """Warn if a consumer group whose offsets are about to be reset has the name of a queue."""
+    with suppress(StreamlogError):  # an older Kafka cluster, or no permission
+        if group_id in queue_names(cluster, NAMES_TIMEOUT_MS):
+            message = "a job queue has this name too, and the reset does not change which jobs it runs"
+            pitfalls.warn("reset-misses-queue", f"consumer group {group_id!r}", message, count=0)
+
+
+class _Overdue:
+    """The results, by queue, of the calls that have exceeded their time limit. Each is empty until it ends."""
+
+    def __init__(self, cluster: ClusterClients) -> None:
+        self.calls: dict[str, list[Any]] = {}
+
+    def close(self) -> None:
+        """Do nothing, since closing the cluster ends the calls with an error."""
+
+
+def call_within(
+    cluster: ClusterClients, calls: Mapping[str, Callable[[], T]], timeout_ms: int
+) -> dict[str, T | StreamlogError]:
+    """Make a call for each queue concurrently, and return their results or errors."""
+    if not calls:
+        return {}
+    runtime, overdue = runtime_of(cluster), component_of(cluster, _Overdue).calls
+    deadline_ms = runtime.clock.monotonic_ms() + timeout_ms
+    started: dict[str, tuple[list[Any], Waiter]] = {}
+    for name, call in calls.items():
+        if overdue.get(name) != []:
+            overdue.pop(name, None)
+            started[name] = [], runtime.waiter()
+            runtime.spawn("streamlog-queue-status", partial(_run, call, *started[name]))
+    late = StreamlogTimeoutError("reading the state of share groups timed out; a broker may be down")
+    results: dict[str, T | StreamlogError] = dict.fromkeys(calls, late)
+    for name, (result, waiter) in started.items():
+        waiter.wait(max(0, deadline_ms - runtime.clock.monotonic_ms()))
+        if not result:
+            overdue[name] = result
+        elif isinstance(result[0], Exception) and not isinstance(result[0], StreamlogError):
+            raise result[0]
+        else:
+            results[name] = result[0]
+    return results
+
+
+def _run(call: Callable[[], object], result: list[Any], waiter: Waiter) -> None:
+    try:
+        result.append(call())
+    except Exception as error:
+        result.append(error)
+    waiter.set()
