@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 import streamlog
+from streamlog import pitfalls
 from streamlog.backends.local.opening import discard_if_unused, open_as_owner, open_for_command
 from streamlog.backends.remote import KAFKA
 from streamlog.cli.failures import CommandError, UsageError
@@ -76,6 +77,7 @@ def writing(arguments: argparse.Namespace, *, create: bool = False, owner: Owner
         if connected is None
         else connected as cluster
     ):
+        pitfalls.ignore(cluster)  # applies --ignore-warnings to its queries
         yield cluster
 
 

@@ -88,13 +88,11 @@ def _report_signal(how: str, code: int) -> int:
 def _named_warnings(arguments: Namespace) -> Iterator[None]:
     """Apply `--ignore-warnings`, and print the totals of the other warnings when the command ends."""
     names = [*arguments.ignored_before_command, *arguments.ignored_after_command]
-    command = object()
-    pitfalls.ignore(command, pitfalls.checked_names(names, "--ignore-warnings"))
-    try:
-        yield
-    finally:
-        pitfalls.log_totals()
-        pitfalls.stop_ignoring(command)
+    with pitfalls.ignored_by_command(pitfalls.checked_names(names, "--ignore-warnings")):
+        try:
+            yield
+        finally:
+            pitfalls.log_totals()
 
 
 @contextmanager

@@ -17,7 +17,8 @@ Invariants:
 from __future__ import annotations
 
 import atexit
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from streamlog.errors import ConfigError
@@ -48,7 +49,9 @@ _lock: Final = new_process_lock()
 _counts: Final[dict[str, dict[str, _Count]]] = {}
 """By name, then by subject."""
 _ignored: Final[dict[object, frozenset[str]]] = {}
-"""The names that each open cluster or running command ignores."""
+"""The names that each open cluster ignores."""
+_ignored_by_commands: Final[dict[object, frozenset[str]]] = {}
+"""The names that each running command ignores."""
 forks.in_child(_counts.clear)
 
 
@@ -153,15 +156,27 @@ def checked_names(names: object, option: str = "ignore_warnings") -> frozenset[s
     return frozenset(map(str, given))
 
 
-def ignore(owner: object, names: frozenset[str]) -> None:
-    """Ignore warnings in this process until `stop_ignoring(owner)` is called."""
+def ignore(cluster: object, names: frozenset[str] = frozenset()) -> None:
+    """Ignore warnings until a cluster is closed: the given ones, and those of the command that has opened it."""
+    names = names.union(*_ignored_by_commands.copy().values())
     if names:
-        _ignored[owner] = names
+        _ignored[cluster] = names
 
 
-def stop_ignoring(owner: object) -> None:
+def stop_ignoring(cluster: object) -> None:
     """Undo `ignore`. This function is idempotent."""
-    _ignored.pop(owner, None)
+    _ignored.pop(cluster, None)
+
+
+@contextmanager
+def ignored_by_command(names: frozenset[str]) -> Iterator[None]:
+    """Ignore warnings while a command runs. The clusters that it opens ignore them too."""
+    command = object()
+    _ignored_by_commands[command] = names
+    try:
+        yield
+    finally:
+        del _ignored_by_commands[command]
 
 
 def cluster_closed(cluster: object) -> None:
@@ -171,5 +186,13 @@ def cluster_closed(cluster: object) -> None:
 
 
 def is_ignored(name: str) -> bool:
-    """Return whether a warning is ignored. A check that is expensive can then be skipped."""
-    return any(name in names for names in list(_ignored.values()))
+    """Return whether this process does not log a warning. A check that is expensive can then be skipped.
+
+    Any open cluster can silence a warning, so a result must depend on `ignored_by` instead.
+    """
+    return any(name in names for names in [*_ignored.values(), *_ignored_by_commands.values()])
+
+
+def ignored_by(cluster: object) -> frozenset[str]:
+    """Return the warnings that were named for this cluster, or for the command that has opened it."""
+    return _ignored.get(cluster, frozenset())

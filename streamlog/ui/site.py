@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from werkzeug.exceptions import Conflict
 
 import streamlog
-from streamlog import Cluster
+from streamlog import Cluster, pitfalls
 from streamlog.backends.local.opening import discard_if_unused
 from streamlog.client.services.staleness import check_directory, topic_ids
 from streamlog.errors import StaleDirectoryError
@@ -68,7 +68,9 @@ class Site:
         """The recent compatibility trials of schemas, by id."""
         self.notices: deque[Notice] = deque(maxlen=NOTICES_MAX)
         self.exports: set[streamlog.Cancellation] = set()
-        self._open_for_changes = open_for_changes or (lambda: streamlog.open(cluster.path, shared=True))
+        self._open_for_changes = open_for_changes or (
+            lambda: streamlog.open(cluster.path, shared=True, ignore_warnings=pitfalls.ignored_by(cluster))
+        )
         self._changing = self.runtime.lock()
 
     def new_id(self, bits: int = 48) -> str:

@@ -33,7 +33,7 @@ from streamlog.sql.persistent.catalogue.application_outputs import OUTPUT_TYPES,
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
-from streamlog.sql.persistent.catalogue.readings import implies_lookups, reading_of
+from streamlog.sql.persistent.catalogue.readings import implies_lookups, prefers_history, reading_of
 from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.persistent.common.inputs import (
     QuerySource,
@@ -155,7 +155,8 @@ class Planner:
             description = description_of(self._cluster, topic) if use.is_new else None
             if description is None or use.query is None or not may_be_table:
                 return None if description is None else Reading(description)
-            return reading_of(description, topic, use.query, use.wants_rows)
+            wants_rows = use.wants_rows and not prefers_history(self._cluster)
+            return reading_of(description, topic, use.query, wants_rows)
         stored = use.before.found.get(topic + _READING)
         if not isinstance(stored, str):
             return None
@@ -391,7 +392,7 @@ class Planner:
         writers = self.feeding([name])
         if any(combines_rows(query_of(writer)) for writer in writers):
             return True
-        if implies_lookups(query):
+        if implies_lookups(query, self._cluster):
             return False
         if reading is not None and reading.is_lookup:
             return True  # The join would follow this declared table if the query used no record metadata.

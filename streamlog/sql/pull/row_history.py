@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.client.declarations.descriptions import descriptions_of
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.flow_registry import components
@@ -66,6 +67,8 @@ class RowHistory:
         if self._ignores_time:
             self.fields = {"key"}
         if topic.has_definition or topic.is_table or source.is_topic or source.as_of is not None:
+            return
+        if pitfalls.is_ignored(HISTORY_WARNING):
             return
         if asks_for_changes(query):
             self._is_for_rowtime = self._is_described_table and reads_changes_for_rowtime(query)

@@ -19,10 +19,15 @@ _ADDING: Final = ("COUNT", "COUNT_IF", "SUM", "AVG")
 """Aggregates to which each version of a row would contribute."""
 
 
+def prefers_history(cluster: object) -> bool:
+    """Return whether a cluster ignores `query-reads-history`, which says that its queries read changes on purpose."""
+    return HISTORY_WARNING in pitfalls.ignored_by(cluster)
+
+
 def asks_for_changes(query: syntax.Query) -> bool:
-    """Return whether a query uses record metadata, or its program has said that it reads history on purpose."""
+    """Return whether a query uses record metadata, which only the changes of a table have."""
     names = (part.name for part in parts_of(query) if isinstance(part, (syntax.Name, syntax.Call)))
-    return pitfalls.is_ignored(HISTORY_WARNING) or any(name.upper() in _OF_HISTORY for name in names)
+    return any(name.upper() in _OF_HISTORY for name in names)
 
 
 def reads_changes_for_rowtime(query: syntax.Query) -> bool:
@@ -33,9 +38,7 @@ def reads_changes_for_rowtime(query: syntax.Query) -> bool:
     picks_versions = any(
         getattr(part, "partition_by", None) or getattr(part, "distinct_on", None) for part in parts
     )
-    return names == {"ROWTIME"} and not (
-        picks_versions or _has_windows(parts) or pitfalls.is_ignored(HISTORY_WARNING)
-    )
+    return names == {"ROWTIME"} and not (picks_versions or _has_windows(parts))
 
 
 def adds_up_versions(source: syntax.TableReference, query: syntax.Query) -> bool:
@@ -98,13 +101,16 @@ def follows_tables(query: syntax.Query) -> bool:
     return not _has_windows(list(parts_of(query))) and not asks_for_changes(query)
 
 
-def implies_lookups(query: syntax.Query) -> bool:
-    """Return whether a query has windows, or its program has said that it reads history on purpose."""
-    return _has_windows(list(parts_of(query))) or pitfalls.is_ignored(HISTORY_WARNING)
+def implies_lookups(query: syntax.Query, cluster: object) -> bool:
+    """Return whether a query has windows, or its cluster reads history on purpose."""
+    return _has_windows(list(parts_of(query))) or prefers_history(cluster)
 
 
 def reading_of(description: Description, name: str, query: syntax.Query, wants_rows: bool) -> Reading:
-    """Return how a query reads the undeclared source `name`. `wants_rows` is true unless its result is a stream."""
+    """Return how a query reads the undeclared source `name`.
+
+    `wants_rows` is false if its result is a stream, or its cluster reads history on purpose.
+    """
     if description.kind != TABLE:
         return Reading(description)
     parts = list(parts_of(query))
