@@ -47,6 +47,7 @@ MAY_USE_FRAMES = {
     "runtime/hooks/signals.py",
     "runtime/limited_log.py",
     "runtime/prefork.py",
+    "runtime/profiling.py",
     "testing/leaks.py",
     "values/outside_reads.py",
 }

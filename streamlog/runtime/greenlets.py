@@ -34,8 +34,13 @@ def from_select(name: str) -> Any:
     """Return the version of `select.poll` or `select.epoll` that suits this process's threads, or None."""
     if are_threads():
         return getattr(import_module("gevent.select"), name) if name == "poll" else None
-    originals = getattr(sys.modules.get("gevent.monkey"), "saved", {}).get("select", {})
-    return originals.get(name) or getattr(import_module("select"), name, None)
+    return unpatched("select", name)
+
+
+def unpatched(module: str, name: str) -> Any:
+    """Return an attribute of a standard module as it was before gevent's patches, or None if it has none."""
+    originals = getattr(sys.modules.get("gevent.monkey"), "saved", {}).get(module, {})
+    return originals.get(name) or getattr(import_module(module), name, None)
 
 
 class ThreadKind:

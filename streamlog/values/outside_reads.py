@@ -1,17 +1,18 @@
 """Notice whether a call reads the environment or a file.
 
 Its code does not show that, because the read may be in any method, constructor or validator that it reaches. The
-call is therefore observed with the profiling hook of the current thread.
+call is therefore observed with a profile function.
 """
 
 from __future__ import annotations
 
 import io
 import os
-import sys
 from collections.abc import Callable
 from types import FrameType
 from typing import Any, Final
+
+from streamlog.runtime.profiling import profiled_call
 
 _SYSTEM_MODULES: Final = ("posix", "nt", "io", "_io", "pwd")
 _PATH_FUNCTIONS: Final = ("fspath", "_path_normpath", "_path_splitroot", "_path_splitroot_ex")
@@ -34,12 +35,7 @@ def observed_call(function: Callable[[], Any]) -> tuple[Any, bool]:
         elif event == "c_call":
             has_read |= _is_system_call(called)
 
-    profiler = sys.getprofile()
-    try:
-        sys.setprofile(observe)
-        result = sys.call_tracing(function, ())  # a plain call has no events at a debugger's prompt
-    finally:
-        _restore(profiler)
+    result = profiled_call(function, observe)
     return result, has_read
 
 
@@ -49,9 +45,3 @@ def _is_system_call(function: Any) -> bool:
     return (
         getattr(function, "__module__", None) in _SYSTEM_MODULES and function.__name__ not in _PATH_FUNCTIONS
     )
-
-
-def _restore(profiler: Any) -> None:
-    sys.setprofile(profiler if callable(profiler) else None)
-    if not callable(profiler) and hasattr(profiler, "enable"):  # cProfile, before Python 3.12
-        profiler.enable()

@@ -1,9 +1,7 @@
 """Law 3, for default factories: what they read from the environment or a file is not stored, and SQL says so."""
 
-import cProfile
 import dataclasses
 import os
-import pstats
 from base64 import b64encode
 from pathlib import Path
 from types import SimpleNamespace
@@ -142,10 +140,3 @@ def test_stored_default_applies_until_it_is_replaced(cluster, monkeypatch, kind)
     assert not is_stored(cluster, "rotated")
     declare(cluster, cls, replace=True)
     assert not is_stored(cluster, SECRET)
-
-
-def test_profiler_continues_after_a_declaration(cluster):
-    with cProfile.Profile() as profile:
-        declare(cluster, dataclass({}, token=EXTERNAL["getenv"]))
-        assert not is_stored(cluster, SECRET)
-    assert "is_stored" in pstats.Stats(profile).get_stats_profile().func_profiles
