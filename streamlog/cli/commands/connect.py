@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import gc
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -30,6 +29,7 @@ from streamlog.cli.records.file_arguments import add_file_arguments, file_option
 from streamlog.cli.terminal import Terminal
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest, plural
+from streamlog.runtime.hooks.garbage_collection import rare_collections
 
 if TYPE_CHECKING:
     from streamlog.connectors import Worker
@@ -249,7 +249,7 @@ def _copy(
     )  # sources create topics
     writes_topics = any(endpoints.topics_of(source) is None for _, source, _, _ in steps)
     with (
-        _fewer_collections(),
+        rare_collections(COLLECTION_OBJECTS),  # the rows of a batch have no cycles to collect
         _printing_warnings(terminal),
         writing(arguments, create=writes_topics) as cluster,
         Interrupts() as interrupts,
@@ -381,17 +381,6 @@ def _reads_csv_as_lines(step: Step) -> bool:
         and "format" in step.options
         and not any(map(step.options.get, ("format", "pattern", "first_line")))
     )
-
-
-@contextmanager
-def _fewer_collections() -> Iterator[None]:
-    """Keep the garbage collector from scanning the rows of each batch, which have no cycles."""
-    thresholds = gc.get_threshold()
-    gc.set_threshold(COLLECTION_OBJECTS)
-    try:
-        yield
-    finally:
-        gc.set_threshold(*thresholds)
 
 
 @contextmanager

@@ -8,6 +8,7 @@ from typing import Final
 
 from streamlog.runtime import platform
 from streamlog.runtime.address_space import address_space_limit
+from streamlog.runtime.hooks import tuning
 
 TIGHT_LIMIT_BYTES: Final = 16 << 30
 MALLOC_ARENAS_MAX: Final = 2
@@ -22,7 +23,8 @@ def raise_mmap_threshold() -> None:
     Otherwise every batch of about 128 KiB is allocated in freshly mapped, zeroed pages. In measurements, that
     reduced `send_many` of 1 KiB records to a third of its speed.
     """
-    bytes(MMAP_THRESHOLD_BYTES)
+    if tuning.is_allowed():
+        bytes(MMAP_THRESHOLD_BYTES)
 
 
 def limit_malloc_arenas() -> None:
@@ -36,6 +38,7 @@ def limit_malloc_arenas() -> None:
         or limit >= TIGHT_LIMIT_BYTES
         or not platform.IS_LINUX
         or "MALLOC_ARENA_MAX" in os.environ
+        or not tuning.is_allowed()
     ):
         return
     try:

@@ -11,20 +11,22 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from streamlog.runtime.hooks import tuning
+
 LARGE_RECORDS: Final = 2_000
 YOUNG_OBJECTS: Final = 500_000
 """The collector's threshold during a large batch. It limits the cyclic garbage that user functions can leave."""
 
 
 @contextmanager
-def rare_collections() -> Iterator[None]:
+def rare_collections(threshold: int = YOUNG_OBJECTS) -> Iterator[None]:
     """Raise the garbage collector's threshold, unless another thread has done so and will restore it."""
     young = gc.get_threshold()[0]
-    is_raised_here = 0 < young < YOUNG_OBJECTS
+    is_raised_here = 0 < young < threshold and tuning.is_allowed()
     if is_raised_here:
-        gc.set_threshold(YOUNG_OBJECTS)
+        gc.set_threshold(threshold)
     try:
         yield
     finally:
-        if is_raised_here and gc.get_threshold()[0] == YOUNG_OBJECTS:  # otherwise the program has set its own
+        if is_raised_here and gc.get_threshold()[0] == threshold:  # otherwise the program has set its own
             gc.set_threshold(young)

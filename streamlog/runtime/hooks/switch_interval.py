@@ -13,7 +13,7 @@ import sys
 from typing import Final
 
 from streamlog.runtime import new_process_lock
-from streamlog.runtime.hooks import forks
+from streamlog.runtime.hooks import forks, tuning
 
 DEFAULT_US: Final = 5_000
 SHORT_US: Final = 101
@@ -25,6 +25,8 @@ _lock: Final = new_process_lock()
 
 def shorten(holder: object) -> None:
     """Keep the interval short until `restore` is called with the same holder. Idempotent."""
+    if not tuning.is_allowed():
+        return
     with _lock:
         _holders.add(holder)
         _replace(DEFAULT_US, SHORT_US)

@@ -115,6 +115,43 @@ def test_closing_the_last_cluster_restores_everything(run):
     """)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux limits the arenas")
+@pytest.mark.parametrize(("value", "is_tuned"), [("", True), ("0", True), ("1", False)])
+def test_variable_turns_off_all_tuning(run, monkeypatch, value, is_tuned):
+    monkeypatch.setenv("STREAMLOG_NO_TUNING", value)
+    monkeypatch.delenv("MALLOC_ARENA_MAX", raising=False)
+    output = run("""
+        import ctypes, streamlog, streamlog.cli
+        from streamlog.runtime.hooks import allocator
+        from streamlog.runtime.hooks.garbage_collection import LARGE_RECORDS
+
+        def record(name):
+            return lambda *_: seen.add(name)
+
+        seen = set()
+        sys.setswitchinterval, gc.set_threshold = record("interval"), record("command's threshold")
+        allocator.bytes = record("mmap")
+        allocator.address_space_limit = lambda: 1 << 30
+        allocator.platform = types.SimpleNamespace(IS_LINUX=True)
+        ctypes.CDLL.mallopt = record("arenas")
+        with open("lines.log", "w") as file:
+            file.write("line\\n")
+        assert streamlog.cli.main(["connect", "lines.log", "lines", "--dir", "data", "--quiet"]) == 0
+        gc.set_threshold = record("threshold")
+        with open_cluster(shared=True) as cluster:
+            topic = cluster.create_topic("t", partitions=2)
+            fork(lambda: topic.write(b"from a guest"))
+            with cluster.producer() as producer:
+                producer.send_columns("t", [b"x"] * LARGE_RECORDS * 10)
+            app = streamlog.Streams(cluster, "app", commit_interval_ms=60_000)
+            app.stream("t").filter(lambda _: False)
+            app.run(stop_at_end=True)
+        print(sorted(seen))
+    """)
+    tuned = ["arenas", "command's threshold", "interval", "mmap", "threshold"]
+    assert output.splitlines()[-1] == str(tuned if is_tuned else [])
+
+
 ASYNC_RUNS = {
     "group": "cluster.consumer_group('g', [numbers]).run(handle)",
     "queue": "cluster.share_group('g', [numbers]).run(handle)",
