@@ -84,6 +84,7 @@ class Log(msgspec.Struct, omit_defaults=True, rename=lambda name: name.removepre
     checksum: Checksum = NO_CHECKSUM  # of all that was read, unless an earlier release read a part of it
     line_sums: str | None = None  # a short checksum of each line in the head
     name: str = ""  # the path that it had before rotation
+    link: str = ""  # the symbolic link that leads to that path, or has led to it; see `linked_logs`
     since: int | None = None  # when the source began to read that path
     written: tuple[int, ...] = ()  # the file's modification times when it was first seen and last read
     copied: int | None = None  # the modification time of the latest copy that rotation made
@@ -168,6 +169,7 @@ class Logs:
         self._files: dict[int, ListedFile] = {}
         """The files of the current scan, by inode."""
         self._origins: Mapping[str, tuple[str, int]] = {}
+        self._links: Mapping[str, str] = {}
         self._verified: set[ListedFile] = set()
         self._homeless: set[str] = set()
         """The logs that no file of the current scan holds."""
@@ -191,6 +193,10 @@ class Logs:
     def of_file(self, file: ListedFile) -> str | None:
         """Return the number of the log that was last seen in a file's inode."""
         return self._by_inode.get(file.inode)
+
+    def name_of(self, file: ListedFile) -> str:
+        """Return the path that a file of the current scan is taken to have had before rotation."""
+        return self._origins.get(file.path, (file.path, 0))[0]
 
     def is_copy(self, file: ListedFile) -> bool:
         """Return whether a file is a copy whose content has all been read from the original."""
@@ -253,9 +259,10 @@ class Logs:
                 if file.path != path:  # the inode may have been reused
                     self._homeless.add(number)
 
-    def end_scan(self, origins: Mapping[str, tuple[str, int]]) -> None:
-        """Prepare for `identify`. `origins` has the `name` and `since` entries for new logs, by path."""
+    def end_scan(self, origins: Mapping[str, tuple[str, int]], links: Mapping[str, str]) -> None:
+        """Prepare for `identify`. New logs get their `name` and `since` by path, and their `link` by name."""
         self._origins = origins
+        self._links = links
         for number in self._homeless:
             self._index(number)
         self._rotated = {}
@@ -572,7 +579,7 @@ class Logs:
 
     def _mark_superseded(self, file: ListedFile, head: bytes) -> None:
         """Find the rotated logs that consist only of the lines with which the next log at their path begins."""
-        for number in self._rotated.get(self._origins.get(file.path, (file.path, 0))[0], ()):
+        for number in self._rotated.get(self.name_of(file), ()):
             log = self[number]
             if log.superseded is not None or not _is_rotation_of(log.path, log):
                 continue
@@ -598,6 +605,7 @@ class Logs:
         log.path = file.path
         log.inode = file.inode
         log.name = name
+        log.link = self._links.get(name, log.link)
         log.is_gone = False
         log.finished = ()
         if name != file.path:

@@ -6,14 +6,17 @@ import errno
 import os
 import sys
 from collections import deque
+from collections.abc import Callable
+from functools import cache
 from glob import escape, glob, has_magic
-from stat import S_ISDIR, S_ISREG, S_ISSOCK
+from stat import S_ISDIR, S_ISLNK, S_ISREG, S_ISSOCK
 from typing import Final, NamedTuple
 
 from streamlog.files.dated_names import DatedName
 
 INODES: Final = 1 << 64
 """An upper bound on inode numbers, used to combine a device and an inode into one integer."""
+BROKEN_LINK: Final = "it is a broken symbolic link"
 
 
 class ListedFile(NamedTuple):
@@ -32,6 +35,14 @@ def with_slashes(path: str) -> str:
 
 def joined(directory: str, name: str) -> str:
     return with_slashes(os.path.join(directory, name))
+
+
+def real_path(path: str) -> str:
+    """Resolve the links in a path. A relative path stays relative if it leads to the working directory or below."""
+    real = os.path.realpath(path)
+    if not os.path.isabs(path):
+        real = os.path.join(real, "").removeprefix(os.path.join(os.getcwd(), "")).rstrip(os.sep)
+    return with_slashes(real)
 
 
 def reading_order(file: ListedFile) -> tuple[int, str]:
@@ -60,11 +71,25 @@ class Listing:
         linked_directories: Symbolic links to directories that were found in a directory and not followed.
         unmatched: The given paths and patterns that match nothing.
         patterns: For each directory, the patterns of the names that would match in it.
+        targets: The target of each resolved link. It replaces the link in `files`, unless it does not exist.
+        links: The first matching path that leads to each of those targets.
     """
 
-    def __init__(self, paths: list[str], hidden: str = ".") -> None:
-        """Scan `paths`. In directories, names that begin with a character of `hidden` are left out."""
+    def __init__(
+        self, paths: list[str], hidden: str = ".", resolves: Callable[[str], bool] = lambda _: False
+    ) -> None:
+        """Scan the file system.
+
+        Args:
+            paths: Files, directories and glob patterns.
+            hidden: In directories, names that begin with one of these characters are left out.
+            resolves: Returns whether a symbolic link to a file is listed under the path of its target.
+        """
         self._hidden = hidden
+        self._resolves = resolves
+        self.targets: dict[str, str] = {}
+        self.links: dict[str, str] = {}
+        self._unresolved: set[str] = set()
         self.unreadable: dict[str, str] = {}
         self.linked_directories: list[str] = []
         self.unmatched: list[str] = []
@@ -84,6 +109,8 @@ class Listing:
                 self.patterns.setdefault(parent, []).append(escape(name))
             if not sum([self._add(path) for path in matches]):
                 self.unmatched.append(given)
+        if self._unresolved:
+            self._resolve_links()
         self.files = sorted(self._files.values(), key=reading_order)
 
     def __contains__(self, path: str) -> bool:
@@ -105,22 +132,62 @@ class Listing:
 
     def _add(self, path: str) -> bool:
         """Add a file, or the files below a directory. Return whether the path exists."""
+        is_link = False
         try:
-            status = os.stat(path)
+            status = os.stat(path, follow_symlinks=False)
+            is_link = S_ISLNK(status.st_mode)
+            if is_link:
+                status = os.stat(path)
         except (FileNotFoundError, NotADirectoryError):
-            if not os.path.islink(path):
-                return False
-            self.unreadable[path] = "it is a broken symbolic link"
-            return True
+            if is_link and self._resolves(path):
+                self._unresolved.add(path)
+            if is_link:
+                self.unreadable[path] = BROKEN_LINK
+            return is_link
         except OSError as error:
             self.unreadable[path] = reason_of(error)
             return True
-        if S_ISREG(status.st_mode):
+        if S_ISREG(status.st_mode) and is_link and self._resolves(path):
+            self._unresolved.add(path)
+        elif S_ISREG(status.st_mode):
             self._files[path] = self._describe(path, status)
         elif S_ISDIR(status.st_mode):
             self._add_directory(path)
         elif not S_ISSOCK(status.st_mode):
             self.unreadable[path] = "it is not a regular file; use `streamlog produce` for pipes and devices"
+        return True
+
+    def _resolve_links(self) -> None:
+        """Add the targets of the links. One in a directory that is listed anyway gets that directory's spelling."""
+        directories = {*self.patterns, *map(os.path.dirname, (*self._files, *self._unresolved))}
+        spellings = {os.path.realpath(path): path for path in sorted(directories)}
+        real_directory = cache(os.path.realpath)
+        for link in sorted(self._unresolved):
+            directory, name = os.path.split(real_path(link))
+            directory = spellings.get(real_directory(directory), directory)
+            target = joined(directory, name)
+            if self._add_target(link, target):
+                self.targets[link] = target
+                self.patterns.setdefault(directory, []).append(escape(name))
+
+    def _add_target(self, link: str, target: str) -> bool:
+        """Add the file that a link leads to. Return False if it has to be opened through the link."""
+        first_path = min(link, target) if target in self._files else link
+        # Rotation can replace the target between two calls. A link in /proc, however, never matches its target.
+        for _ in range(3):
+            linked, status = _status_of(link), _status_of(target)
+            if linked is None or (status is not None and os.path.samestat(linked, status)):
+                break
+        else:
+            assert linked is not None
+            self._files[link] = self._describe(link, linked)
+            return False
+        self.links.setdefault(target, first_path)
+        if linked is None:
+            self.unreadable[link] = BROKEN_LINK
+        else:
+            self.unreadable.pop(link, None)
+            self._files[target] = self._describe(target, linked)
         return True
 
     def _add_directory(self, top: str) -> None:
@@ -147,6 +214,13 @@ class Listing:
                     self.unreadable[path.rstrip(os.sep)] = os.strerror(errno.EACCES)
             pattern = parent
             (parent, name) = os.path.split(parent)
+
+
+def _status_of(path: str) -> os.stat_result | None:
+    try:
+        return os.stat(path)
+    except OSError:
+        return None
 
 
 def reason_of(error: Exception) -> str:

@@ -22,7 +22,7 @@ from streamlog.connectors.files.file_records import Split, lines
 from streamlog.connectors.files.file_reports import Reports, warn_of_content
 from streamlog.errors import StreamlogError, UnsupportedOperationError
 from streamlog.files.binary_files import reject_known_formats
-from streamlog.record import Record
+from streamlog.record import Headers, Record
 from streamlog.runtime import platform
 
 LEADING_HOLE: Final = bytes(4)
@@ -41,6 +41,8 @@ class Rules(NamedTuple):
     is_quiet: bool
     """Whether the file has stopped growing, so that its last multiline record is complete."""
     is_csv: bool
+    headers: Headers
+    """The headers of every record. They share one tuple, which the garbage collector then soon ignores."""
     needs_whole_documents: bool = False
     """Whether a JSON document of more than `bytes_max` is an error. Otherwise it is divided at a line."""
 
@@ -101,8 +103,6 @@ class FileReader:
         self._modified_ns = file.modified_ns
         self._logs = logs
         self._number = number
-        self._headers = (("file", os.fsencode(file.path)),)
-        """Created once, because the garbage collector ignores records whose headers it has already seen."""
         self._rules = rules
         self.splits_lines = rules.split is lines
         self.is_csv = rules.is_csv
@@ -206,7 +206,7 @@ class FileReader:
         """Consume the complete records in `content`, which is a prefix of the buffer."""
         if not content:
             return
-        records, size = self._rules.split(content, self._headers, takes_line, takes_record)
+        records, size = self._rules.split(content, self._rules.headers, takes_line, takes_record)
         if size:
             segment = Segment(self, records, content, size, self._lines)
             self._lines += len(records) if self.splits_lines else content.count(b"\n", 0, size)

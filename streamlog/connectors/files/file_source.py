@@ -128,6 +128,10 @@ class FileOptions(NamedTuple):
             return False
         return self.format is not None or has_data_extension(path)
 
+    def may_rotate(self, path: str) -> bool:
+        """Return whether a file may be a log. Exports are known by the paths that the user has given."""
+        return not (self.holds_table(path) and self.holds_data(path))
+
     @property
     def parsing(self) -> str:
         """A description of the options that decide what a record is."""
@@ -180,6 +184,10 @@ class FileSource(Source):
         self._rotated_files = RotatedFiles()
         self._files: dict[str, ListedFile] = {}
         """The files of the latest scan by path, in reading order."""
+        self._links: Mapping[str, str] = {}
+        """The path that the user has given for each of those files that is the target of a link."""
+        self._unreadable: tuple[str, ...] = ()
+        """The files and directories that the latest scan could not read."""
         self._done: dict[str, ListedFile] = {}
         """The files that need not be read again until they change."""
         self._copies: dict[ListedFile, ListedFile] = {}
@@ -290,7 +298,7 @@ class FileSource(Source):
     def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
         if self.earlier_reads is not None:
-            listing = Listing(self._paths, self._hidden)
+            listing = Listing(self._paths, self._hidden, self._options.may_rotate)
             position = self.earlier_reads.resume(
                 position or {}, listing, self._options.parsing, self.has_generated_name
             )
@@ -316,14 +324,15 @@ class FileSource(Source):
 
     def _scan(self) -> Listing:
         self._last_rows.start_scan()
-        listing = Listing(self._paths, self._hidden)
+        listing = Listing(self._paths, self._hidden, self._options.may_rotate)
+        self._links = listing.links
         rotated = self._rotated_files.scan(listing, self._logs, self._done, self._clock.wall_ms())
         files = sorted([*listing.files, *rotated], key=reading_order)
         if self._options.key and any(self._done.get(file.path) != file for file in files):
             files = in_date_order(files)  # the last row of a key wins, and downloads finish in any order
         self._files = {file.path: file for file in files}
         paths = self._files.keys()
-        self._reports.keep_files(paths | listing.unreadable.keys())
+        self._report_unreadable(listing, rotated)
         self.unfinished &= paths
         self.growing &= paths
         for path in self._done.keys() - paths:
@@ -331,8 +340,6 @@ class FileSource(Source):
             number = self._logs.of_file(file)
             if number is not None and self._is_older(file, FINISHED_MS):
                 self._idle.add(number)
-        for path, reason in listing.unreadable.items():
-            self._reports.skip_file(path, f"{path}: {reason}")
         for path in listing.linked_directories:
             pitfalls.warn(
                 "file-not-read",
@@ -342,6 +349,23 @@ class FileSource(Source):
                 remedy="Name it in the paths to read its files",
             )
         return listing
+
+    def _report_unreadable(self, listing: Listing, rotated: list[ListedFile]) -> None:
+        """Report the paths that cannot be read. A link is not broken while its target is only rotated away."""
+        rotated_away: set[str] = set()
+        still_sought: set[str] = set()
+        if listing.unreadable.keys() & listing.targets:
+            missing = self._logs.missing()
+            for number, log in self._logs.by_number.items():
+                if not log.is_gone:
+                    (still_sought if number in missing else rotated_away).add(log.name)
+            rotated_away.update(self._logs.name_of(file) for file in rotated)
+        unreadable = [path for path in listing.unreadable if listing.targets.get(path) not in rotated_away]
+        self._unreadable = tuple(listing.targets.get(path, path) for path in unreadable)
+        self._reports.keep_files({*self._files, *unreadable})
+        for path in unreadable:
+            may_recover = listing.targets.get(path) in still_sought
+            self._reports.skip_file(path, f"{path}: {listing.unreadable[path]}", may_recover)
 
     def _batches(self, listing: Listing) -> Iterator[Batch]:
         """Yield the new records of the scanned files, or one empty batch if another scan would find none."""
@@ -377,7 +401,7 @@ class FileSource(Source):
             if self._new_paths and self._options.format and self._may_repeat_rows():
                 self._check_new_files()
             self._new_paths.clear()
-            self._logs.evict(unreadable=tuple(listing.unreadable))
+            self._logs.evict(unreadable=self._unreadable)
             yield [], self._position()
 
     def _check_new_files(self) -> None:
@@ -442,7 +466,7 @@ class FileSource(Source):
             path = log.path
             size = log.last_mark.position
             may_have_more = self._logs.give_up(number)
-            if path.startswith(tuple(listing.unreadable)):
+            if path.startswith(self._unreadable):
                 continue
             if log.is_unfinished:
                 pitfalls.warn(
@@ -528,11 +552,12 @@ class FileSource(Source):
     def _read(self, file: ListedFile) -> Iterator[Segment | RowSegment]:
         """Yield a file's records after the position of its log."""
         path = file.path
+        given_path = self._links.get(path, path)
         options = self._options
         self.unfinished.discard(path)
         self.growing.discard(path)
         number, original = self._logs.identify(
-            file, options.holds_data(path), options.append, bool(options.key)
+            file, options.holds_data(given_path), options.append, bool(options.key)
         )
         if number is None:
             self._reports.clear_file(path)
@@ -563,6 +588,7 @@ class FileSource(Source):
             options.complete or is_closed,
             is_quiet,
             is_csv=options.format == "csv",
+            headers=(("file", os.fsencode(given_path)),),
             needs_whole_documents=self._needs_whole_documents and options.format == "json",
         )
         reader = FileReader(file, self._logs, number, rules, self._reports)
@@ -613,7 +639,7 @@ class FileSource(Source):
         """Note that a file is read from its start."""
         self._new_paths.add(path)
         if self._repeated_keys is not None:
-            self._repeated_keys.start_file(path)
+            self._repeated_keys.start_file(self._links.get(path, path))
 
     def _note_rows(self, path: str, number: str, records: list[Record]) -> None:
         """Check the columns of a file's next records, and mark an export as unfinished until its end is reached."""
@@ -682,7 +708,7 @@ class FileSource(Source):
                 with open_listed(file) as content:
                     records.look(content.read(CHUNK_BYTES))
             return records
-        split: Split = rows if CSV_NAME.search(file.path) else lines
+        split: Split = rows if CSV_NAME.search(self._links.get(file.path, file.path)) else lines
         if options.first_line is not None:
             split = MultilineRecords(options.first_line, file, log)
         if options.pattern is not None:

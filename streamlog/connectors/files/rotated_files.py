@@ -9,6 +9,8 @@ With the paths `logs/*.log`, three kinds of file are added to a scan:
   earlier log only in its numbers.
 * A file that holds a missing log, under any name. This search includes the parent directory and its children.
 
+The same applies around the target of a symbolic link; see `linked_logs.py`.
+
 `file_identity.py` then treats these files like any others.
 """
 
@@ -23,7 +25,14 @@ from typing import Final, NamedTuple
 
 from streamlog import pitfalls
 from streamlog.connectors.files.file_identity import Log, Logs, holds
-from streamlog.connectors.files.file_listing import INODES, ListedFile, Listing, joined, with_slashes
+from streamlog.connectors.files.file_listing import (
+    INODES,
+    ListedFile,
+    Listing,
+    joined,
+    real_path,
+    with_slashes,
+)
 from streamlog.connectors.files.file_names import (
     COMPRESSED,
     names_before_rotation,
@@ -31,6 +40,7 @@ from streamlog.connectors.files.file_names import (
     stem_of,
     stems_in,
 )
+from streamlog.connectors.files.linked_logs import follow_links
 from streamlog.errors import StreamlogError
 
 TICK_NS: Final = 2 * 10**9
@@ -86,7 +96,8 @@ class RotatedFiles:
         self._previous, self._directories, self._now_ns = self._directories, {}, now_ms * 10**6
         self._areas = {}
         by_name: dict[str, list[str]] = {file.path: [] for file in listing.files}
-        by_name |= {path: [] for path in self._vacated_paths(listing)}
+        by_name |= {path: [] for path in (*self._vacated_paths(listing), *listing.targets)}
+        follow_links(listing, logs)
         for number, log in logs.by_number.items():
             if log.name in by_name or not os.path.lexists(log.name):  # else the paths now exclude it
                 by_name.setdefault(log.name, []).append(number)
@@ -140,7 +151,7 @@ class RotatedFiles:
         for name, file in self._in_series(listing, {move for move in moves if move[0] in by_name}, found):
             if file.modified_ns >= max(sinces[name], started):
                 add(file, name, sinces[name])
-        logs.end_scan(origins)
+        logs.end_scan(origins, listing.links)
         return list(found.values())
 
     def moving_stems(self) -> set[str]:
@@ -206,10 +217,8 @@ class RotatedFiles:
         """Yield the rotated files of a path that has no content to search for, and warn about doubtful ones."""
         home, base = os.path.split(name)
         stem, extension = os.path.splitext(base)
-        areas = self._area(home), self._area(_parent(home))
-        own_count = (base in self._list(home).inodes) * (
-            1 if os.path.islink(home) else 2
-        )  # once in each area
+        areas = [self._area(top) for top in (home, *_parents(home))]
+        own_count = 2 * (base in self._list(home).inodes)  # in its own area, and in that of its real parent
         has_rival = sum(area.names[base] for area in areas) > own_count
         for path in sorted({path for area in areas for path in area.strays.get(stem, ())}):
             place, other = os.path.split(path)
@@ -272,13 +281,17 @@ class RotatedFiles:
                 continue
             file = listing.other_file(log.path)
             if file is None or file.inode != log.inode:
-                by_home.setdefault(os.path.dirname(log.name), []).append(number)
+                paths = (log.name, log.path, log.link) if log.link else (log.name,)
+                for home in dict.fromkeys(map(os.path.dirname, paths)):
+                    by_home.setdefault(home, []).append(number)
             elif not _is_finished(file, log) or self._now_ns // 10**6 - log.finished[2] < FOLLOW_MS:
                 yield file, number
         for home, numbers in by_home.items():
-            parent = _parent(home)
-            siblings = (path for path in self._list(parent).subdirectories if not _is_same(path, home))
-            for path in [home, *self._list(home).subdirectories, parent, *siblings]:
+            places = [home, *self._list(home).subdirectories]
+            for parent in _parents(home):
+                siblings = (path for path in self._list(parent).subdirectories if not _is_same(path, home))
+                places += [parent, *siblings]
+            for path in places:
                 missing = logs.missing().intersection(numbers)
                 if missing:
                     yield from self._search(path, path == home, missing, listing, logs)
@@ -338,12 +351,15 @@ def _is_finished(file: ListedFile, log: Log) -> bool:
     return log.path == file.path and log.finished[:2] == (file.modified_ns, file.size)
 
 
-def _parent(path: str) -> str:
-    return with_slashes(os.path.normpath(joined(path, os.pardir)))
+def _parents(path: str) -> list[str]:
+    """Return a directory's parent. A link to a directory has that of its target as well."""
+    spellings = [path, real_path(path)] if os.path.islink(path) else [path]
+    parents = [with_slashes(os.path.normpath(joined(spelling, os.pardir))) for spelling in spellings]
+    return parents[:1] if _is_same(parents[0], parents[-1]) else parents
 
 
 def _is_same(path: str, other: str) -> bool:
-    return os.path.abspath(path) == os.path.abspath(other)
+    return os.path.realpath(path) == os.path.realpath(other)
 
 
 def _since(logs: Logs, numbers: list[str], files: Iterable[ListedFile]) -> int:

@@ -44,6 +44,20 @@ def copy(cluster, logs: Path):
     return copy
 
 
+@pytest.fixture(params=["direct", "linked_file", "linked_directory"])
+def app_log(request, logs: Path) -> str:
+    """Return a pattern that leads to app.log, but not to its rotated files."""
+    if request.param == "direct":
+        return "app.lo[g]"
+    node = logs.parent / "var" / "node"
+    node.mkdir(parents=True)
+    if request.param == "linked_directory":
+        (node / "logs").symlink_to(logs)
+        return str(node / "logs/app.lo[g]")
+    (node / "web.log").symlink_to("../../logs/app.log")
+    return str(node / "*.log")
+
+
 def lines(start: int, end: int) -> list[bytes]:
     return [b"%06d a message of some length" % number for number in range(start, end)]
 
@@ -339,12 +353,12 @@ def compress(path: Path, target: Path) -> None:
     "name", ["app.log.1", "app-2026-01-05.1", "old/app.log.1", "../old/app.log.1", "app.log.old"]
 )
 @pytest.mark.parametrize("method", ["rename", "compress", "copytruncate"])
-def test_rotated_file_is_finished_outside_the_pattern(logs: Path, copy, caplog, method, name, count) -> None:
+def test_rotated_file_is_finished_outside_the_pattern(logs, copy, app_log, caplog, method, name, count):
     log = logs / "app.log"
     target = logs / name
     target.parent.mkdir(exist_ok=True)
     append(log, text(0, count))
-    assert copy("*.log") == lines(0, count)
+    assert copy(app_log) == lines(0, count)
     append(log, text(count, 60))
     if method == "rename":
         log.rename(target)
@@ -355,34 +369,34 @@ def test_rotated_file_is_finished_outside_the_pattern(logs: Path, copy, caplog, 
         os.truncate(log, 0)
     append(log, text(60, 120))
     if not count and method != "rename" and not name.endswith("app.log.1"):
-        assert copy("*.log") == lines(60, 120)  # neither content nor name leads to the file
+        assert copy(app_log) == lines(60, 120)  # neither content nor name leads to the file
         return
-    assert sorted(copy("*.log")) == lines(count, 120)
-    assert copy("*.log") == []
+    assert sorted(copy(app_log)) == lines(count, 120)
+    assert copy(app_log) == []
     assert not caplog.messages
 
 
-def test_late_lines_of_a_file_that_was_moved_to_any_name(logs: Path, copy) -> None:
+def test_late_lines_of_a_file_that_was_moved_to_any_name(logs, copy, app_log):
     append(logs / "app.log", text(0, 1))
-    copy("*.log")
+    copy(app_log)
     (logs / "app.log").rename(logs / "yesterday")
-    assert copy("*.log") == []
+    assert copy(app_log) == []
     append(logs / "yesterday", text(1, 2))
-    assert copy("*.log") == lines(1, 2)
+    assert copy(app_log) == lines(1, 2)
 
 
-def test_only_rotated_files_are_added_to_the_pattern(logs: Path, copy) -> None:
+def test_only_rotated_files_are_added_to_the_pattern(logs, copy, app_log):
     (logs / "other").mkdir()
     start_log(logs / "app.log.1", 100, 101, 1)  # it precedes the source
     start_log(logs / "app.log", 0, 1, 2)
-    assert copy("app.log") == [*BANNER, *lines(0, 1)]
+    assert copy(app_log) == [*BANNER, *lines(0, 1)]
     for name in ("app.log.pos", "app.err", "app-2.log", "web.log.1", "other/app.log", "other/app.log.1"):
         start_log(logs / name, 200, 201, 3)
     (logs / "app.log.1").rename(logs / "app.log.3")
     (logs / "app.log").rename(logs / "app.log.2")
     start_log(logs / "app.log.1", 1, 2, 4)  # it came and went while the source was stopped
     start_log(logs / "app.log", 2, 3, 5)
-    assert copy("app.log") == [*BANNER, *lines(1, 2), *BANNER, *lines(2, 3)]
+    assert copy(app_log) == [*BANNER, *lines(1, 2), *BANNER, *lines(2, 3)]
 
 
 def test_file_is_not_followed_once_the_paths_exclude_it(logs: Path, copy, caplog) -> None:
@@ -497,18 +511,20 @@ def test_new_log_is_rotated_while_the_source_is_stopped(logs: Path, copy, patter
         ("app.log.%d.old", "app_1.json", False),
     ],
 )
-def test_rotated_files_of_an_empty_log_are_read_or_reported(logs: Path, copy, caplog, name, other, is_read):
+def test_rotated_files_of_an_empty_log_are_read_or_reported(
+    logs, copy, app_log, caplog, name, other, is_read
+):
     for path in (logs / "app.log", logs / other, logs / (name % 3)):
         path.parent.mkdir(exist_ok=True)
         append(path, b"" if path.name == "app.log" else b"unrelated or from before the first run\n")
     mark_as_oldest(logs / (name % 3))
     mark_as_growing(logs / other)
-    assert copy("*.log") == []
+    assert copy(app_log) == []
     for number, path in enumerate([name % 2, name % 1, "app.log"]):
         append(logs / path, text(number, number + 1))
         os.utime(logs / path, (4e9 + number,) * 2)
-    assert copy("*.log") == lines(0 if is_read else 2, 3)
-    assert copy("*.log") == []
+    assert copy(app_log) == lines(0 if is_read else 2, 3)
+    assert copy(app_log) == []
     assert len(caplog.messages) == caplog.text.count("may be a rotated file of") == (0 if is_read else 2)
 
 
@@ -516,17 +532,17 @@ def test_rotated_files_of_an_empty_log_are_read_or_reported(logs: Path, copy, ca
     "name",
     ["app-%d.log", "app_00%d.log", "app-01-05-2026-%d.log", "app.log.%d.old", "app.log-w%d", "../app.log.%d"],
 )
-def test_numbered_names_count_once_a_log_has_moved_to_one(logs: Path, copy, name: str) -> None:
+def test_numbered_names_count_once_a_log_has_moved_to_one(logs, copy, app_log, name):
     for path, content in (("app.log", b"a\n"), (name % 0, b"from before the first run\n")):
         append(logs / path, content)
         mark_as_oldest(logs / path)
-    assert copy("app.log") == [b"a"]
+    assert copy(app_log) == [b"a"]
     (logs / "app.log").rename(logs / (name % 1))
     for path, content in ((name % 2, b"b\n"), ("app.log", b"c\n"), (name % 2 + ".sum", b"d\n")):
         append(logs / path, content)
         os.utime(logs / path, (4e9 + content[0],) * 2)
-    assert copy("app.log") == [b"b", b"c"]
-    assert copy("app.log") == []
+    assert copy(app_log) == [b"b", b"c"]
+    assert copy(app_log) == []
 
 
 @pytest.mark.parametrize("is_deleted", [True, False])

@@ -116,22 +116,30 @@ class Program:
     "first_seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(15, 300, 15))]
 )
 @pytest.mark.parametrize("method", ["rename", "renamecopy", "copy", "copytruncate"])
-def test_each_line_arrives_once(tmp_path: Path, monkeypatch, caplog, method: str, first_seed: int) -> None:
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_each_line_arrives_once(
+    tmp_path: Path, monkeypatch, caplog, method: str, first_seed: int, is_linked: bool
+) -> None:
     for seed in range(first_seed, first_seed + 15):
         (tmp_path / str(seed) / "run/logs/old").mkdir(parents=True)
         monkeypatch.chdir(tmp_path / str(seed) / "run")
         generator = random.Random(f"{method} {seed}")
         program = Program(generator, method)
-        found = copy_during(program.steps(), generator)
+        paths = generator.choice(["logs/*.log", "logs/app.log*", "logs"])
+        if is_linked:
+            paths = "../node/containers/*.log"
+            Path("../node/containers").mkdir(parents=True)
+            Path("../node/containers/web.log").symlink_to("../../run/logs/app.log")
+        found = copy_during(program.steps(), generator, paths)
         written = Counter(program.written)
         assert not written - Counter(program.destroyed) - found, f"seed {seed} loses lines"
         assert not found - written, f"seed {seed} repeats lines"
         assert not [message for message in caplog.messages if " bytes were read" in message], seed
+        assert "broken symbolic link" not in caplog.text, seed
 
 
-def copy_during(steps: Iterator[None], generator: random.Random) -> Counter[bytes]:
+def copy_during(steps: Iterator[None], generator: random.Random, paths: str) -> Counter[bytes]:
     """Run a source while the steps are taken, with crashes and pauses. Return the lines that it commits."""
-    paths = generator.choice(["logs/*.log", "logs/app.log*", "logs"])
     rate = generator.choice([0.02, 0.1, 0.4])
     batches = connectors.files(paths)(None)
     next(steps)
@@ -152,6 +160,7 @@ def copy_during(steps: Iterator[None], generator: random.Random) -> Counter[byte
             (file_content, "open_binary"),
             (file_listing.Listing, "_add"),
             (file_listing.Listing, "other_file"),
+            (file_listing, "_status_of"),
             (file_reader.FileReader, "_fill"),
             (rotated_files, "_read"),
         ]:

@@ -108,12 +108,16 @@ def lines_on_disk(root: Path) -> Counter[bytes]:
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 5))])
-@pytest.mark.parametrize("paths", ["logs/*.log", "logs/app*", "logs"])
+@pytest.mark.parametrize(
+    "paths", ["logs/*.log", "logs/app*", "logs", "node/containers/*.log", "node/linked/*.log"]
+)
 @pytest.mark.parametrize("mode", MODES)
 def test_each_line_arrives_once(tmp_path: Path, caplog, mode: str, paths: str, seed: int) -> None:
     generator = random.Random(f"{mode} {paths} {seed}")
-    for name in ("logs", "logs/old", "archive"):
+    for name in ("logs", "logs/old", "archive", "node", "node/containers"):
         (tmp_path / name).mkdir(0o755)
+    (tmp_path / "node/containers/web.log").symlink_to("../../logs/app.log")
+    (tmp_path / "node/linked").symlink_to("../logs")
     writer = Writer(tmp_path / "logs/app.log", tmp_path / "reopen", generator.getrandbits(32))
 
     def start(stack: ExitStack) -> connectors.Worker:
