@@ -76,7 +76,8 @@ static PyObject *buffer_of(PyObject *producer, PyObject *topic) {
     return *newest == buffer ? buffer : NULL;
 }
 
-PyObject *plain_buffer(PyObject *producer, PyObject *topic) {
+/* Return a borrowed reference to a topic's buffer if it has no serializers and uses the system clock, or NULL. */
+static PyObject *plain_buffer(PyObject *producer, PyObject *topic) {
     PyObject *buffer = buffer_of(producer, topic);
     int is_plain = buffer != NULL && FIELD(buffer, buffer_slots[SERIALIZES]) == Py_False
                    && FIELD(buffer, buffer_slots[WALL_NS]) == system_wall_ns;

@@ -1,13 +1,13 @@
 /* The fast paths of `Producer.send_many` and `send_columns`.
 
-       write_pairs, write_columns    write as many whole batches as the records fill
+       write_columns                 writes as many whole batches as the records fill
        split_pairs, column_bytes,
        by_partition                  helpers for the general path */
 #include "speedups.h"
 
 #define ATTRIBUTES(X)                                                                                                          \
-    X(_backend) X(topics) X(image) X(name) X(sender) X(lock) X(is_in_step) X(writes_directly) X(config) X(linger_ms) X(is_closed) X(transactions)          \
-    X(backend) X(closed) X(batches) X(batch_bytes) X(message_bytes_max) X(hashes) X(gate) X(record_bytes_max) X(size_bytes) X(keys) X(values)
+    X(topics) X(image) X(name) X(sender) X(lock) X(is_in_step) X(writes_directly) X(config) X(linger_ms) X(is_closed) X(transactions)          \
+    X(backend) X(closed) X(batches) X(batch_bytes) X(message_bytes_max) X(gate) X(record_bytes_max) X(size_bytes)
 #define DECLARE(name) static Attribute name##_of = {#name, NULL, NULL, 0};
 ATTRIBUTES(DECLARE)
 
@@ -20,23 +20,9 @@ static inline int64_t number_of(PyObject *object, Attribute *attribute) {
 
 /* ---------------------------------------------------------------- pairs whose items are bytes or None */
 
-/* Split pairs into keys and values. Returns 0 if an item is not such a pair, or on error. */
-static int split(PyObject *items, Py_ssize_t start, Py_ssize_t count, PyObject **keys, PyObject **values) {
-    *keys = PyList_New(count);
-    *values = PyList_New(count);
-    /* Up to Python 3.11, these allocations may run a finalizer that changes the list. */
-    int is_supported = *keys && *values && count <= PyList_GET_SIZE(items) - start;
-    for (Py_ssize_t index = 0; index < count && is_supported; index++) {
-        PyObject *item = PyList_GET_ITEM(items, start + index);
-        is_supported = is_pair(item);
-        if (!is_supported) break;
-        PyList_SET_ITEM(*keys, index, Py_NewRef(PyTuple_GET_ITEM(item, 0)));
-        PyList_SET_ITEM(*values, index, Py_NewRef(PyTuple_GET_ITEM(item, 1)));
-    }
-    if (is_supported) return 1;
-    Py_CLEAR(*keys);
-    Py_CLEAR(*values);
-    return 0;
+static inline int is_pair(PyObject *item) {
+    return PyTuple_CheckExact(item) && PyTuple_GET_SIZE(item) == 2 && is_bytes_or_none(PyTuple_GET_ITEM(item, 0))
+           && is_bytes_or_none(PyTuple_GET_ITEM(item, 1));
 }
 
 PyDoc_STRVAR(split_pairs_doc,
@@ -45,9 +31,21 @@ PyDoc_STRVAR(split_pairs_doc,
 
 static PyObject *split_pairs(PyObject *module, PyObject *items) {
     (void)module;
-    PyObject *keys, *values;
     RETURN_NONE_UNLESS(PyList_CheckExact(items));
-    if (split(items, 0, PyList_GET_SIZE(items), &keys, &values)) return Py_BuildValue("NN", keys, values);
+    Py_ssize_t count = PyList_GET_SIZE(items);
+    PyObject *keys = PyList_New(count), *values = PyList_New(count);
+    /* Up to Python 3.11, these allocations may run a finalizer that changes the list. */
+    int is_supported = keys && values && count <= PyList_GET_SIZE(items);
+    for (Py_ssize_t index = 0; index < count && is_supported; index++) {
+        PyObject *item = PyList_GET_ITEM(items, index);
+        is_supported = is_pair(item);
+        if (!is_supported) break;
+        PyList_SET_ITEM(keys, index, Py_NewRef(PyTuple_GET_ITEM(item, 0)));
+        PyList_SET_ITEM(values, index, Py_NewRef(PyTuple_GET_ITEM(item, 1)));
+    }
+    if (is_supported) return Py_BuildValue("NN", keys, values);
+    Py_XDECREF(keys);
+    Py_XDECREF(values);
     if (PyErr_Occurred()) return NULL;
     Py_RETURN_NONE;
 }
@@ -85,16 +83,10 @@ static PyObject *current_batch(const Destination *target) {
    records are left, if a key or value is neither bytes nor None, or if a record is large enough to need a
    size check in Python. */
 static Py_ssize_t count_fitting(const Columns *records, Py_ssize_t start, int64_t capacity, int64_t record_bytes_max, int64_t *size) {
-    int are_pairs = records->keys == records->values;
     Py_ssize_t index = start;
     *size = 0;
     for (; index < PyList_GET_SIZE(records->values); index++) {
         PyObject *key = PyList_GET_ITEM(records->keys, index), *value = PyList_GET_ITEM(records->values, index);
-        if (are_pairs) {
-            if (!PyTuple_CheckExact(value) || PyTuple_GET_SIZE(value) != 2) return 0;
-            key = PyTuple_GET_ITEM(value, 0);
-            value = PyTuple_GET_ITEM(value, 1);
-        }
         if (!is_bytes_or_none(key) || !is_bytes_or_none(value)) return 0;
         int64_t bytes = RECORD_OVERHEAD_BYTES + size_of(key) + size_of(value);
         if (bytes > record_bytes_max) return 0;
@@ -115,11 +107,10 @@ static PyObject *repeated(PyObject *item, Py_ssize_t count) {
     return list;
 }
 
-/* Create a batch. If the records are pairs, they are not split into columns, and only C code can read the
-   batch. */
+/* Create a batch of `count` records, beginning with the one at `start`. */
 static PyObject *new_batch(const Destination *target, const Columns *records, Py_ssize_t start, Py_ssize_t count, int64_t size) {
     PyObject *keys = part_of(records->keys, start, count), *times = records->timestamps, *batch = NULL;
-    PyObject *values = records->values == records->keys ? Py_XNewRef(keys) : part_of(records->values, start, count);
+    PyObject *values = part_of(records->values, start, count);
     times = PyList_CheckExact(times) ? part_of(times, start, count) : repeated(times, count);
     PyObject *partition = index_object(target->partition), *zero = index_object(0), *size_bytes = PyLong_FromLongLong(size);
     PyObject *fields[] = {target->accumulator, target->topic, partition, zero, zero, borrow_attribute(target->buffer, &message_bytes_max_of),
@@ -142,23 +133,9 @@ static int try_open(const Destination *target, PyObject *batch) {
     return is_free;
 }
 
-/* Send an open batch of pairs. If it needs the Python fallback, split the pairs into columns first. Returns 0
-   on error. */
-static int send_pairs(PyObject *batch, int64_t wall_ms) {
-    PyObject *is_written = write_open(batch, wall_ms), *pairs = borrow_attribute(batch, &values_of), *keys, *values;
-    Py_XDECREF(is_written);
-    if (is_written != Py_False) return is_written != NULL;
-    int gc_was_enabled = PyGC_Disable(); /* up to Python 3.11, a collection could run Python code */
-    int is_split = split(pairs, 0, PyList_GET_SIZE(pairs), &keys, &values) && set_attribute(batch, &keys_of, keys)
-                   && set_attribute(batch, &values_of, values);
-    if (gc_was_enabled) PyGC_Enable();
-    return is_split && send_batch(batch, wall_ms, 1);
-}
-
 /* Send as many whole batches as the records fill. Returns the number of records sent, or -1 on error. */
 static Py_ssize_t send_whole_batches(const Destination *target, const Columns *records, PyObject *segments) {
     Py_ssize_t start = 0, total = PyList_GET_SIZE(records->values);
-    int are_pairs = records->keys == records->values;
     for (PyObject *before; start < total && (before = current_batch(target)) != NULL;) {
         int64_t size, ignored, record_bytes_max = number_of(borrow_attribute(target->buffer, &gate_of), &record_bytes_max_of);
         Py_ssize_t count = count_fitting(records, start, target->capacity, record_bytes_max, &size);
@@ -175,8 +152,7 @@ static Py_ssize_t send_whole_batches(const Destination *target, const Columns *r
         }
         PyObject *batch = new_batch(target, records, start, count, size), *segment = NULL;
         int is_sent = batch != NULL && try_open(target, batch);
-        if (is_sent && (are_pairs ? send_pairs(batch, target->wall_ms) : send_batch(batch, target->wall_ms, 1)))
-            segment = Py_BuildValue("(Oin)", batch, 0, count);
+        if (is_sent && send_batch(batch, target->wall_ms, 1)) segment = Py_BuildValue("(Oin)", batch, 0, count);
         Py_XDECREF(batch);
         if (segment != NULL) PyList_Append(segments, segment);
         Py_XDECREF(segment);
@@ -184,41 +160,6 @@ static Py_ssize_t send_whole_batches(const Destination *target, const Columns *r
         start += count;
     }
     return PyErr_Occurred() ? -1 : start;
-}
-
-PyDoc_STRVAR(write_pairs_doc,
-             "write_pairs(producer, topic, items) -> (segments, rest) | None\n\n"
-             "Write as many whole batches as the (key, value) pairs fill. Return the segments for `SentMany` and the\n"
-             "remaining pairs.");
-
-static PyObject *write_pairs(PyObject *module, PyObject *const *args, Py_ssize_t nargs) {
-    (void)module;
-    if (nargs != 3) return PyErr_Format(PyExc_TypeError, "write_pairs() takes 3 arguments");
-    PyObject *buffer = PyList_CheckExact(args[2]) ? plain_buffer(args[0], args[1]) : NULL;
-    Destination target = {.accumulator = buffer == NULL ? NULL : borrow_attribute(args[0], &_backend_of), .buffer = buffer, .topic = args[1]};
-    int is_supported = target.accumulator != NULL && Py_IS_TYPE(target.accumulator, accumulator_type)
-                       && borrow_attribute(buffer, &hashes_of) == Py_True
-                   && PyList_GET_SIZE(borrow_attribute(buffer, &batches_of)) == 1 && init_destination(&target);
-    if (!is_supported) {
-        if (PyErr_Occurred()) return NULL;
-        Py_RETURN_NONE;
-    }
-    Py_INCREF(buffer); /* the topic's buffer may be replaced meanwhile, and the caller's list may change */
-    PyObject *items = PyList_GetSlice(args[2], 0, PY_SSIZE_T_MAX), *segments = items == NULL ? NULL : PyList_New(0);
-    PyObject *time = segments == NULL ? NULL : now_ms(buffer), *rest = NULL;
-    Py_ssize_t sent = -1;
-    if (time != NULL) {
-        target.wall_ms = wall_ms_of(time);
-        sent = send_whole_batches(&target, &(Columns){items, items, time}, segments);
-    }
-    if (sent > 0) rest = PyList_GetSlice(items, sent, PY_SSIZE_T_MAX);
-    Py_DECREF(buffer);
-    Py_XDECREF(items);
-    Py_XDECREF(time);
-    if (rest != NULL) return Py_BuildValue("NN", segments, rest);
-    Py_XDECREF(segments);
-    if (sent) return NULL;
-    Py_RETURN_NONE;
 }
 
 PyDoc_STRVAR(write_columns_doc,
@@ -298,7 +239,6 @@ PyMethodDef list_functions[] = {
     {"column_bytes", column_bytes, METH_O, column_bytes_doc},
     {"split_pairs", split_pairs, METH_O, split_pairs_doc},
     {"write_columns", (PyCFunction)(void (*)(void))write_columns, METH_FASTCALL, write_columns_doc},
-    {"write_pairs", (PyCFunction)(void (*)(void))write_pairs, METH_FASTCALL, write_pairs_doc},
     {NULL, NULL, 0, NULL},
 };
 

@@ -123,7 +123,7 @@ static PyObject *buffer_of_open(PyObject *batch) {
     return is_usable ? buffer : NULL;
 }
 
-PyObject *write_open(PyObject *batch, int64_t wall_ms) {
+static PyObject *write_open(PyObject *batch, int64_t wall_ms) {
     PyObject *buffer = Py_XNewRef(buffer_of_open(batch));
     if (buffer == NULL) Py_RETURN_FALSE;
     PyObject *sender = borrow_attribute(at(batch, PRODUCER), &sender_of), *lock = borrow_attribute(sender, &lock_of);

@@ -156,14 +156,10 @@ static PyObject *encode_body(PyObject *key_column, PyObject *value_column, PyObj
     if (!PyList_CheckExact(value_column) || (key_column != Py_None && !PyList_CheckExact(key_column))) return NULL;
     Py_ssize_t count = PyList_GET_SIZE(value_column);
     if (count <= 0 || count > CONSTANT_RECORDS_MAX) return NULL;
-    Column columns[2];
+    Column keys, values;
     int64_t delta_max;
     int is_one_time;
-    int are_pairs = key_column == value_column && PyTuple_CheckExact(PyList_GET_ITEM(value_column, 0));
-    if (are_pairs ? !scan_pairs(value_column, columns)
-                  : !scan_column(key_column, count, 1, &columns[0]) || !scan_column(value_column, count, 1, &columns[1]))
-        return NULL;
-    Column keys = columns[0], values = columns[1];
+    if (!scan_column(key_column, count, 1, &keys) || !scan_column(value_column, count, 1, &values)) return NULL;
     if (!scan_ints(times, count, base, highest, &is_one_time) || __builtin_sub_overflow(*highest, *base, &delta_max)) return NULL;
     size_t size = reserved + 3 * 5 + 8 + keys.bytes + values.bytes + (size_t)count * ((keys.list ? 5 : 0) + (values.list ? 5 : 0))
             + (is_one_time ? 0 : (size_t)count * 9) + 10;

@@ -41,7 +41,7 @@ enum { HEADER_BYTES = 61, CRC_START = 21, LENGTH_END = 12, MAGIC_COLUMNAR = 0x53
 PyObject *encode_batch(PyObject *keys, PyObject *values, PyObject *timestamps, const int64_t producer[4], size_t reserved,
                        int64_t *newest_ms);
 
-/* Three lists of equal length. `keys` and `values` may both refer to one list of (key, value) pairs. */
+/* Three lists of equal length. */
 typedef struct {
     PyObject *keys, *values, *timestamps;
 } Columns;
@@ -315,47 +315,18 @@ typedef struct {
     PyObject *list; /* NULL if all records share `one` */
     PyObject *one;
     size_t bytes; /* total size, excluding length prefixes */
-    int pair_element; /* 1 or 2 selects that element of each pair in the list */
 } Column;
 
 static inline PyObject *item_of(const Column *column, Py_ssize_t index) {
-    if (column->list == NULL) return column->one;
-    PyObject *item = PyList_GET_ITEM(column->list, index);
-    return column->pair_element ? PyTuple_GET_ITEM(item, column->pair_element - 1) : item;
-}
-
-static inline int is_pair(PyObject *item) {
-    return PyTuple_CheckExact(item) && PyTuple_GET_SIZE(item) == 2 && is_bytes_or_none(PyTuple_GET_ITEM(item, 0))
-           && is_bytes_or_none(PyTuple_GET_ITEM(item, 1));
+    return column->list == NULL ? column->one : PyList_GET_ITEM(column->list, index);
 }
 
 static inline int64_t size_of(PyObject *bytes_or_none) { return bytes_or_none == Py_None ? 0 : PyBytes_GET_SIZE(bytes_or_none); }
 
-/* Describe a list of pairs as two columns. Returns whether they contain only bytes and None. */
-static inline int scan_pairs(PyObject *pairs, Column columns[2]) {
-    PyObject *first = PyList_GET_ITEM(pairs, 0);
-    if (!is_pair(first)) return 0;
-    PyObject *key = PyTuple_GET_ITEM(first, 0), *value = PyTuple_GET_ITEM(first, 1);
-    int has_one_key = 1, has_one_value = 1;
-    uint64_t key_bytes = 0, value_bytes = 0;
-    for (Py_ssize_t index = 0; index < PyList_GET_SIZE(pairs); index++) {
-        PyObject *pair = PyList_GET_ITEM(pairs, index);
-        if (!is_pair(pair)) return 0;
-        key_bytes += (uint64_t)size_of(PyTuple_GET_ITEM(pair, 0));
-        value_bytes += (uint64_t)size_of(PyTuple_GET_ITEM(pair, 1));
-        if (has_one_key) has_one_key = is_same(key, PyTuple_GET_ITEM(pair, 0));
-        if (has_one_value) has_one_value = is_same(value, PyTuple_GET_ITEM(pair, 1));
-    }
-    if (key_bytes + value_bytes > PY_SSIZE_T_MAX / 4) return 0;
-    columns[0] = (Column){has_one_key ? NULL : pairs, key, has_one_key ? (size_t)size_of(key) : key_bytes, 1};
-    columns[1] = (Column){has_one_value ? NULL : pairs, value, has_one_value ? (size_t)size_of(value) : value_bytes, 2};
-    return 1;
-}
-
 /* Return whether `object` is a column of `count` items, each bytes or None, and describe it in `column`. If
    `may_collapse` is set, a list of equal items is reduced to one item. */
 static inline int scan_column(PyObject *object, Py_ssize_t count, int may_collapse, Column *column) {
-    *column = (Column){NULL, object, 0, 0};
+    *column = (Column){NULL, object, 0};
     if (!PyList_CheckExact(object)) {
         if (!is_bytes_or_none(object)) return 0;
         if (object != Py_None) column->bytes = (size_t)PyBytes_GET_SIZE(object);
@@ -471,16 +442,11 @@ void dealloc_future(PyObject *future);
 int take_futures(PyObject *futures, Py_ssize_t first, Columns *columns);
 PyObject *open_batch(PyObject *producer, PyObject *buffer, Py_ssize_t partition, int64_t size);
 int send_batch(PyObject *batch, int64_t wall_ms, int may_wait);
-PyObject *write_open(PyObject *batch, int64_t wall_ms);
 
 /* The classes of the first import, or NULL. `bind_producer_classes` sets them. */
 extern PyTypeObject *batch_type, *accumulator_type, *buffer_type;
 
 enum { RECORD_OVERHEAD_BYTES = 8 }; /* client/producing/outgoing.py */
-
-/* Return a borrowed reference to a topic's buffer if it has no serializers and uses the system clock, or
-   NULL. */
-PyObject *plain_buffer(PyObject *producer, PyObject *topic);
 
 /* The header fields needed to decode a batch's records. */
 typedef struct {

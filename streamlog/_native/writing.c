@@ -154,9 +154,7 @@ static int is_broker_idle(Writer *self) {
 static int has_required_keys(const Turn *turn, const Columns *columns) {
     if (of_partition(turn, &Partition_needs_keys) == Py_False) return 1;
     for (Py_ssize_t index = 0; index < PyList_GET_SIZE(columns->keys); index++) {
-        PyObject *item = PyList_GET_ITEM(columns->keys, index);
-        PyObject *key = is_pair(item) ? PyTuple_GET_ITEM(item, 0) : item; /* `write_pairs` does not split its pairs */
-        if (key == Py_None) return 0;
+        if (PyList_GET_ITEM(columns->keys, index) == Py_None) return 0;
     }
     return 1;
 }

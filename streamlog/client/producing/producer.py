@@ -30,7 +30,7 @@ from streamlog.client.producing.checks import (
 from streamlog.client.producing.failures import attach
 from streamlog.client.producing.gate import Gate
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, Outgoing, headers_bytes
-from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture, SentMany, joined
+from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture, SentMany
 from streamlog.client.producing.topic_buffer import TopicBuffer
 from streamlog.client.row_reads import forget_reads
 from streamlog.client.serde import to_bytes
@@ -278,12 +278,6 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             ```
         """
         forks.notice()
-        written = None
-        if speedups is not None and (progress := speedups.write_pairs(self, topic, items)) is not None:
-            segments, items = progress
-            written = SentMany(segments, None)
-            if not items:
-                return written
         self._backend.check_open()
         listed: list[Any] = items if isinstance(items, list) else list(items)
         columns = split_items(listed)
@@ -300,8 +294,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         if buffer.topic_config.compacts and None in values:
             self._tombstones.note(buffer)
         now_ms = buffer.wall_ns() // 1_000_000
-        sent = self._backend.append_columns(name, Outgoing(keys, values, now_ms), None)
-        return sent if written is None else joined([written, sent])
+        return self._backend.append_columns(name, Outgoing(keys, values, now_ms), None)
 
     def send_columns(
         self,

@@ -589,8 +589,7 @@ def test_list_writes_do_not_leak_memory(single):
             for _ in range(count):
                 producer.send_many("t", items)
                 producer.send_columns("t", [b"v" * 40] * 8, timestamps=5)
-                speedups.write_pairs(producer, "t", [*items, "text"])
-                speedups.write_pairs(None, "t", items)
+                speedups.split_pairs([*items, "text"])
 
         calls(1_200)  # fill the metrics samples, which cover 1,024 batches
         before = sys.getallocatedblocks()
@@ -616,7 +615,7 @@ def send_lists_with_short_memory():
             _testcapi.set_nomemory(number // 2, number // 2 + 1)
             try:
                 if number % 2:
-                    speedups.write_pairs(producer, "t", items)
+                    speedups.split_pairs(items)
                 else:
                     speedups.write_columns(*as_columns)
             except MemoryError:
