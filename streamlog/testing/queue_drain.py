@@ -7,6 +7,7 @@ from contextlib import ExitStack, nullcontext, suppress
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING, Final
 
+from streamlog.backends.local.share_membership import LocalShareMembership
 from streamlog.client.groups.error_policy import ErrorPolicy, Reject, Retry
 from streamlog.client.queues.engine import describe_job, place_of
 from streamlog.client.queues.share_consumer import share_engine_of
@@ -57,6 +58,9 @@ class QueueDrain(QueueWorker):
         )
         keeper = LockKeeper(runtime_of(run.cluster))
         super().__init__(run, run.handler, share_engine_of(member), keeper, nullcontext())
+        if isinstance(self._engine.membership, LocalShareMembership):
+            # Otherwise a new job could take the only free lock of a partition from the job that is retried.
+            self._engine.membership.retries_first = True
         stack.callback(self._return_held)
         stack.callback(keeper.stop)
 

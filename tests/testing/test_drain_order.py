@@ -90,6 +90,14 @@ def test_order_outlasts_reopening_and_a_failed_drain(tmp_path, reader):
         assert drained(group, lambda job: 1 / (job.value - 3), retries=1, on_error="skip") == [2, 3, 3, 4, 5]
 
 
+def test_retry_keeps_its_place_in_a_partition_without_free_locks(cluster):
+    tasks = declare(cluster, partitions=2)
+    for number in range(4):
+        tasks.write(number, partition=1)
+    jobs = cluster.share_group("work", [tasks], dead_letters="dead", partition_max_record_locks=2)
+    assert drained(jobs, lambda job: 1 / job.value, retries=3, on_error="skip") == [0, 0, 0, 0, 1, 2, 3]
+
+
 @both
 def test_records_of_other_clients_are_merged_by_timestamp(cluster, reader):
     tasks = declare(cluster)

@@ -65,6 +65,8 @@ class LocalShareMembership:
         self.group_config = group_config
         self.at_end = False
         self.delays_returns = False
+        self.retries_first = False
+        """Whether to get all released jobs before new ones, instead of both in turns."""
         self._cluster = cluster
         self._group_id = group_id
         self._config = config
@@ -197,6 +199,7 @@ class LocalShareMembership:
             self._sequence,
             renews,
             self._is_worker,
+            retries_first=self.retries_first,
         )
 
     def _send(self, request: ShareFetch, delivery: Delivery) -> ShareFetchReply:

@@ -1,19 +1,25 @@
 """The rules for which records a member acquires.
 
-1. In each partition, released records that are due come before new ones.
+1. Each partition has two lines: its new records, and its retries in the order in which they became due. A
+   delivery begins with the line that has waited longest for its turn, and is filled up from the others. A
+   worker always starts the first record that it gets, so no line can starve another.
 2. From half the delivery limit on, records are delivered in ever smaller groups, and alone on the last attempt.
 3. A suspect, whose holder's process died, is delivered alone. On its last attempt, it is the only record of
    the group in its process, so that a crash identifies it. If no process becomes free in time, it runs
-    alongside older records, and a crash does not count.
+   alongside older records, and a crash does not count.
 4. Records that wait for a retry hold no lock, and so delay no others until there are `WAITING_SPANS_MAX`.
+
+Rule 1 does not apply to Kafka clients and `drain`, which get a partition's released records before its new ones.
 """
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from streamlog.core.share.share_draft import count_due
 from streamlog.core.share.share_state import Span
 
 if TYPE_CHECKING:
@@ -27,6 +33,16 @@ LETTERS_MAX: Final = 100
 """The number of dead records of a partition that a member takes at a time."""
 
 
+class _Line(Enum):
+    """The records of a partition that are delivered in one order. Each line begins with the suspects."""
+
+    NEW = auto()
+    """The waiting records without a due time, and then those that were never delivered."""
+    RETRIES = auto()
+    BOTH = auto()
+    """The waiting records that are due, and then those that were never delivered."""
+
+
 def acquire(draft: ShareDraft, request: ShareFetch, ranges: list[LogRange]) -> None:
     """Lock records for a member."""
     if request.member is not None:
@@ -36,9 +52,36 @@ def acquire(draft: ShareDraft, request: ShareFetch, ranges: list[LogRange]) -> N
         if request.records_max:
             ranges = _isolating_suspects(draft, request.member.incarnation, ranges)
     left = request.records_max
+    if left > 0 and request.takes_turns and any(draft.partitions[log.partition].waiting for log in ranges):
+        _acquire_in_turns(draft, request, ranges)
+        return
     for log in ranges:
         if left > 0:
-            left = _acquire_from(draft, request, log, left)
+            left = _acquire_from(draft, request, log, _Line.BOTH, left)
+
+
+def _acquire_in_turns(draft: ShareDraft, request: ShareFetch, ranges: list[LogRange]) -> None:
+    """Lock records under rule 1. The turns are stored, so that it also holds for workers that restart often."""
+    lines = []
+    for log in ranges:
+        partition = draft.partitions[log.partition]
+        lines += [(partition.retry_turn, log, _Line.RETRIES), (partition.new_turn, log, _Line.NEW)]
+    left = request.records_max
+    for _, log, line in sorted(lines, key=lambda entry: entry[0]):
+        is_first = left == request.records_max
+        left = _acquire_from(draft, request, log, line, left)
+        if is_first and left < request.records_max:
+            _note_turn(draft, log.partition, line)
+        if left <= 0:
+            return
+
+
+def _note_turn(draft: ShareDraft, tp: TopicPartition, line: _Line) -> None:
+    turn = 1 + max(partition.last_turn for partition in draft.partitions.values())
+    partition = draft.partitions[tp]
+    draft.set_partition(
+        tp, replace(partition, new_turn=turn) if line is _Line.NEW else replace(partition, retry_turn=turn)
+    )
 
 
 def _isolating_suspects(draft: ShareDraft, incarnation: str, ranges: list[LogRange]) -> list[LogRange]:
@@ -62,22 +105,35 @@ def _group_size(span: Span, limit: int) -> int | None:
     return None if excess < 0 else max(1, len(span) >> excess + 1)
 
 
-def _acquire_from(draft: ShareDraft, request: ShareFetch, log: LogRange, left: int) -> int:
-    """Lock up to `left` records of one partition, and return how many more the request may get."""
+def _due_spans(waiting: tuple[Span, ...], line: _Line, wall_ms: int) -> range:
+    """Return the indexes of the waiting spans that a line can deliver now."""
+    if line is _Line.BOTH or (waiting and waiting[0].is_suspect):
+        return range(count_due(waiting, wall_ms))
+    new_count = count_due(waiting, 0)
+    return range(new_count) if line is _Line.NEW else range(new_count, count_due(waiting, wall_ms))
+
+
+def _acquire_from(draft: ShareDraft, request: ShareFetch, log: LogRange, line: _Line, left: int) -> int:
+    """Lock up to `left` records of one line, and return how many more the request may get."""
     tp, config = log.partition, draft.config
     partition = draft.partitions[tp]
     waiting, next_offset = partition.waiting, partition.next_offset
     if not waiting and next_offset >= log.end:
         return left
+    due = _due_spans(waiting, line, draft.wall_ms)
     locks_left = config.partition_max_record_locks - sum(map(len, partition.held))
     taken: list[Span] = []
-    used = 0
+    index = due.start
     rest: tuple[Span, ...] = ()
     while left > 0 and locks_left > 0:
-        is_retry = used < len(waiting) and waiting[used].due_ms <= draft.wall_ms
-        if not is_retry and (next_offset >= log.end or len(waiting) >= WAITING_SPANS_MAX):
+        is_waiting = index < due.stop
+        if not is_waiting and (line is _Line.RETRIES or next_offset >= log.end):
             break
-        span = waiting[used] if is_retry else Span(0, next_offset, log.end, 0)
+        if not is_waiting and len(waiting) >= WAITING_SPANS_MAX:
+            text = f"{tp} delivers no new jobs while {WAITING_SPANS_MAX:,} of its jobs wait for a retry"
+            draft.warnings.append(("full partitions", text))
+            break
+        span = waiting[index] if is_waiting else Span(0, next_offset, log.end, 0)
         size = _group_size(span, config.delivery_count_limit)
         if size is not None and left < request.records_max:
             break
@@ -85,16 +141,15 @@ def _acquire_from(draft: ShareDraft, request: ShareFetch, log: LogRange, left: i
         end = span.first + count
         taken.append(draft.held_by(request, span.between(span.first, end)))
         left, locks_left = left - count if size is None else 0, locks_left - count
-        if not is_retry:
+        if not is_waiting:
             next_offset = end
             continue
-        used += 1
+        index += 1
         rest = _remove_front(draft, tp, span, end)
     if taken:
         held = (*partition.held, *taken)
-        draft.set_partition(
-            tp, replace(partition, next_offset=next_offset, held=held, waiting=rest + waiting[used:])
-        )
+        waiting = waiting[: due.start] + rest + waiting[index:]
+        draft.set_partition(tp, replace(partition, next_offset=next_offset, held=held, waiting=waiting))
     return left
 
 

@@ -9,7 +9,7 @@ Source: KIP-932.
 
 from __future__ import annotations
 
-from bisect import bisect_right, insort
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -17,7 +17,14 @@ from msgspec.structs import replace
 
 from streamlog.core.share import share_events as events
 from streamlog.core.share.share_records import MEMBER, PARTITION, SETTINGS, SPAN, encode
-from streamlog.core.share.share_state import ShareMember, SharePartition, ShareSettings, ShareState, Span
+from streamlog.core.share.share_state import (
+    ShareMember,
+    SharePartition,
+    ShareSettings,
+    ShareState,
+    Span,
+    job_name,
+)
 from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
@@ -136,8 +143,14 @@ class ShareDraft:
         waiting, dying = (
             tuple(span for span in spans if span not in outside) for spans in partition.unfinished[1:]
         )
-        self.partitions[tp] = SharePartition(
-            partition.topic_id, epoch, start, max(start, end), partition.dead, (), waiting, dying
+        self.partitions[tp] = replace(
+            partition,
+            leader_epoch=epoch,
+            log_start_offset=start,
+            next_offset=max(start, end),
+            held=(),
+            waiting=waiting,
+            dying=dying,
         )
         self.place(tp, _before(end, [*partition.held, *sorted(outside)]), missed=max(0, start - end))
 
@@ -153,21 +166,40 @@ class ShareDraft:
 
     def accept_released(self, event: events.AcceptReleased) -> bool:
         """Finish a record that waits for a retry, and return whether it was waiting."""
-        tp = event.partition
-        offset = event.offset
-        partition = self.partitions.get(tp)
+        partition = self.partitions.get(event.partition)
         if partition is None or partition.topic_id != event.topic_id:
             return False
-        span = next((span for span in partition.waiting if span.first <= offset < span.end), None)
-        if span is None:
+        if not any(span.first <= event.offset < span.end for span in partition.waiting):
             return False
-        self.store_span(tp, span.first, None)
-        self.partitions[tp] = replace(
-            partition, waiting=tuple(other for other in partition.waiting if other is not span)
-        )
-        rests = span.between(span.first, offset), span.between(offset + 1, span.end)
-        self.place(tp, [*partition.held, *filter(len, rests)])
+        self.discard(event.partition, [event.offset])
         return True
+
+    def discard(self, tp: TopicPartition, offsets: list[int]) -> int:
+        """Finish the records at some sorted offsets, unless they are held. Return how many were unfinished.
+
+        Only unfinished records take space. To finish a record that was never delivered, `next_offset` therefore
+        moves past it, and the new records before it become a waiting span.
+        """
+        partition = self.partitions[tp]
+        next_offset = max(partition.next_offset, offsets[-1] + 1)
+        passed = Span(0, partition.next_offset, next_offset, 0)
+        affected = {span for span in (*partition.waiting, *partition.dying) if offsets_in(span, offsets)}
+        self.partitions[tp] = replace(
+            partition,
+            next_offset=next_offset,
+            waiting=tuple(span for span in partition.waiting if span not in affected),
+            dying=tuple(span for span in partition.dying if span not in affected),
+        )
+        for span in sorted(affected):
+            self.store_span(tp, span.first, None)
+        count = 0
+        pieces = []
+        for span in (*sorted(affected), passed):
+            chosen = offsets_in(span, offsets)
+            count += len(chosen)
+            pieces += _without(span, chosen)
+        self.place(tp, [*partition.held, *pieces])
+        return count
 
     # -- held records ----------------------------------------------------------------------------------------
 
@@ -213,7 +245,8 @@ class ShareDraft:
                 # If a worker did not see its record die, another gets it for `on_error`.
                 is_unseen = before.has_grace and not span.member_id
                 if self.config.dead_letters is None and not is_unseen:
-                    what = f"{plural(len(span), 'job')} of {tp} at offset {span.first}"
+                    first, last = job_name(*tp, span.first), job_name(*tp, span.end - 1)
+                    what = f"job {first}" if first == last else f"the jobs {first} to {last}"
                     text = f"dropped {what} without a dead letter: {span.cause}"
                     self.losses.append(events.Loss("jobs-dropped", text, len(span)))
                     continue
@@ -266,16 +299,35 @@ class ShareDraft:
         if given.outcome == events.RENEW:
             return self.renewed(span, request.has_grace)
         if given.outcome == events.RETURN and given.delay_ms and not span.cause:
-            due_ms = self.wall_ms + given.delay_ms
-            return replace(returned(span), due_ms=due_ms, is_suspect=False, released_ms=self.wall_ms)
+            return replace(
+                returned(span),
+                due_ms=self.wall_ms + given.delay_ms,
+                is_suspect=False,
+                released_ms=self.wall_ms,
+                uncounted_retries=span.uncounted_retries + 1,
+            )
         if given.outcome == events.RETURN or span.cause:
             return returned(span)
         if given.outcome == events.REJECT:
             after = Span(0, span.first, span.end, span.deliveries, False, "rejected by a consumer")
         else:
-            after = self.released(span, "released", given.delay_ms)
+            after = self.released(span, "released", self._retry_due_ms(request, given))
         # An in-process member writes the letters of its own records, because it knows their errors.
         return self.held_by(request, after) if after.cause and request.member is not None else after
+
+    def _retry_due_ms(self, request: events.ShareFetch, given: events.Acknowledgement) -> int:
+        """Return the due time of a released record. Without a delay, it follows the retries that are already due.
+
+        The current time would do that too, but then the record would have to wait if the clock is set back.
+        """
+        if given.delay_ms:
+            return self.wall_ms + given.delay_ms
+        if not request.takes_turns:
+            return 0
+        waiting = self.partitions[given.partition].waiting
+        due_count = count_due(waiting, self.wall_ms)
+        last_due_ms = max(0, waiting[due_count - 1].due_ms) if due_count else 0
+        return min(last_due_ms + 1, self.wall_ms)
 
     def held_by(self, request: events.ShareFetch, span: Span) -> Span:
         """Lock a span. That counts as a delivery unless its records are dead."""
@@ -286,6 +338,7 @@ class ShareDraft:
             sequence=request.sequence,
             expires_ms=self.deadline_in(self.config.record_lock_duration_ms),
             has_grace=request.has_grace,
+            acquired_ms=self.wall_ms,
         )
 
     def renewed(self, span: Span, has_grace: bool) -> Span:
@@ -296,13 +349,20 @@ class ShareDraft:
             is_in_grace=False,
         )
 
-    def released(self, span: Span, reason: str, delay_ms: int = 0) -> Span:
+    def released(self, span: Span, reason: str, due_ms: int = 0) -> Span:
         """Return a span after a delivery that failed."""
         cause = span.cause
         if not cause and span.deliveries >= self.config.delivery_count_limit:
             cause = f"{reason} {events.AT_LIMIT} {self.config.delivery_count_limit}"
-        due_ms = delay_ms and self.wall_ms + delay_ms
-        return Span(due_ms, span.first, span.end, span.deliveries, False, cause, released_ms=self.wall_ms)
+        return Span(
+            due_ms,
+            span.first,
+            span.end,
+            span.deliveries,
+            cause=cause,
+            released_ms=self.wall_ms,
+            uncounted_retries=span.uncounted_retries,
+        )
 
     def release_member(self, request: events.ShareFetch) -> None:
         """Release the records of a member that leaves. A worker has some only if its cluster is being closed."""
@@ -347,6 +407,7 @@ class ShareDraft:
                 True,
                 expires_ms=self.wall_ms + DRAIN_MS,
                 released_ms=self.wall_ms,
+                uncounted_retries=span.uncounted_retries,
             )
 
         self.change_held(change)
@@ -386,7 +447,29 @@ def returned(span: Span) -> Span:
         span.is_suspect,
         span.cause,
         released_ms=span.released_ms,
+        uncounted_retries=span.uncounted_retries,
     )
+
+
+def count_due(waiting: tuple[Span, ...], due_ms: int) -> int:
+    """Return the number of spans at the start of `waiting` that are due at a time."""
+    return bisect_right(waiting, due_ms, key=_due_ms)
+
+
+def offsets_in(span: Span, offsets: list[int]) -> list[int]:
+    """Return those of the sorted offsets that are in a span."""
+    return offsets[bisect_left(offsets, span.first) : bisect_left(offsets, span.end)]
+
+
+def _without(span: Span, offsets: list[int]) -> list[Span]:
+    """Return the pieces of a span that remain without some of its offsets, which are sorted."""
+    firsts = [span.first, *(offset + 1 for offset in offsets)]
+    ends = [*offsets, span.end]
+    return [span.between(first, end) for first, end in zip(firsts, ends, strict=True) if first < end]
+
+
+def _due_ms(span: Span) -> int:
+    return span.due_ms
 
 
 def _first(span: Span) -> int:

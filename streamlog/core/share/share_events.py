@@ -74,6 +74,13 @@ class ShareFetch(msgspec.Struct, frozen=True, array_like=True):
     """Whether a thread renews the locks, so that a pause of the whole process must not end them."""
     leaves: bool = False
     """Whether to release the member's other records afterwards. An in-process member also leaves the group."""
+    retries_first: bool = False
+    """Whether an in-process member wants all released records before new ones, because it sorts them itself."""
+
+    @property
+    def takes_turns(self) -> bool:
+        """Whether new records and retries take turns. A Kafka client gets the released ones first, as on Kafka."""
+        return self.member is not None and not self.retries_first
 
 
 class Acquired(msgspec.Struct, frozen=True, array_like=True):
@@ -84,6 +91,7 @@ class Acquired(msgspec.Struct, frozen=True, array_like=True):
     end: int
     delivery_count: int
     cause: str
+    uncounted_retries: int = 0
 
 
 class Loss(msgspec.Struct, frozen=True, array_like=True):
@@ -144,6 +152,20 @@ class SkipJobs(msgspec.Struct, frozen=True):
     """Finish the records up to the ends of `ranges` without delivering them, except held and dead ones."""
 
     ranges: list[LogRange]
+
+
+class DiscardJobs(msgspec.Struct, frozen=True):
+    """Finish chosen records without delivering them, or none if a member holds one. The reply is `Discarded`."""
+
+    partitions: list[tuple[LogRange, list[int]]]
+    """The bounds of each log, with the chosen offsets in it."""
+
+
+class Discarded(msgspec.Struct, frozen=True):
+    count: int
+    """The number of chosen records that were unfinished."""
+    held: list[tuple[TopicPartition, int]] = []
+    """The chosen records that a member holds."""
 
 
 class AcceptReleased(msgspec.Struct, frozen=True):

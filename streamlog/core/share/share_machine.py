@@ -22,7 +22,7 @@ from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.core.machine import IMMEDIATE_TOKEN, Decision, Machine
 from streamlog.core.share import share_events as events
 from streamlog.core.share.share_delivery import acquire
-from streamlog.core.share.share_draft import ShareDraft, returned
+from streamlog.core.share.share_draft import ShareDraft, offsets_in, returned
 from streamlog.core.share.share_records import state_of
 from streamlog.core.share.share_state import ShareMember, SharePartition, ShareSettings, ShareState
 from streamlog.errors import (
@@ -204,12 +204,16 @@ def _sequences(draft: ShareDraft, member_id: str) -> list[int]:
 
 
 def _acquired(draft: ShareDraft, request: events.ShareFetch) -> list[events.Acquired]:
-    return [
-        events.Acquired(tp, span.first, span.end, span.deliveries, span.cause)
+    """Return the records that a request has locked, starting with the partition whose turn it was."""
+    acquired = [
+        events.Acquired(tp, span.first, span.end, span.deliveries, span.cause, span.uncounted_retries)
         for tp, partition in draft.partitions.items()
         for span in partition.held
         if span.sequence == request.sequence and span.member_id == request.member_id
     ]
+    if len(acquired) > 1:
+        acquired.sort(key=lambda own: -draft.partitions[own.partition].last_turn)
+    return acquired
 
 
 def _is_finished(partition: SharePartition, end: int) -> bool:
@@ -273,6 +277,23 @@ def _skip_jobs(draft: ShareDraft, event: events.SkipJobs) -> None:
     for log in event.ranges:
         if draft.follow_log(log):
             draft.skip(log)
+
+
+def _discard_jobs(draft: ShareDraft, event: events.DiscardJobs) -> events.Discarded:
+    chosen = {
+        log.partition: sorted({offset for offset in offsets if log.start <= offset < log.end})
+        for log, offsets in event.partitions
+        if draft.follow_log(log)
+    }
+    held = [
+        (tp, offset)
+        for tp, offsets in chosen.items()
+        for span in draft.partitions[tp].held
+        for offset in offsets_in(span, offsets)
+    ]
+    if held:
+        return events.Discarded(0, held)
+    return events.Discarded(sum(draft.discard(tp, offsets) for tp, offsets in chosen.items() if offsets))
 
 
 def _replace_progress(draft: ShareDraft, event: events.ReplaceProgress) -> None:
@@ -348,6 +369,7 @@ _RULES: Final[dict[type, Callable[[ShareDraft, Any], object]]] = {
     events.ConfigureShareGroup: _configure,
     events.StartTopics: _start_topics,
     events.SkipJobs: _skip_jobs,
+    events.DiscardJobs: _discard_jobs,
     events.AcceptReleased: ShareDraft.accept_released,
     events.ReplaceProgress: _replace_progress,
     events.DropTopic: _drop_topic,

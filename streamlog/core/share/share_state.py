@@ -18,7 +18,11 @@ class Span(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
     """Consecutive unfinished records with the same history. Spans sort in the order of their next delivery."""
 
     due_ms: int
-    """The wall-clock time from which the records may be delivered."""
+    """The wall-clock time from which the records may be delivered.
+
+    Records that need not wait have a time in the past that only gives their order. It is 0 if they go with the
+    new records, for example because their last holder did not start them.
+    """
     first: int
     end: int
     deliveries: int
@@ -36,12 +40,21 @@ class Span(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
     is_in_grace: bool = False
     released_ms: int = 0
     """The wall-clock time at which the last delivery failed, or 0."""
+    uncounted_retries: int = 0
+    """The number of times that a handler has postponed the records without using an attempt."""
+    acquired_ms: int = 0
+    """The wall-clock time at which the holder got the records. An owner of 0.3.0 leaves it at 0."""
 
     def __len__(self) -> int:
         return self.end - self.first
 
     def between(self, first: int, end: int) -> Span:
         return msgspec.structs.replace(self, first=first, end=end)
+
+
+def job_name(topic: str, partition: int, offset: int) -> str:
+    """Return the name of a job in log messages, listings and commands."""
+    return f"{topic}-{partition}@{offset}"
 
 
 class SharePartition(msgspec.Struct, frozen=True, array_like=True):
@@ -58,6 +71,14 @@ class SharePartition(msgspec.Struct, frozen=True, array_like=True):
     """The released records, sorted."""
     dying: tuple[Span, ...] = ()
     """The dead records whose letters no member is writing."""
+    new_turn: int = 0
+    """The number of the last delivery that began with this partition's new records. See `share_delivery`."""
+    retry_turn: int = 0
+    """The number of the last delivery that began with this partition's retries."""
+
+    @property
+    def last_turn(self) -> int:
+        return max(self.new_turn, self.retry_turn)
 
     @property
     def unfinished(self) -> tuple[tuple[Span, ...], ...]:

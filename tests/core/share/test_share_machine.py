@@ -24,12 +24,14 @@ class Group:
         self.stored = {}
         self.now_ms = 1
         self.sequence = 0
+        self.warnings = []
         self.logs = [events.LogRange(tp, "id", 0, end) for tp, end in zip(PARTITIONS, ends, strict=True)]
         self.send(events.ConfigureShareGroup({"dead_letters": "dead", **options}))
 
     def send(self, event):
         decision = self.machine.handle(event, self.now_ms, self.now_ms)
         self.machine.apply(decision)
+        self.warnings += [warning for change in decision.changes for warning in change.warnings]
         self.stored = {key: value for key, value in (self.stored | dict(decision.records)).items() if value}
         replayed = state_of(self.stored)
         state = self.machine.state
@@ -118,6 +120,43 @@ def test_waiting_retries_are_limited(monkeypatch):
     group = Group()
     failed = [(tp, offset, events.RELEASE, 1_000) for tp, offset, _ in group.fetch("a", 2)]
     assert group.fetch("a", 1, failed) == [(T1, 0, 1)]
+    assert "t-0 delivers no new jobs" in group.warnings[0][1]
+
+
+def test_new_records_and_retries_take_turns_across_restarts():
+    group = Group((4, 2), delivery_count_limit="100")
+    group.now_ms = 1_000
+    delivered = []
+    for _ in range(9):
+        [(tp, offset, _)] = group.fetch("a", 1)
+        group.fetch("a", 0, [(tp, offset, events.RELEASE if tp == T0 else events.ACCEPT)])
+        delivered.append((tp.partition, offset))
+        group.reload("a")
+    assert delivered == [(0, 0), (0, 0), (0, 1), (1, 0), (0, 0), (0, 2), (1, 1), (0, 1), (0, 3)]
+
+
+def test_retry_without_a_delay_is_due_after_the_clock_is_set_back():
+    group = Group((1, 0))
+    group.now_ms = 10_000
+    group.fetch("a", 1)
+    group.fetch("a", 0, [(T0, 0, events.RELEASE)])
+    group.now_ms = 5_000
+    assert group.fetch("a", 1) == [(T0, 0, 2)]
+
+
+def test_chosen_records_are_discarded_unless_one_is_held():
+    group = Group((9, 0))
+    group.fetch("a", 4)
+    group.fetch("a", 0, [(T0, 0, events.ACCEPT), (T0, 1, events.RELEASE, 500), (T0, 2, events.RELEASE)])
+
+    def discard(*offsets):
+        return group.send(events.DiscardJobs([(group.logs[0], list(offsets))]))
+
+    assert discard(1, 3, 6) == events.Discarded(0, [(T0, 3)])
+    assert discard(0, 1, 6, 7, 9) == events.Discarded(3)
+    assert discard(1, 4) == events.Discarded(1)
+    group.now_ms += 500
+    assert sorted(group.fetch("b", 9)) == [(T0, 2, 2), (T0, 5, 1), (T0, 8, 1)]
 
 
 def test_suspect_does_not_wait_for_a_job_that_never_ends():
