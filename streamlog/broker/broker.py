@@ -30,8 +30,8 @@ from streamlog.broker.coordinators.host import COORDINATORS, CoordinatorHost
 from streamlog.broker.metrics.topic_meters import TopicMeters
 from streamlog.broker.partitions import maintenance, producing
 from streamlog.broker.partitions.deletion import FAILED_PAUSE_MS, Deletions
-from streamlog.broker.partitions.event_stores import EventStores
 from streamlog.broker.partitions.flushing import Flushing
+from streamlog.broker.partitions.key_indexes import KeyIndexes, ResumeKeyIndexes, is_unfinished
 from streamlog.broker.partitions.maintenance import (
     TrimHead,
 )
@@ -41,6 +41,7 @@ from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import Pending, RequestHandler, Tick, Turn
 from streamlog.config import ClusterConfig, TopicConfig
 from streamlog.core.cluster.cluster_image import TopicImage
+from streamlog.core.cluster.topic_changes import is_indexed
 from streamlog.core.replica.key_claims import KeyClaims
 from streamlog.errors import (
     ReplicaNotAvailableError,
@@ -92,7 +93,7 @@ class Broker(RequestHandler):
         self.deciders[Tick] = self._decide_tick
         self.deciders.update(dict.fromkeys(COORDINATORS, self._coordinate))
         self.deletions = Deletions(self)
-        self.event_stores = EventStores(self)
+        self.key_indexes = KeyIndexes(self)
         self.key_claims = KeyClaims()
         self.flushing = Flushing(self, config.flush_ms)
         self._down: StreamlogError | None = None
@@ -148,6 +149,7 @@ class Broker(RequestHandler):
             state, is_untrimmed = load_state(self.environment, image.log_id, image.leader_epoch)
             with self.environment.snapshot() as snapshot:
                 producers = load_producers(snapshot, image.log_id, state)
+                has_index_work = is_unfinished(snapshot, image.log_id, is_indexed(topic.config))
             partition = Partition(
                 self, topic, number, image, self.topic_config(topic), state, self.topic_meters(name)
             )
@@ -162,6 +164,8 @@ class Broker(RequestHandler):
             loaded = self.partitions.setdefault((name, number), partition)
             if is_untrimmed and loaded is partition:
                 self.force_enqueue(TrimHead(partition))
+            if has_index_work and loaded is partition:
+                self.force_enqueue(ResumeKeyIndexes(name))
             return loaded
 
     def topic_config(self, topic: TopicImage) -> TopicConfig:
@@ -257,8 +261,7 @@ class Broker(RequestHandler):
             partition = self.partitions.get((name, number))
             if partition is not None and partition.topic_id == topic.topic_id:
                 partition.configure(config)
-        if config.event_store:
-            self.event_stores.index_topic(topic)
+        self.key_indexes.review(topic, config)
 
     def configure(self, config: ClusterConfig) -> None:
         """Apply a new configuration to the broker and its loaded partitions."""
@@ -309,7 +312,7 @@ class Broker(RequestHandler):
     def _next_deadline_ms(self, now_ms: int) -> int | None:
         deadlines = [
             self.deletions.deadline_ms(),
-            self.event_stores.deadline_ms(),
+            self.key_indexes.deadline_ms(),
             self.flushing.deadline_ms,
             self.coordinators.next_deadline_ms(),
         ]
@@ -350,7 +353,7 @@ class Broker(RequestHandler):
         self.coordinators.on_tick(turn)
         if self.replication is not None:
             self.replication.on_tick(turn)
-        self.event_stores.on_tick(turn)
+        self.key_indexes.on_tick(turn)
         deadline_ms = self.deletions.deadline_ms()
         if deadline_ms is not None and deadline_ms <= turn.now_ms:
             self.deletions.stage_slice(turn)

@@ -291,12 +291,13 @@ class Housekeeping:
         )
 
     def _load_unfinished(self) -> None:
-        """Load transactions left open by an earlier process. Until aborted, they block `read_committed`."""
+        """Resume an earlier process's indexing, and load its open transactions, which block `read_committed`."""
         self.has_loaded_unfinished, self._load_again = True, False
         errors: list[StreamlogError] = []
         for broker in self._cluster.brokers:
             try:
                 broker.coordinators.load_unfinished()
+                broker.key_indexes.resume_all()
             except StreamlogError as error:
                 if is_transient(error):
                     self._load_again = True

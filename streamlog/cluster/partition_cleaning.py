@@ -20,6 +20,7 @@ from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
 from streamlog.errors import ClosedError, CorruptStoreError, StreamlogError
 from streamlog.pitfalls.clock_skew import check_expiry
 from streamlog.runtime import WARNING, Logger
+from streamlog.storage.key_entries import INDEXED_SLICE_BYTES
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
@@ -154,6 +155,7 @@ def due_compaction(
         aborted,
         producers=producer_tails(partition),
         map_bytes_max=cluster.config.log_cleaner_dedupe_buffer_size,
+        slice_bytes_max=INDEXED_SLICE_BYTES if config.index else cleaner.SLICE_BYTES,
         is_replicated=cluster.is_replicated,
         paused=paused,
         keeps_tombstone=limits.keeps_tombstone if limits else None,

@@ -10,13 +10,14 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from streamlog.broker.partitions.event_stores import RebuildKeyIndex
+from streamlog.broker.partitions.key_indexes import RebuildKeyIndex, indexes_of
 from streamlog.broker.partitions.maintenance import SwapCompacted, TrimHead
 from streamlog.broker.partitions.partition import is_untrimmed
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS, Tick
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.storage import log
 from streamlog.storage.cleaner import CompactionPlan, Replacement
+from streamlog.storage.key_entries import LOOKUP_INDEX
 
 if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
@@ -40,8 +41,8 @@ def purge(cluster: BrokerCluster) -> dict[str, int]:
     for replicas in _partitions(cluster):
         for replica in replicas:
             _cut_first_batch(replica)
-            if replica.config.event_store and replica.state.log_end_offset:
-                _rebuild_key_index(replica)
+            if replica.state.log_end_offset:
+                _rebuild_key_indexes(replica)
     return dict(_start_offsets(cluster) - starts)
 
 
@@ -96,10 +97,13 @@ def _unfinished(cluster: BrokerCluster) -> str:
     return ""
 
 
-def _rebuild_key_index(replica: Partition) -> None:
-    """Drop the entries that truncation has left, and restore any that were lost."""
-    for is_clearing in (True, False):
-        while not replica.home.call(RebuildKeyIndex(replica, is_clearing), INTERNAL_WAIT_MS):
+def _rebuild_key_indexes(replica: Partition) -> None:
+    """Drop all outdated entries, including those of an index that was turned off, and restore any that were lost."""
+    wanted = indexes_of(replica.config)
+    steps = [(index, True) for index in dict.fromkeys([*wanted, LOOKUP_INDEX])]
+    steps += [(index, False) for index in wanted]
+    for index, is_clearing in steps:
+        while not replica.home.call(RebuildKeyIndex(replica, index, is_clearing), INTERNAL_WAIT_MS):
             pass
 
 

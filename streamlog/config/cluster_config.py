@@ -584,6 +584,7 @@ class TopicConfig(Role, frozen=True, kw_only=True):
         "Index the records by key and keep all of them, whatever the cluster's defaults are. "
         "`cluster.event_store` sets this, and it cannot be unset.",
     ] = None
+    index: ClassVar[bool | None] = None
 
     @classmethod
     def with_overrides(cls, overrides: Mapping[str, str], defaults: ClusterConfig) -> TopicConfig:

@@ -11,6 +11,7 @@ from struct import error as struct_error
 from typing import Any, NamedTuple, TypeAlias
 
 from google_crc32c import value as crc32c
+from msgspec.structs import replace
 
 from streamlog._native import speedups
 from streamlog.errors import InvalidRecordError
@@ -112,6 +113,11 @@ class Batch(BatchHeader, frozen=True, gc=False):
             compress(codec, _plain_body(self.payload, self.attributes)),
             self.attributes & ~CODEC_MASK | codec,
         )
+
+    def decompressed(self) -> Batch:
+        """Return a copy whose columns can be read without decompression. Its CRC and size are not updated."""
+        payload = self.payload[:BODY_START] + _plain_body(self.payload, self.attributes)
+        return replace(self, attributes=self.attributes & ~CODEC_MASK, payload=payload)
 
     def with_headers(self, headers: list[Headers]) -> Batch:
         """Return a copy whose records have other headers."""

@@ -50,6 +50,7 @@ from streamlog.storage.cleaned_transactions import AbortedTransaction as Aborted
 from streamlog.storage.cleaned_transactions import CleanedTransactions
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import EngineError, WriteTransaction
+from streamlog.storage.key_entries import EntryChanges
 from streamlog.storage.keys import (
     ABORTED_BASE,
     BATCH_START,
@@ -71,6 +72,7 @@ from streamlog.storage.log import (
 
 MAP_ENTRY_BYTES: Final = 128
 """The size of an offset map entry: 33 to 50 bytes of key or digest, plus 30 to 100 of dict overhead."""
+SLICE_BYTES: Final = 1024 * 1024
 SLICE_REPLACEMENTS_MAX: Final = 1000
 YIELD_EVERY_HEADERS: Final = 64
 YIELD_EVERY_BYTES: Final = 64 * 1024
@@ -137,7 +139,7 @@ class CompactionWork(msgspec.Struct, frozen=True):
     aborted: Sequence[AbortedTransaction] = ()
     producers: Mapping[int, ProducerTail] = {}
     map_bytes_max: int = 128 * 1024 * 1024
-    slice_bytes_max: int = 1024 * 1024
+    slice_bytes_max: int = SLICE_BYTES
     is_replicated: bool = True  # whether the log can have followers
     paused: PausedPass | None = None  # the pass to continue, whose end is `end_offset`
     keeps_tombstone: Callable[[bytes | None, int, int], bool] | None = None
@@ -594,6 +596,7 @@ def apply_compaction(transaction: WriteTransaction, log_id: int, plan: Compactio
     changed or deleted from the head are skipped.
     """
     change_bytes = 0
+    entries = EntryChanges(transaction, log_id)
     try:
         cursor = transaction.cursor()
         for replacement in plan.replacements:
@@ -604,6 +607,7 @@ def apply_compaction(transaction: WriteTransaction, log_id: int, plan: Compactio
             header = parse_header(value, BATCH_START)
             if header.crc != replacement.crc or header.base_offset != replacement.base_offset:
                 continue
+            entries.note(replacement.last_offset, value, replacement.batch)
             if replacement.batch is None:
                 transaction.delete_at(cursor)
                 change_bytes -= header.size_bytes
@@ -615,6 +619,7 @@ def apply_compaction(transaction: WriteTransaction, log_id: int, plan: Compactio
                 # Kafka clients skip a producer's records until they see the abort marker, so the index entry
                 # must be removed with it. Do this last, because a write may move the memory of `value`.
                 transaction.delete(pack_key(log_id, ABORTED_BASE + replacement.last_offset))
+        entries.apply()
         # A checkpoint of state replayed from this log (a fold) may contain values whose tombstones were just
         # removed. Resuming the replay from it would resurrect them. It is only a cache, so delete it.
         transaction.delete(checkpoint_key(log_id, CheckpointKind.FOLD))

@@ -14,8 +14,10 @@ from streamlog.columns import Columns, columns_of, joined, wants_values
 from streamlog.errors import CorruptRecordError
 from streamlog.format.batch import parse_batch, single_columns_of, single_record_of
 from streamlog.format.batch_columnar import COPY_HEADERS
+from streamlog.format.batch_header import CODEC_MASK
+from streamlog.format.compression import try_decompress
 from streamlog.storage.keys import BATCH_START
-from streamlog.storage.records import SINGLE_BYTES_MAX, Reading
+from streamlog.storage.records import EXPANDED_BYTES_MAX, SINGLE_BYTES_MAX, Reading
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -46,7 +48,7 @@ def read_columns(
     aborted: Sequence[AbortedTransaction] = (),
     fields: Fields = frozenset(),
 ) -> FoundColumns:
-    """Read like `records.read_records`, but return columns."""
+    """Read like `records.read_records`, but return columns, and stop after `EXPANDED_BYTES_MAX`."""
     reading = _ColumnReading(log_id, topic, partition, start_offset, end_offset, bytes_max, check_crcs)
     reading.fields = fields
     reading.parts = []
@@ -63,6 +65,13 @@ class _ColumnReading(Reading):
     fields: Fields
     parts: list[Columns]
 
+    def decompress(self, codec: int, data: bytes) -> bytes | None:
+        if self.expanded_bytes >= EXPANDED_BYTES_MAX:
+            return None
+        plain = try_decompress(codec, data)
+        self.expanded_bytes += len(plain or b"")
+        return plain
+
     def add(self, value: memoryview, last_offset: int, size_bytes: int) -> bool:
         is_small = size_bytes < SINGLE_BYTES_MAX
         if is_small:
@@ -77,6 +86,9 @@ class _ColumnReading(Reading):
             raise CorruptRecordError(f"the batch header has a different last offset, {batch.last_offset}")
         if batch.is_control or not batch.record_count:
             return False
+        if batch.attributes & CODEC_MASK:
+            batch = batch.decompressed()
+            self.expanded_bytes += len(batch.payload)
         fields = self.fields
         first = batch.base_offset
         keys, values, headers, timestamps, deltas = batch.columns(fields)

@@ -22,6 +22,8 @@ FORMAT_MAGIC: Final = "streamlog-store"
 FORMAT_NUMBER: Final = 2
 EVENT_STORE_FORMAT: Final = 3
 """The format of a directory that has, or has had, an event store. Other directories keep FORMAT_NUMBER."""
+INDEX_FORMAT: Final = 4
+"""The format of a directory that has, or has had, a topic with `index=true`. It may also have event stores."""
 
 
 class StoreFormat(msgspec.Struct, frozen=True, gc=False):
@@ -49,10 +51,10 @@ def read_format(path: str | os.PathLike[str]) -> StoreFormat | None:
         )
     facts = dict(line.split(" ", 1) for line in lines[1:] if " " in line)
     written_by = facts.get("written-by", "unknown")
-    if int(number) > EVENT_STORE_FORMAT:
+    if int(number) > INDEX_FORMAT:
         raise UnsupportedFormatError(
             f"{path} has store format {number}, written by streamlog {written_by}, but this version "
-            f"supports formats up to {EVENT_STORE_FORMAT}; the directory was not modified; upgrade streamlog",
+            f"supports formats up to {INDEX_FORMAT}; the directory was not modified; upgrade streamlog",
             path=str(path),
             format=int(number),
             written_by=written_by,

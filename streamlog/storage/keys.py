@@ -86,7 +86,7 @@ INDEX_KEY_LAYOUT: Final = (
     Field(
         "number",
         "Q",
-        "2^63 + 2^61 + the slot: the CRC-32C of a record key or, for a marker, 2^32 + its producer ID modulo 2^32",
+        "the slot, plus 2^63 + 2^61 in the index of an event store, or 2^63 + 2^61 + 2^60 in any other",
     ),
     Field("last_offset", "Q", "last offset of a batch that has such a key or marker"),
 )
@@ -131,6 +131,7 @@ class CheckpointKind(IntEnum):
     FOLD = 5  # a fold's saved state, or FOLD_HEAD_LAYOUT if the state is split into pieces
     PRODUCER_STATE_BEFORE = 6  # the previous PRODUCER_STATE, used after truncation below the newest one
     KEY_INDEX = 7  # INDEXED_END: the offset below which the batches are in the key index (`key_index`)
+    LOOKUP_INDEX = 8  # INDEXED_END: the same for the index of a topic with `index=true`
 
 
 FOLD_PIECES: Final = 1 << 16
@@ -148,9 +149,13 @@ OFFSET_MAX: Final = (1 << 63) - 1
 CHECKPOINT_BASE: Final = 1 << 63
 CHECKPOINT_VERSION: Final = 1
 INDEX_BASE: Final = CHECKPOINT_BASE + (1 << 61)
-"""The entries of a key index (INDEX_KEY_LAYOUT) are stored at this number plus their slot."""
+"""The entries of an event store's key index (INDEX_KEY_LAYOUT) are stored at this number plus their slot."""
+LOOKUP_INDEX_BASE: Final = INDEX_BASE + (1 << 60)
+"""The same for the index of a topic with `index=true`."""
+INDEX_SLOTS: Final = 1 << 36
+"""An upper bound on the slots of either index."""
 MARKER_SLOTS: Final = 1 << 32
-"""The number of slots for keys, after which follow as many for transaction markers."""
+"""The first slot of transaction markers, and the number of their slots."""
 ABORTED_BASE: Final = CHECKPOINT_BASE + (1 << 62)
 """An aborted transaction (ABORTED_TRANSACTION_LAYOUT) is stored at this number plus its marker's offset."""
 OFFSET_BITS_MAX: Final = 1 << 62
@@ -183,7 +188,10 @@ def checkpoint_key(log_id: int, kind: int) -> bytes:
 
 def is_index_key(key: bytes | memoryview) -> bool:
     """Return whether a key of a store is that of an entry in a key index."""
-    return len(key) == INDEX_KEY.size and 0 <= unpack_key(key)[1] - INDEX_BASE < 2 * MARKER_SLOTS
+    if len(key) != INDEX_KEY.size:
+        return False
+    number: int = unpack_key(key)[1]
+    return 0 <= number - INDEX_BASE < 2 * MARKER_SLOTS or 0 <= number - LOOKUP_INDEX_BASE < INDEX_SLOTS
 
 
 def is_corrupt_batch(key: bytes | memoryview, value: bytes | memoryview) -> bool:

@@ -19,6 +19,7 @@ Invariants:
  3. Functions return copies or parsed values, never LMDB's memory. `iterate_values` is the exception.
  4. Batches are deleted whole, oldest first at the head and newest first at the tail, so the log is valid
     after every slice.
+ 5. A batch's entries in the index of `index=true` are deleted with it.
 
 Sources: KIP-74 (the first batch is always returned), KIP-101 (truncation), KIP-79 (offsets by time).
 Not implemented: segments and index files, because LMDB's tree is the index.
@@ -44,6 +45,7 @@ from streamlog.storage.checkpoints import load_checkpoint as load_checkpoint
 from streamlog.storage.checkpoints import put_checkpoint as put_checkpoint
 from streamlog.storage.checkpoints import put_extra as put_extra
 from streamlog.storage.env_transactions import EngineError, WriteTransaction
+from streamlog.storage.key_entries import EVENT_INDEX, KEY_INDEXES, EntryChanges
 from streamlog.storage.keys import (
     BATCH_START,
     BATCH_VALUE_PREFIX,
@@ -51,7 +53,6 @@ from streamlog.storage.keys import (
     CHECKPOINT_VERSION,
     CLEANER_CHECKPOINT,
     DOOMED,
-    INDEXED_END,
     LOG_ID_MAX,
     PAUSED_CLEANER_VERSION,
     CheckpointKind,
@@ -123,13 +124,8 @@ def append(
 
 
 def indexed_end(reader: Reader, log_id: int) -> int:
-    """Return the offset below which all batches are in the log's `key_index`, or 0 if it has none."""
-    value = reader.get(checkpoint_key(log_id, CheckpointKind.KEY_INDEX))
-    return INDEXED_END.unpack(value)[0] if value is not None and len(value) == INDEXED_END.size else 0
-
-
-def put_indexed_end(transaction: WriteTransaction, log_id: int, offset: int) -> None:
-    put_extra(transaction, log_id, CheckpointKind.KEY_INDEX, INDEXED_END.pack(offset))
+    """Return the offset below which all batches are in an event store's `key_index`, or 0 if it has none."""
+    return EVENT_INDEX.end(reader, log_id)
 
 
 # -- reading ---------------------------------------------------------------------------------------
@@ -400,6 +396,7 @@ def truncate_tail(
     max_timestamp = -1
     done = True
     is_corrupt = False
+    entries = EntryChanges(transaction, log_id)
     try:
         cursor = transaction.cursor()
         while _to_newest(cursor, log_id):
@@ -424,12 +421,15 @@ def truncate_tail(
                 is_corrupt = True
             deleted_bytes += len(value) - BATCH_START
             deleted_batches += 1
+            entries.note(last_offset, value)
             transaction.delete_at(cursor)
         else:
             end_offset = 0 if is_corrupt else end_offset
         _lower_cleaner_checkpoint(transaction, log_id, end_offset)
-        if indexed_end(transaction, log_id) > end_offset:
-            put_indexed_end(transaction, log_id, end_offset)
+        entries.apply()
+        for index in KEY_INDEXES:
+            if index.end(transaction, log_id) > end_offset:
+                index.put_end(transaction, log_id, end_offset)
     except EngineError as error:
         raise transaction.environment.named(error) from error
     return TruncatedTail(deleted_bytes, deleted_batches, end_offset, max_timestamp, done)
@@ -454,6 +454,7 @@ def _delete_forward(
     """Delete a log's keys in order, up to `below_number`. None includes the checkpoints."""
     deleted_bytes = deleted_batches = 0
     done = True
+    entries = None if below_number is None else EntryChanges(transaction, log_id)
     try:
         cursor = transaction.cursor()
         cursor.set_range(pack_key(log_id, 0))
@@ -465,11 +466,15 @@ def _delete_forward(
                 done = False
                 break
             size = len(cursor.value())
+            if entries is not None:
+                entries.note(number, cursor.value())
             transaction.delete_at(cursor)  # this moves the cursor to the next key
             deleted_bytes += size - BATCH_START
             deleted_batches += 1
     except EngineError as error:
         raise transaction.environment.named(error) from error
+    if entries is not None:
+        entries.apply()
     return DeletedSlice(deleted_bytes, deleted_batches, done)
 
 

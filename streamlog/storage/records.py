@@ -37,7 +37,7 @@ from streamlog.storage.keys import BATCH_START, pack_key, unpack_key
 from streamlog.storage.log import Reader, corrupt
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from streamlog.storage.cleaned_transactions import AbortedTransaction
     from streamlog.storage.env_transactions import Cursor
@@ -57,6 +57,8 @@ RUN_RECORDS_MIN: Final = 24
 """The minimum length of a run. A shorter one is no faster than reading its batches individually."""
 STEP_RECORDS: Final = 32
 """The number of values taken from the cursor at a time, which limits the work wasted on a failed run."""
+EXPANDED_BYTES_MAX: Final = 4 << 20
+"""A read of columns ends once it has decompressed this much, since a small read can expand to gigabytes."""
 
 
 Found: TypeAlias = tuple[list[Record], int | None, int]
@@ -91,8 +93,10 @@ class Reading:
 
     __slots__ = (
         "log_id", "topic", "partition", "start_offset", "end_offset", "bytes_max", "check_crcs",
-        "next_offset", "batches", "size_bytes", "singles_min", "run_max", "aborted",
+        "next_offset", "batches", "size_bytes", "singles_min", "run_max", "aborted", "expanded_bytes",
     )  # fmt: skip
+    decompress: Callable[[int, bytes], bytes | None] = staticmethod(try_decompress)
+    """Decompresses a body for the C extension, or returns None to leave its batch to `one_by_one`."""
 
     def __init__(
         self,
@@ -112,6 +116,8 @@ class Reading:
         self.bytes_max = bytes_max
         self.check_crcs = check_crcs
         self.batches = self.size_bytes = 0
+        self.expanded_bytes = 0
+        """The size of the compressed batches so far, after decompression. Only a read of columns counts it."""
         self.singles_min = SINGLE_BATCHES_MIN
         self.run_max = RUN_RECORDS
         self.aborted: dict[int, list[int]] = {}
@@ -171,7 +177,7 @@ class Reading:
             self.batches > 0,
             self.check_crcs,
             self.aborted or None,
-            try_decompress,
+            self.decompress,
             *columns,
         )
         if batches:
@@ -211,7 +217,7 @@ class Reading:
             if found_offset >= end_offset or found_log_id != log_id:
                 break
             size = len(value) - BATCH_START
-            if batches and size_bytes + size > bytes_max:
+            if batches and (size_bytes + size > bytes_max or self.expanded_bytes >= EXPANDED_BYTES_MAX):
                 break
             try:
                 is_hidden = self.aborted and self.is_hidden(value, found_offset)

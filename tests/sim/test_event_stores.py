@@ -9,8 +9,7 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from streamlog.broker.partitions import event_stores
-from streamlog.broker.partitions.event_stores import EventStores
+from streamlog.broker.partitions import event_stores, producing
 from streamlog.broker.requests.conditional_batches import conditions_of
 from streamlog.client.services.internals import backend_of
 from streamlog.cluster.sharing.memory import memory_transport
@@ -61,7 +60,7 @@ def test_counters_survive_broker_failures_with_many_seeds(seed):
 
 @pytest.mark.storm
 def test_append_without_a_version_check_is_detected(monkeypatch):
-    monkeypatch.setattr(EventStores, "rejection", lambda *_: None)
+    monkeypatch.setattr(producing, "append_rejection", lambda *_: None)
     with pytest.raises(InvariantViolatedError, match="has the counts"):
         run_counters_only(1)
 

@@ -10,7 +10,7 @@ import pytest
 
 from streamlog.columns import FIELDS, columns_of
 from streamlog.errors import CorruptRecordError
-from streamlog.format.batch import Batch, control_batch, parse_batch, seal_columnar
+from streamlog.format.batch import Batch, Codec, control_batch, parse_batch, seal_columnar
 from streamlog.format.batch import ControlType as Marker
 from streamlog.storage import log
 from streamlog.storage.columns import read_columns
@@ -87,3 +87,19 @@ def test_batch_under_the_wrong_key_is_corrupt(environment: Environment) -> None:
     with environment.snapshot() as snapshot, pytest.raises(CorruptRecordError):
         read_columns(snapshot, LOG_ID + 1, "t", 3, 0, 5, 1 << 20)
     assert log.BATCH_START == BATCH_START
+
+
+@pytest.mark.parametrize("records", [3, 300])
+def test_read_of_compressed_batches_decompresses_a_bounded_amount(owned, records) -> None:
+    for _ in range(20):
+        values = [b"%d" % number + bytes(900_000 // records) for number in range(records)]
+        owned.append(*[(b"k", value, 0) for value in values], codec=Codec.ZSTD)
+    offset, end = 0, owned.checkpoint.log_end_offset
+    with owned.environment.snapshot() as snapshot:
+        while offset < end:
+            found = read_columns(
+                snapshot, owned.log_id, "t", 0, offset, end, 1 << 20, fields=frozenset(["value"])
+            )
+            assert list(found.records.offsets) == list(range(offset, found.next_offset))
+            assert sum(map(len, found.records.values)) < 6_000_000
+            offset = found.next_offset

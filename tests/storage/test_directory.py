@@ -156,13 +156,13 @@ def test_interrupted_creation_is_completed(tmp_path: Path) -> None:
 
 
 def test_newer_format_is_rejected_and_left_unchanged(tmp_path: Path) -> None:
-    (tmp_path / "FORMAT").write_text("streamlog-store 4\nwritten-by 7.0\n")
+    (tmp_path / "FORMAT").write_text("streamlog-store 5\nwritten-by 7.0\n")
     for read_only in (False, True):
         with pytest.raises(
-            UnsupportedFormatError, match=r"format 4, written by streamlog 7\.0.*upgrade streamlog"
+            UnsupportedFormatError, match=r"format 5, written by streamlog 7\.0.*upgrade streamlog"
         ) as caught:
             ClusterDirectory.open(tmp_path, read_only=read_only)
-        assert caught.value.format == 4
+        assert caught.value.format == 5
     assert os.listdir(tmp_path) == ["FORMAT"]
 
 

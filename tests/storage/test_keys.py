@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from streamlog.format import batch_columnar
 from streamlog.format.batch_header import HEADER_BYTES, HEADER_LAYOUT
 from streamlog.storage import keys
+from streamlog.storage.key_slots import KeyForm
 from streamlog.storage.keys import (
     BATCH_START,
     CHECKPOINT_BASE,
@@ -85,3 +86,7 @@ def test_checkpoints_sort_after_their_logs_batches_and_before_the_next_log() -> 
     checkpoints = [checkpoint_key(7, kind) for kind in CheckpointKind]
     assert [last_batch, *checkpoints, pack_key(8, 0)] == sorted([*checkpoints, pack_key(8, 0), last_batch])
     assert unpack_key(checkpoints[0]) == (7, CHECKPOINT_BASE)
+
+
+def test_documented_key_forms_match_the_code() -> None:
+    assert [row[:2] for row in table("KeyForm")] == [[str(form.value), form.name] for form in KeyForm]

@@ -56,7 +56,7 @@ from streamlog.storage import log
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import Snapshot, WriteTransaction
 from streamlog.storage.fold_checkpoints import load_fold
-from streamlog.storage.format_file import EVENT_STORE_FORMAT, raise_format
+from streamlog.storage.format_file import EVENT_STORE_FORMAT, INDEX_FORMAT, raise_format
 from streamlog.storage.keys import BATCH_START, CheckpointKind, pack_key
 from streamlog.version import VERSION
 
@@ -257,10 +257,8 @@ class MetadataLog(RequestHandler):
         if not self._checked(records):
             turn.reply(pending, reply)
             return None
-        if any(map(_declares_event_store, records)):  # first, so that no earlier release ever opens one
-            raise_format(
-                os.path.dirname(self.environment.location), EVENT_STORE_FORMAT, f"streamlog {VERSION}"
-            )
+        if number := max(map(_required_format, records)):  # first, so that no earlier release opens the topic
+            raise_format(os.path.dirname(self.environment.location), number, f"streamlog {VERSION}")
         self.transaction(turn, reclaiming=self._frees(request))
         self._append(turn, records)
         turn.reply(pending, reply)
@@ -460,10 +458,13 @@ class MetadataLog(RequestHandler):
         self.stop(lambda: try_to_save(save))
 
 
-def _declares_event_store(record: object) -> bool:
-    return isinstance(record, (TopicCreated, TopicConfigChanged)) and topic_changes.is_event_store(
-        record.config
-    )
+def _required_format(record: object) -> int:
+    """Return the format that the directory must have before a record is stored, or 0 if any will do."""
+    if not isinstance(record, (TopicCreated, TopicConfigChanged)):
+        return 0
+    if topic_changes.is_indexed(record.config):
+        return INDEX_FORMAT
+    return EVENT_STORE_FORMAT if topic_changes.is_event_store(record.config) else 0
 
 
 def replace_history(

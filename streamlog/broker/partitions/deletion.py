@@ -30,6 +30,7 @@ from streamlog.broker.turns.turn import Turn
 from streamlog.core.replica.replica import ReplicaState, head_deleted
 from streamlog.errors import StorageError
 from streamlog.storage import log
+from streamlog.storage.key_entries import INDEXED_SLICE_BYTES, LOOKUP_INDEX
 from streamlog.storage.keys import ENVIRONMENT_LOG_ID, pack_key
 
 if TYPE_CHECKING:
@@ -150,7 +151,13 @@ class Deletions:
         transaction = self._broker.transaction(turn, reclaiming=True)
         # Use the published start offset: readers have not yet seen any increase made by this turn.
         published = partition.state.log_start_offset
-        cut = log.delete_head(transaction, partition.log_id, published, *self.slice_max())
+        bytes_max, batches_max = self.slice_max()
+        if partition.config.index:
+            bytes_max = min(bytes_max, INDEXED_SLICE_BYTES)
+        if self._shrunk and batches_max == 1:
+            # A batch's entries are spread over many pages, which a full store cannot copy. They are rebuilt later.
+            LOOKUP_INDEX.discard(transaction, partition.log_id)
+        cut = log.delete_head(transaction, partition.log_id, published, bytes_max, batches_max)
         _delete_old_aborted(transaction, partition)
         draft = partition.draft(turn)
         state = draft.state

@@ -19,6 +19,7 @@ import msgspec
 from streamlog.core.replica.leader_epochs import EpochHistory
 from streamlog.core.replica.replica import ReplicaState
 from streamlog.storage import log
+from streamlog.storage.key_entries import EVENT_INDEX, LOOKUP_INDEX
 
 if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
@@ -103,7 +104,9 @@ class PartitionDraft(msgspec.Struct, eq=False):
         log.put_checkpoint(transaction, partition.log_id, state)
         self.is_written = True
         if config.event_store:
-            broker.event_stores.index(turn, self)
+            broker.key_indexes.extend(turn, self, EVENT_INDEX)
+        if config.index:
+            broker.key_indexes.extend(turn, self, LOOKUP_INDEX)
         table = partition.producers
         if table is None:
             if not self.producers:

@@ -159,7 +159,7 @@ class Partition(Watched):
             self.is_plain
             and config.retention_bytes < 0
             and config.flush_messages == INT64_MAX
-            and not config.event_store
+            and not (config.event_store or config.index)
         )
 
     def draft(self, turn: Turn) -> PartitionDraft:

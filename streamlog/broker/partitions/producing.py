@@ -9,6 +9,7 @@ from __future__ import annotations
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
+from streamlog.broker.partitions.event_stores import append_rejection
 from streamlog.broker.partitions.row_updates import update_rejection
 from streamlog.broker.requests.api import AddPartitions, Produce, Produced
 from streamlog.broker.requests.conditional_batches import CONDITIONAL, as_stored
@@ -51,7 +52,7 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
             continue
         if is_conditional and known is None:
             if row_condition is None:
-                rejection = broker.event_stores.rejection(turn, draft, batch)
+                rejection = append_rejection(turn, draft, batch)
             else:
                 rejection = update_rejection(turn, draft, row_condition)
             if rejection is not None:

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 import pytest
+from google_crc32c import value as crc32c
 
 import streamlog
 from streamlog import Record, connectors, serde
@@ -29,7 +30,6 @@ from streamlog.errors import (
     VersionConflictError,
 )
 from streamlog.storage import key_reading
-from streamlog.storage.key_index import key_slot
 from tests.support.backend_kinds import cluster_of_kind, committed
 
 SERDES = {"key_serializer": "str", "value_serializer": "json"}
@@ -153,7 +153,7 @@ def test_compressed_batches_and_headers(cluster, options):
 
 def test_keys_with_the_same_hash_stay_apart(cluster):
     first, second = b"key-\0\0\0\0\0", b"key-\xf1\x76\xec\x05\x01"  # they differ by the CRC's polynomial
-    assert key_slot(first) == key_slot(second)
+    assert crc32c(first) == crc32c(second)
     store = cluster.event_store("raw", partitions=1)
     version = store.append(first, [b"1"], expected=0)
     store.append(second, [b"2"], expected=0)

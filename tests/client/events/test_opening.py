@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from google_crc32c import value as crc32c
 
 import streamlog
 from streamlog import Cancellation
 from streamlog.backends.local.admin import brokers_of
-from streamlog.broker.partitions.event_stores import EventStores
+from streamlog.broker.partitions.key_indexes import KeyIndexes
 from streamlog.broker.requests.api import TruncateTail
 from streamlog.client.events.event_store import partition_of
 from streamlog.client.events.reading import index_progress
@@ -71,7 +72,7 @@ def test_existing_topic_is_indexed(kind, tmp_path, monkeypatch, small_slices):
 
 def test_unfinished_index_gives_the_same_results_and_is_finished_later(tmp_path, monkeypatch, small_slices):
     with monkeypatch.context() as patch, streamlog.open(tmp_path, sync="off") as cluster:
-        patch.setattr(EventStores, "_schedule", lambda *_: None)
+        patch.setattr(KeyIndexes, "_schedule", lambda *_: None)
         topic = cluster.create_topic("t", 2)
         fill(cluster)
         topic.alter_config(event_store=True)
@@ -200,7 +201,7 @@ def test_verify_finds_a_lost_entry_and_vacuum_restores_it(tmp_path, small_slices
         version, brokers = store.append(b"a", [b"1"]), brokers_of(cluster)
         log_id = brokers.partition("t", partition_of(b"a", 2)).log_id
         transaction = brokers.broker.environment.write()
-        assert transaction.delete(INDEX_KEY.pack(log_id, INDEX_BASE + key_index.key_slot(b"a"), version - 1))
+        assert transaction.delete(INDEX_KEY.pack(log_id, INDEX_BASE + crc32c(b"a"), version - 1))
         transaction.commit()
     assert problems(tmp_path) == ["the key index lacks the batch; `streamlog vacuum` rebuilds it"]
     streamlog.vacuum(tmp_path)
