@@ -84,6 +84,8 @@ class Database:
     """The largest precision and scale of a decimal column."""
     alters_key_types = False
     holds_nan = False
+    holds_nul = True
+    """Whether text can contain the character NUL."""
     can_copy = False
     """Whether `copy` is implemented."""
     can_list_keys = True

@@ -92,6 +92,7 @@ class PostgreSql(Database):
     is_case_sensitive = True
     alters_key_types = True
     holds_nan = True
+    holds_nul = False
     deletes_by_list = True
 
     def __init__(self, url: Any) -> None:

@@ -45,6 +45,7 @@ from streamlog.connectors.databases.entries import (
     table_of,
 )
 from streamlog.connectors.databases.moved_keys import MovedKeys
+from streamlog.connectors.databases.nul_characters import may_have_nul, without_nuls
 from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, orders_to_try
 from streamlog.connectors.databases.row_identity import Identified, RowIdentity
 from streamlog.connectors.databases.row_statements import ROWS_MIN, RowWriter
@@ -408,6 +409,8 @@ class SqlSink(Sink):
                     markers[marker] = 0
         if refused:
             raise Refused(refused)
+        if self.stops_at_misfits and not self._database.holds_nul:  # otherwise the error policy applies
+            changes = [without_nuls(change) if may_have_nul(change.record) else change for change in changes]
         if len(by_table) > 1:
             order = {id(record): index for index, record in enumerate(records)}
             changes.sort(key=lambda change: order[id(change.record)])

@@ -39,7 +39,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "invalid-utf8-replaced",
-        "A database or Parquet sink stores bytes that are not UTF-8 as U+FFFD.",
+        "A database or Parquet sink stores U+FFFD for bytes that are not UTF-8, or for NUL on PostgreSQL.",
         "To keep them, convert the records with `transform=`.",
     ),
     Pitfall(

@@ -1,0 +1,57 @@
+"""Replace the NUL characters that PostgreSQL cannot store in text, so that one log line does not stop a sink."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from streamlog import pitfalls
+from streamlog.connectors.databases.row_changes import Change
+from streamlog.connectors.databases.sql_types import sa, without_domains
+from streamlog.record import Record
+
+
+def may_have_nul(record: Record) -> bool:
+    """Return whether a record has a NUL or its JSON escape sequence. This is much cheaper than checking its row."""
+    parts = (record.value, record.key, *(content for _, content in record.headers))
+    return any(part and (b"\0" in part or rb"\u0000" in part) for part in parts)
+
+
+def without_nuls(change: Change) -> Change:
+    """Return a change with U+FFFD for each NUL. Key columns stay as they are, because two rows could become one."""
+    target = change.target
+    replaced = {
+        name: cleaned
+        for name, value in change.row.items()
+        if name not in target.keys
+        and not _stores_escapes(target.table.columns[name].type)
+        and (cleaned := _replaced(value)) is not value
+    }
+    if not replaced:
+        return change
+    record = change.record
+    location = f"offset {record.offset} of partition {record.partition}"
+    message = f"NUL characters are stored as U+FFFD, because PostgreSQL rejects them, first at {location}"
+    pitfalls.warn("invalid-utf8-replaced", f"table {target.table.fullname!r}", message, count=0)
+    return msgspec.structs.replace(change, row={**change.row, **replaced})
+
+
+def _stores_escapes(kind: Any) -> bool:
+    """Return whether a column has the type `json`, which keeps the escape sequence of a NUL, unlike `jsonb`."""
+    base = without_domains(kind)
+    return isinstance(base, sa.JSON) and type(base).__name__ != "JSONB"
+
+
+def _replaced(value: Any) -> Any:
+    """Return a value without NULs in its strings, or the same object if it has none."""
+    cleaned: Any
+    if isinstance(value, str):
+        cleaned = value.replace("\0", "\ufffd")
+    elif isinstance(value, list):
+        cleaned = list(map(_replaced, value))
+    elif isinstance(value, dict):
+        cleaned = {_replaced(name): _replaced(item) for name, item in value.items()}
+    else:
+        return value
+    return value if cleaned == value else cleaned
