@@ -39,7 +39,7 @@ PRODUCER_IDS: Final = 16
 
 
 def execute(brokers: BrokerCluster, call: Call) -> Any:
-    """Execute a call and return its result."""
+    """Execute a guest's lookup or admin call on the owner's brokers, and return its result."""
     known = CALLS.get(call.name)
     if known is None:
         raise InvalidRequestError(f"unknown call {call.name[:100]!r}")
@@ -52,7 +52,7 @@ def execute(brokers: BrokerCluster, call: Call) -> Any:
 
 
 def is_quick(brokers: BrokerCluster, call: Call) -> bool:
-    """Return whether a call never waits, so that it needs no thread of its own."""
+    """Return whether a guest's call cannot block, so that the host may run it in its main thread instead of a worker."""
     known = CALLS.get(call.name)
     return known is None or (known.only_reads and not brokers.is_replicated)
 
@@ -107,7 +107,7 @@ def _ensure_topic(brokers: BrokerCluster, _: bool, topic: str) -> None:
 
 
 def _high_watermarks(brokers: BrokerCluster, _: bool, keys: list[Any]) -> list[tuple[int, int, int]]:
-    """Return the log id, leader epoch and high watermark of each partition whose leader knows them."""
+    """Return (log ID, leader epoch, high watermark) for the given partitions, omitting those without a ready leader."""
     found = []
     for topic, number in keys:
         with suppress(StreamlogError):
@@ -174,10 +174,15 @@ def _alter_client_quotas(
 
 
 class _Known(NamedTuple):
+    """An entry of `CALLS`: a function that guests may ask the owner to run, with the types of its arguments."""
+
     function: Callable[..., Any]
-    """Called with the brokers, whether the call is a repeat, and the call's arguments."""
+    """The implementation. It receives the brokers, whether the guest has sent this call before, and the arguments."""
     arguments: Any = tuple[()]
-    """Their types. `Any` is for a user's value that the controller validates, with a better message."""
+    """The tuple type against which the call's arguments are validated.
+
+    `Any` marks a value from the user that the controller validates itself, with a better error message.
+    """
     only_reads: bool = False
 
 

@@ -14,21 +14,23 @@ from __future__ import annotations
 from typing import Final
 
 SYNC_US_MIN: Final = 500
-"""A faster sync takes less time than the guests need for their next requests."""
+"""Commits are delayed only if a disk sync takes at least this long. Otherwise waiting costs more than it saves."""
 DELAY_US_MAX: Final = 10_000
 BACKOFF_COMMITS_MAX: Final = 256
 
 
 class Writer:
-    """One guest's history of delays."""
+    """The backoff state of one guest, which keeps the host from delaying commits for a guest that rarely writes in
+    time.
+    """
 
     backoff = 0
     skips = 0
-    """The number of its next commits after which it is not awaited."""
+    """The number of further commits that start without waiting for this guest, because it missed the last wait."""
 
 
 class CommitDelay:
-    """The guests whose requests the next commit has, and those for which it waits."""
+    """Tracks which guests have sent a request for the next commit, and which guests the host should still wait for."""
 
     def __init__(self) -> None:
         self._arrived: set[Writer] = set()
@@ -37,7 +39,7 @@ class CommitDelay:
         self._has_waited = False
 
     def arrived(self, writer: Writer) -> None:
-        """Record that the next commit has a request of this guest."""
+        """Record that a guest has sent a request for the next commit, so that the host no longer waits for that guest."""
         self._arrived.add(writer)
         if writer in self._awaited:
             self._awaited.remove(writer)
@@ -45,13 +47,17 @@ class CommitDelay:
                 writer.backoff = writer.backoff * 7 // 8
 
     def wait_ms(self, now_us: int) -> int:
-        """Return how long the caller must wait for more requests, or 0 to commit now."""
+        """Return how long the host should wait for more guests' requests before it commits, or 0 to commit now."""
         wait_ms = max(0, round((self._deadline_us - now_us) / 1000)) if self._awaited else 0
         self._has_waited |= wait_ms > 0
         return wait_ms
 
     def committed(self, now_us: int, sync_us: int) -> None:
-        """Record that the requests were answered. `sync_us` is the time that a commit spends in its sync."""
+        """Record that a commit has finished, and choose the guests for which the next commit will wait.
+
+        `sync_us` is the duration of a commit's disk sync, which is also the longest that the next commit is
+        delayed.
+        """
         if self._has_waited:
             for writer in self._awaited:
                 writer.skips = writer.backoff = min(2 * writer.backoff + 1, BACKOFF_COMMITS_MAX)

@@ -32,7 +32,10 @@ RETRY_MS: Final = 50
 
 
 class Departures:
-    """The guests that are not connected to the host. All methods but `_clean_up` run in the host's thread."""
+    """Watches the guests that are not connected to the host, and cleans up after those whose process has died.
+
+    `_clean_up` runs in a worker thread, and the other methods in the host's thread.
+    """
 
     def __init__(self, brokers: BrokerCluster, spawn: Callable[[Callable[[], None]], None]) -> None:
         self._brokers = brokers
@@ -51,7 +54,7 @@ class Departures:
         self._pause_ms, self._check_ms = 1, 0
 
     def timeout_ms(self) -> int | None:
-        """Return the time until the next `check` is due."""
+        """Return the time until `check` should be called again, or None if all guests are connected."""
         return max(0, self._check_ms - self._brokers.runtime.clock.monotonic_ms()) if self._absent else None
 
     def check(self) -> None:
@@ -121,7 +124,7 @@ class Departures:
 
 
 def load_transactions(brokers: BrokerCluster) -> None:
-    """Load the transaction coordinators now, which aborts the open transactions of the previous owner."""
+    """Load the transaction coordinators when the host starts, so that they abort what the previous owner left open."""
     for broker in brokers.brokers:
         with suppress(StreamlogError):  # housekeeping tries again, and reports the error
             broker.coordinators.load_unfinished()

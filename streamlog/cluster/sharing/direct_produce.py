@@ -23,9 +23,12 @@ if TYPE_CHECKING:
 
 
 def write_directly(brokers: BrokerCluster, entry: ProduceEntry, batch: Batch) -> Sequence[Produced] | None:
-    """Append the next batch of a known producer, outside a transaction. Return None if the fast path does not apply.
+    """Commit a guest's batch with one call into the C extension and return its result, or None if an ordinary turn is
+    needed.
 
-    `batch` is the parsed batch of `entry`. The caller must advance the broker afterwards, to wake its readers.
+    This fast path takes only the next batch in sequence of a producer that the partition knows, outside a
+    transaction. `batch` is the parsed batch of `entry`. The caller must advance the broker afterwards, to wake its
+    readers.
     """
     writer = brokers.writer
     if speedups is None or writer is None or batch.attributes & ~CODEC_MASK:

@@ -87,7 +87,8 @@ class Guest(GuestReader):
         self.own_name = self.incarnation = presence.incarnation
         self.presence = presence
         self.terms = terms
-        """The terms to present to a host."""
+        """The options with which this process opened the directory. Each host checks them before it admits this guest.
+        """
         self.sync = terms.sync or "full"
         self.welcome: frames.Welcome | None = None
         """The frame with which the latest host admitted this guest."""
@@ -116,7 +117,7 @@ class Guest(GuestReader):
         return f"Guest({self.directory.location!r}, {'closed' if self.closed else self.incarnation})"
 
     def close(self) -> None:
-        """Stop the threads and fail the unanswered requests. Idempotent."""
+        """Stop the guest's threads, and fail its unanswered requests. Idempotent."""
         self.closed = True
         call_all(
             [
@@ -173,13 +174,15 @@ class Guest(GuestReader):
         return frames.Hello(frames.PROTOCOL, frames.COMPATIBLE_VERSION, frames.encode_value(visitor))
 
     def greet_again(self) -> None:
-        """Reconnect, so that the host learns that this process's priority has risen."""
+        """Reconnect to the host, so that it learns that this process now has a higher priority for owning the
+        directory.
+        """
         self._admitted_with = -1
         self.link.reconnect()
 
     @property
     def was_refused_ownership(self) -> bool:
-        """Whether another process has admitted this guest despite its present priority."""
+        """Whether another process has stayed the owner although it knows this process's current priority for owning."""
         return self._admitted_with == self._priority() and self.link.local is None
 
     def on_tick(self) -> None:
@@ -238,7 +241,7 @@ class Guest(GuestReader):
 
     @property
     def timeout_hint(self) -> str:
-        """The end of the message of a timeout, which names the process that was waited for."""
+        """The text to append to a timeout's message. It names the owner's process, which may be suspended."""
         pid = read_owner(self.directory.location).pid
         return f"; check that the owner of {self.directory.location}, process {pid}, is not stopped"
 
@@ -250,7 +253,7 @@ class Guest(GuestReader):
         )
 
     def request(self, request: api.CoordinatorRequest, timeout_ms: int) -> Any:
-        """Send a request to its coordinator, and return the reply."""
+        """Send a group, share-group or transaction request to its coordinator in the owner, and wait for the reply."""
         self.check_usable()
         leaders = self.leaders_version
         clock = self.runtime.clock
@@ -302,7 +305,10 @@ class Guest(GuestReader):
         return self.link
 
     def wait(self, pending: Pending, timeout_ms: int | None = None) -> None:
-        """Wait for a producer's request, like `Dispatcher.wait`."""
+        """Block until a Produce that was given to the dispatcher is done. Raises StreamlogTimeoutError.
+
+        The calling thread first reads the owner's reply itself, which saves a thread switch.
+        """
         begun_ms = self.runtime.clock.monotonic_ms()
         self.advance()
         self.link.advance()  # an interrupt may have left the request unsent
@@ -335,7 +341,12 @@ class Guest(GuestReader):
         return produced
 
     def corrected(self, request: api.Produce, results: list[api.Produced]) -> list[api.Produced]:
-        """Return the final results of a request in which some batches failed."""
+        """Return the results to report for a Produce with failed batches, after correcting the errors that are
+        misleading.
+
+        A resent batch that is already committed becomes a success, and the error for a deleted topic becomes
+        permanent.
+        """
         results = self._transactions.corrected(request, results)
         for index, (topic, number, batch) in enumerate(request.entries):
             produced = results[index]
@@ -346,9 +357,11 @@ class Guest(GuestReader):
         return results
 
     def _is_deleted(self, topic: str, number: int) -> bool:
-        """Return whether a single broker will never know a partition.
+        """Return whether a partition no longer exists in a cluster of one broker, so that retrying a write to it is
+        pointless.
 
-        Its error does not show that, because a guest can see a new partition just before the broker does.
+        The broker's UnknownTopicOrPartitionError does not prove that, because a guest can see a new partition just
+        before the broker does.
         """
         with suppress(StreamlogError):
             image = self.topics.get(topic)
@@ -405,7 +418,9 @@ class Guest(GuestReader):
         return start
 
     def change(self, name: str, *arguments: Any) -> Any:
-        """Execute a call that changes the metadata, and make this process's producers see the change."""
+        """Have the owner execute an admin call that changes the metadata, and then reload the metadata
+        in this process.
+        """
         result = self.call(name, *arguments, timeout_ms=REQUEST_WAIT_MS + GRACE_MS)
         self.image()
         return result

@@ -20,13 +20,16 @@ if TYPE_CHECKING:
     from streamlog.cluster.sharing.guest import Guest
 
 ACCEPTANCE_MS_MAX: Final = 200
-"""The longest wait for a request to be accepted. A `poll(0)` must not block on a stopped owner."""
+"""The longest wait for the coordinator to confirm that it has a request. `poll(0)` must not hang on a stopped owner."""
 LOOKUP_MS: Final = 1_000
-"""After this long without a response, committed offsets are read from the log, so that reading continues."""
+"""How long to wait for the owner to return committed offsets. After that, the guest reads them from the log itself."""
 
 
 class GuestGroups:
-    """The counterpart of `GroupCoordinatorClient` in a guest."""
+    """Looks up consumer groups and their offsets for a guest, by asking the process that owns the directory.
+
+    It has the interface of the owner's `GroupCoordinatorClient`.
+    """
 
     def __init__(self, guest: Guest) -> None:
         self._guest = guest
@@ -44,7 +47,10 @@ class GuestGroups:
         return None if view is None else RemoteGroup(view)
 
     def get_or_create(self, group_id: str) -> RemoteGroup:
-        """Return the object that a member watches. Its view is current from the member's first reply on."""
+        """Return the local object that mirrors a group's state, for a consumer to watch. Create it if necessary.
+
+        Its `view` is an empty placeholder until the consumer's first reply from the coordinator arrives.
+        """
         if not is_storable(group_id):
             raise InvalidGroupIdError(f"invalid group id {group_id[:100]!r}", group_id=group_id)
         known = self._known.get(group_id)
@@ -80,7 +86,11 @@ class GuestGroups:
         return stored.machine.current_offsets(partitions, guest.topics)
 
     def wait_until_accepted(self, group_id: str, pending: Pending) -> bool:
-        """Wait until the coordinator has answered or parked a request, and return whether it is answered."""
+        """Wait briefly until the coordinator has answered a group request, or has set it aside to answer later.
+
+        Return whether the request has been answered. A join, for example, is set aside until the rebalance
+        completes.
+        """
         link = self._guest.link
         number = link.number_of(pending)
         if number is not None and not pending.done:

@@ -46,7 +46,10 @@ READ_METRICS: Final = (
 
 
 class _LeaderlessPartition(ReaderPartition):
-    """A partition whose leader runs in this process and is down. The next leader epoch replaces it."""
+    """A placeholder for a partition that cannot be read, because its leader runs in this process and is down.
+
+    Consumers can watch it. It is replaced when the partition gets a new leader epoch.
+    """
 
     __slots__ = ()
 
@@ -60,22 +63,26 @@ class _LeaderlessPartition(ReaderPartition):
 
 
 class GuestReader(ClusterReader):
-    """The reads of a guest."""
+    """The base class of `Guest` that reads records directly from the directory's stores, without asking the owner."""
 
     def __init__(self, stores: ClusterReader, config: ClusterConfig, runtime: Runtime) -> None:
-        """Create the reader. `stores` is the process's reader of the directory."""
+        """Create the reader on top of `stores`, the one reader that has the directory's LMDB files open in this
+        process.
+        """
         super().__init__(stores.directory.location, config, lambda: None, runtime.lock(), runtime)
         self.directory.read_only = False
         self._shared = stores
         self._watermarks: dict[int, tuple[int, int]] = {}
-        """By log id, a leader epoch and the highest high watermark that is known in it."""
+        """For each log ID, the newest known leader epoch and the highest high watermark that was seen in that epoch."""
 
     @property
     def has_replicas(self) -> bool:
         raise NotImplementedError
 
     def _ask_watermarks(self, keys: list[tuple[str, int]]) -> list[tuple[int, int, int]]:
-        """Return log ids, leader epochs and high watermarks from the owner, if it responds."""
+        """Ask the owner for (log ID, leader epoch, high watermark) of these partitions. Return [] if it does not
+        respond.
+        """
         raise NotImplementedError
 
     def with_stores(self, action: Callable[[Stores], ResultT]) -> ResultT:
@@ -102,7 +109,7 @@ class GuestReader(ClusterReader):
         return self.image().topic(name)
 
     def partition(self, topic: str, number: int) -> ReaderPartition:
-        """Return a partition in its current leader epoch."""
+        """Return the object for reading a partition. A cached one is replaced if the leader epoch has changed since."""
         image = self.topic(topic)
         partition = self.partition_in(image, number)
         if partition.state.leader_epoch < image.partition(number).leader_epoch:
@@ -111,7 +118,7 @@ class GuestReader(ClusterReader):
         return partition
 
     def any_replica(self, topic: str, number: int) -> ReaderPartition:
-        """Return a partition that can be watched even if its store cannot be read."""
+        """Return a partition for a consumer to watch. If its leader is down, return an unreadable placeholder."""
         try:
             return self.partition(topic, number)
         except LeaderNotAvailableError:
@@ -130,7 +137,10 @@ class GuestReader(ClusterReader):
         return partition
 
     def _topic_meter(self, topic: str, metric: str) -> Meter:
-        """Register only the meters of reads. The owner counts a guest's writes, so here they would be 0."""
+        """Return a topic's meter for a read metric, and an unregistered dummy for any other.
+
+        The owner counts a guest's writes, so the guest's own write metrics would always report 0.
+        """
         return super()._topic_meter(topic, metric) if metric in READ_METRICS else Meter(0)
 
     def open_view(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
@@ -185,7 +195,9 @@ class GuestReader(ClusterReader):
 
 
 def _leadership(partition: Partition, image: PartitionImage) -> Leadership:
-    """Return the part of the leader's state that shows whether its high watermark may be too low."""
+    """Rebuild enough of the leader's state to tell whether the leader is so new that its high watermark
+    may be too low.
+    """
     entries = partition.epochs.entries
     start_offset = entries[-1].start_offset if entries else 0
     return Leadership(

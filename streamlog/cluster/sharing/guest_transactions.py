@@ -28,17 +28,23 @@ REMEMBERED_MAX: Final = 10_000
 
 
 class GuestTransactions:
-    """The transactions of one guest."""
+    """Sends a guest's transaction requests to the owner, and recovers the results of a commit whose reply was lost."""
 
     def __init__(self, guest: Guest) -> None:
         self._guest = guest
         self._log_ends: dict[int, int] = {}
-        """By log id, an offset that the log has reached."""
+        """For each log ID, an offset that the log is known to have reached. Batches sent later are at or after it."""
         self._committing: dict[int, tuple[int, dict[int, int]]] = {}
-        """By producer id, the epoch that was last ended with its batches, and the log ends before them."""
+        """For each producer ID, the latest commit that was sent in one frame with its batches.
+
+        The value is the producer's epoch and, by log ID, the offset from which to search for those batches.
+        """
 
     def call(self, transactional_id: str, event: Any, timeout_ms: int) -> tuple[int, int]:
-        """Implement `call_transaction`."""
+        """Send an event such as InitProducerId or EndTxn to the transaction's coordinator, retrying until the timeout.
+
+        Return the producer ID and epoch from the reply.
+        """
         guest = self._guest
         guest.ensure_topic(api.TransactionRequest)
         clock = guest.runtime.clock
@@ -66,7 +72,11 @@ class GuestTransactions:
     def _end_with_records(
         self, request: api.TransactionRequest, after: tuple[Pending, ...], timeout_ms: int
     ) -> tuple[int, int] | None:
-        """Commit with one frame and return the next id and epoch, or None if that did not succeed."""
+        """Try to send a transaction's last batches and its EndTxn in one frame, so that they share one commit.
+
+        Return the producer ID and epoch for the next transaction, or None if the caller must send the EndTxn
+        separately.
+        """
         guest, event, end = self._guest, request.event, None
         try:
             produce: Any = guest.dispatcher.stage(after)
@@ -92,7 +102,11 @@ class GuestTransactions:
         return stamp
 
     def _remember(self, event: api.EndTxn, produce: api.Produce) -> list[int]:
-        """Note where to search for the batches if the reply is lost. Return the log id of each."""
+        """Record the log offsets from which `_find` can search for a transaction's batches if the commit's reply is
+        lost.
+
+        Return the log ID of each batch in `produce`.
+        """
         log_ids = []
         for topic, number, _ in produce.entries:
             partition = self._guest.partition(topic, number)
@@ -121,7 +135,9 @@ class GuestTransactions:
                 )
 
     def corrected(self, request: api.Produce, results: list[api.Produced]) -> list[api.Produced]:
-        """Replace the errors of batches that an earlier transmission has written and committed."""
+        """Return `results`, with a success in place of the error of each resent batch that is already committed in the
+        log.
+        """
         return [
             produced if produced.error is None else self._find(*entry) or produced
             for entry, produced in zip(request.entries, results, strict=True)

@@ -20,12 +20,15 @@ if TYPE_CHECKING:
     from streamlog.runtime import Runtime
 
 SLEEP_MS_MAX: Final = 1_000
-"""A consumer checks the stores at least this often, as the owner may be stopped before it can report."""
+"""The longest that a consumer sleeps before it checks the stores itself, in case the owner is suspended."""
 _LISTEN: Final = frames.encode(frames.Listen())
 
 
 class RemoteGroup(Watched):
-    """A group as the host last reported it. It stands in for the coordinator's `HostedGroup`."""
+    """A guest's copy of a consumer group's state, as the host last reported it.
+
+    Consumers watch it as they would watch the coordinator's `HostedGroup` in the owner.
+    """
 
     is_gone = False
 
@@ -45,11 +48,12 @@ class GuestWatches:
         self.lock = runtime.turn_lock()
         self._send = send
         self._sources: dict[int | str, list[Any]] = {}
-        """By log id or group id, with one entry for each watch."""
+        """The watched partitions and groups, by log ID or group ID. An object is listed once for each watch on it."""
         self._unsent: dict[int | str, frames.Frame] = {}
         """The watches that have yet to be sent to the host."""
         self._sent: dict[int | str, frames.Frame] = {}
-        """The watches that the host may have. An interrupt can leave a watch in both."""
+        """The watches that were sent to the host, or are being sent. After an interrupt, one may be in `_unsent` too.
+        """
         self._sleepers: dict[GuestWatcher, None] = {}
         self._is_listening = False
 
@@ -85,12 +89,18 @@ class GuestWatches:
                 self._send(frames.encode(frame))
 
     def subscriptions(self) -> list[frames.Frame]:
-        """Return the frames that repeat all watches on a new connection. The host marks them as changed."""
+        """Return the frames that register all of this guest's watches again after a reconnection.
+
+        The host reports each new watch as changed, so nothing that happened while disconnected is missed.
+        """
         self._is_listening = True
         return [*self._sent.copy().values(), frames.Listen()]
 
     def sleep(self, watcher: GuestWatcher) -> None:
-        """Make sure that the host reports the next change. It reports a new watch as changed, so none is missed."""
+        """Ask the host to report the next change of a watched partition, because a consumer is about to sleep.
+
+        This method does not block. The host reports each new watch as changed, so no change is missed.
+        """
         self._sleepers[watcher] = None
         for key in self._unsent.copy():
             self._send_watch(key)
@@ -128,7 +138,10 @@ class GuestWatches:
 
 
 class GuestWatcher(PollingWatcher):
-    """A watcher that polls when it is queried, and otherwise sleeps until the host reports a change."""
+    """Tells a guest's consumer which of its partitions have changed.
+
+    It checks the stores whenever the consumer asks, and its `wait` sleeps until the host reports a change.
+    """
 
     __slots__ = ("_watches",)
 
@@ -158,7 +171,10 @@ class GuestWatcher(PollingWatcher):
 
 
 def _notify(source: Watched) -> None:
-    """Notify the watchers like `Watched.notify`, which would make them poll in this thread."""
+    """Mark a partition or group as changed for all its watchers, and wake them.
+
+    `Watched.notify` is not used, because it would make the watchers read the stores in the calling thread.
+    """
     for watch in source.watches:
         watch.watcher.mark(watch)
         watch.watcher.wake()

@@ -17,7 +17,7 @@ Handler = Callable[[dict[str, Any]], Any]
 
 
 class Workers:
-    """Threads that each run one task."""
+    """A set of background threads. Each one is started for a single task, and ends with it."""
 
     def __init__(self, runtime: Runtime, name: str) -> None:
         self._runtime = runtime
@@ -42,7 +42,10 @@ class Workers:
 
 
 def answers(number: int, handlers: list[Handler], request: dict[str, Any]) -> frames.Answers:
-    """Call the handlers, and return their answers other than None, or the first failure."""
+    """Pass a request from another process to each handler, and return a frame with their results other than None.
+
+    If a handler raises an exception, the frame has that error's message instead.
+    """
     try:
         values = [handler(request) for handler in handlers]
         plain = [msgspec.to_builtins(value, builtin_types=(bytes,)) for value in values if value is not None]
@@ -52,7 +55,9 @@ def answers(number: int, handlers: list[Handler], request: dict[str, Any]) -> fr
 
 
 def encode_answers(frame: frames.Answers) -> bytearray:
-    """Encode answers or, if that fails, the reason."""
+    """Encode an `Answers` frame. If it is too large or cannot be encoded, encode one that reports this
+    failure instead.
+    """
     try:
         return frames.encode(frame, ANSWER_BYTES_MAX)
     except InvalidRequestError as error:

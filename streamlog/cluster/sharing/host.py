@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from streamlog.cluster.sharing.transport import Listener, Transport
 
 ACTIVE_MS: Final = 1_000
-"""The time after another process's request for which the switch interval stays short."""
+"""How long Python's thread switch interval stays shortened after the last request from another process."""
 CALLS_MAX: Final = 256
 REFRESH_MS: Final = 50
 RELAY_POLL_MS: Final = 20
@@ -59,7 +59,7 @@ RESTORE_MS: Final = 1_000
 
 
 class _Guest:
-    """The host's state for an admitted session."""
+    """The state that the host keeps for one connected guest."""
 
     def __init__(self, visitor: frames.Visitor, watches: HostWatches, status: frames.Status) -> None:
         self.incarnation = visitor.incarnation
@@ -67,13 +67,13 @@ class _Guest:
         self.producer_name = f"{PROCESS}{visitor.pid}"
         self.watches = watches
         self.status = status
-        """The status that was sent last."""
+        """The last `Status` frame that was sent to this guest."""
         self.group_requests: dict[int, Pending] = {}
         self.writer = Writer()
 
 
 class Host(Server):
-    """The server of a shared directory."""
+    """The server in the owner's process, which executes the requests of all guests of a shared directory."""
 
     def __init__(
         self,
@@ -139,7 +139,11 @@ class Host(Server):
         return self._delay.wait_ms(self.runtime.clock.monotonic_us())
 
     def _note_request(self, guest: _Guest) -> None:
-        """Schedule a turn for a request that may need a commit."""
+        """Record that a guest has sent a request that may write, so that the brokers run after this round of reading.
+
+        A request from another process also shortens the thread switch interval, so that this thread gets the GIL
+        sooner.
+        """
         self._has_requests = True
         self._delay.arrived(guest.writer)
         if guest.incarnation != self._brokers.own_name and self.runtime.wakes_cost:
@@ -258,7 +262,11 @@ class Host(Server):
         self.send(session, frames.Welcome(pid, self._terms, self._status, producer_ids))
 
     def _check_terms(self, terms: frames.Terms) -> None:
-        """Raise ConfigError if a visitor needs other options, or EOFError if it should try again after a restart."""
+        """Check that a connecting process has opened the directory with the same options as this owner.
+
+        If they differ, raise ConfigError. If the owner will instead restart with the new options, raise EOFError,
+        which closes the connection so that the process tries again.
+        """
         try:
             check_terms(self.location, os.getpid(), terms, self._terms)
         except ConfigError:
@@ -268,7 +276,10 @@ class Host(Server):
             raise EOFError from None
 
     def _check_remembered(self, visitor: frames.Visitor) -> None:
-        """Raise ConfigError if a running process has passed another value for a remembered option."""
+        """Raise ConfigError if a connecting process and a running one pass different values for a remembered option.
+
+        A remembered option is one that the directory stores, so that later processes may omit it.
+        """
         if not remembered_of(visitor.terms):
             return
         # A guest writes its file only after its admission, and may still be reconnecting after a takeover.
@@ -414,7 +425,10 @@ class Host(Server):
     def _relay(
         self, guest: guests.GuestFile, request: dict[str, Any], deadline_ms: int
     ) -> frames.Answers | None:
-        """Ask one guest, again if it reconnects. Return None if the host closes first."""
+        """Forward a request to one guest's handlers and wait for the answers, resending it if the guest reconnects.
+
+        Return None if the host closes first.
+        """
         number, waiter = next(self._relay_numbers), self.runtime.waiter()
         received: list[frames.Answers] = []
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class _Alarm:
-    """A watcher's waiter that wakes the host while it is on."""
+    """Takes the place of a watcher's waiter, so that a change wakes the host's thread. It does nothing unless `is_on`."""
 
     def __init__(self, wake: Callable[[], None], is_on: bool) -> None:
         self._wake = wake
@@ -33,7 +33,7 @@ class _Alarm:
 
 
 class HostWatches:
-    """One guest's watches."""
+    """The partitions and groups that the host watches on behalf of one guest, whose changes it reports to that guest."""
 
     def __init__(
         self, brokers: BrokerCluster, wake: Callable[[], None], send: Callable[[frames.Frame], None]
@@ -46,14 +46,18 @@ class HostWatches:
         self._group_watcher.waiter = cast("Waiter", _Alarm(wake, True))
         self._partitions: dict[int, frames.WatchPartition] = {}
         self._views: dict[str, GroupView | None] = {}
-        """The watched groups, with the view that was sent last."""
+        """For each watched group ID, the state that was last sent to the guest, or None if none was sent yet."""
         self._watches: dict[int | str, Watch] = {}
-        """By log id or group id. An entry is missing while there is no leader or coordinator."""
+        """The active watches, by log ID or group ID. There is none while a partition has no leader or a group no
+        coordinator.
+        """
         self._deleted: dict[int, None] = {}
 
     @property
     def is_incomplete(self) -> bool:
-        """Whether a leader or coordinator was missing, so that `refresh` must be called again soon."""
+        """Whether a watched partition has no leader or a watched group no coordinator, so that `refresh` is needed
+        soon.
+        """
         return len(self._watches) < len(self._partitions) + len(self._views)
 
     def handle(self, frame: frames.Frame) -> None:
@@ -75,7 +79,9 @@ class HostWatches:
             raise frames.MalformedFrameError(f"unexpected {type(frame).__name__}")
 
     def refresh(self) -> None:
-        """Look up all leaders and coordinators again."""
+        """Look up the leader of each watched partition and the coordinator of each watched group, and move the watches
+        there.
+        """
         for wanted in list(self._partitions.values()):
             self._find_leader(wanted)
         for group_id in self._views:
@@ -93,7 +99,7 @@ class HostWatches:
             self._send(frames.Changed(list(changed)))
 
     def send_view(self, group_id: str) -> None:
-        """Send a watched group's view if it has changed."""
+        """Send a group's current state to the guest, if the guest watches the group and does not have that state yet."""
         if group_id not in self._views:
             return
         watch = self._watches.get(group_id)
@@ -134,7 +140,9 @@ class HostWatches:
         return hosted
 
     def _follow(self, watcher: Watcher, key: int | str, source: Watched | None) -> None:
-        """Move a watch to another source, or end it."""
+        """Make the watch for a log ID or group ID observe `source`, such as a new leader's replica. None ends the
+        watch.
+        """
         watch = self._watches.get(key)
         if watch is not None:
             if watch.source is source:

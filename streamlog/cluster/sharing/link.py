@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from streamlog.cluster.sharing.transport import Connection, Poller
 
 WAIT_POLL_MS: Final = 50
-"""The longest uninterrupted wait, in case an interrupt caused a lost wake-up."""
+"""A waiting thread rechecks its request at this interval, in case an interrupt such as Ctrl-C lost its wake-up."""
 TICK_MS: Final = 1_000
 SEARCH_MS: Final = 2
 SEARCH_MS_MAX: Final = 32
@@ -55,31 +55,36 @@ UNANSWERED: Final = "the cluster was closed before the directory's owner respond
 
 
 class Client(Protocol):
-    """The guest, as its link sees it."""
+    """The callbacks that a `Link` needs from the guest that it belongs to."""
 
     def hello(self) -> frames.Hello: ...
 
     def subscriptions(self) -> Iterable[frames.Frame]:
-        """Return the frames that must precede the requests on a new connection."""
+        """Return the frames that register the guest's watches, which a new connection sends before any request."""
 
     def on_tick(self) -> None:
-        """Do upkeep, at most once in `TICK_MS`."""
+        """Do periodic maintenance. The link's thread calls this at most once per `TICK_MS`."""
 
     def on_frame(self, frame: Any) -> None:
         """Handle a frame that is not a reply."""
 
     def corrected(self, request: api.Produce, results: list[api.Produced]) -> list[api.Produced]:
-        """Return the final results of a request in which some batches failed."""
+        """Return the results to report for a Produce with failed batches, after correcting the errors that are
+        misleading.
+        """
 
 
 class AttachedEnd(msgspec.Struct, frozen=True):
-    """An EndTxn that travels with a Produce. It fails when the connection is lost, as it cannot go alone."""
+    """A request to end a transaction that is sent in the same frame as the transaction's last batches.
+
+    Unlike other requests, it fails when the connection is lost, because it cannot be resent without those batches.
+    """
 
     request: api.TransactionRequest
 
 
 class Link:
-    """The requests of one guest, and the thread that keeps it connected."""
+    """A guest's connection to the directory's owner. It resends unanswered requests, and its thread reconnects."""
 
     def __init__(
         self, runtime: Runtime, poller: Poller, client: Client, find_owner: Callable[[], Connection | None]
@@ -87,9 +92,10 @@ class Link:
         """Create the link. `find_owner` makes one attempt to connect, taking over if there is no owner."""
         self.closed = False
         self.local: BrokerCluster | None = None
-        """The brokers, while this process runs them."""
+        """The directory's brokers if this process is the owner, or else None."""
         self.stands_by = False
-        """Whether this process needs an owner only while it has requests. It then rarely searches for one."""
+        """Whether the link looks for an owner only rarely while it has no requests, as in a pre-fork server's master.
+        """
         self._runtime = runtime
         self._clock = runtime.clock
         self._poller = poller
@@ -103,18 +109,24 @@ class Link:
         self._requests: dict[int, Pending] = {}
         self._unsent: dict[int, Pending] = {}
         self._ends: dict[int, tuple[int, api.TransactionRequest]] = {}
-        """The attached EndTxn of each unsent Produce that has one, with its number."""
+        """For the number of each unsent Produce that also ends a transaction, the number and the request of that
+        EndTxn.
+        """
         self._connection: Connection | None = None
-        """The connection, once the host has admitted this guest."""
+        """The connection to the host. It is None until the host has admitted this guest, and after a disconnection."""
         self._has_unflushed = False
-        """Whether an interrupt may have left frames in the connection's queue."""
+        """Whether the connection may have queued frames that were not flushed, because an exception interrupted
+        sending.
+        """
         self._rejection: StreamlogError | None = None
         self._borrower: int | None = None
         self._lent_until_ms = 0
         self._failures = self._upkeep_ms = 0
         self._task: Task | None = None
         self.admission = Pending(None)
-        """Done when the first host has admitted or rejected this guest."""
+        """A request that completes when a host first admits this guest, or fails if the guest cannot join the
+        directory.
+        """
 
     def start(self, connection: Connection | None) -> None:
         self._task = self._runtime.spawn("streamlog-link", partial(self._run, connection))
@@ -128,7 +140,7 @@ class Link:
         self._fail_all(ClosedError(UNANSWERED))
 
     def reconnect(self) -> None:
-        """Break the connection, if there is one. The link's thread makes a new one."""
+        """Break the current connection, if there is one, so that the link's thread connects again."""
         connection = self._connection
         if connection is not None:
             connection.abort()
@@ -166,7 +178,11 @@ class Link:
         return pending
 
     def attach(self, produce: Pending, request: api.TransactionRequest) -> Pending | None:
-        """Add an EndTxn to a Produce that was put. Return None if that is too late or there is no owner."""
+        """Make an EndTxn request travel in the same frame as `produce`, which is queued but unsent, and return its
+        `Pending`.
+
+        Return None if `produce` was already sent or has an EndTxn, or if there is no connection.
+        """
         with self._lock:
             carrier = next((number for number, unsent in self._unsent.items() if unsent is produce), None)
             if carrier is None or carrier in self._ends or self._connection is None:
@@ -177,11 +193,15 @@ class Link:
             return pending
 
     def number_of(self, pending: Pending) -> int | None:
-        """Return the number of an unanswered request."""
+        """Return the ID that identifies an unanswered request in frames, or None if the request is no longer
+        outstanding.
+        """
         return next((number for number, request in self._requests.copy().items() if request is pending), None)
 
     def cancel(self, pending: Pending) -> None:
-        """Stop sending a request for which its sender no longer waits."""
+        """Forget a request whose caller has stopped waiting, so that it is not sent again. It may already have been
+        executed.
+        """
         with self._lock:
             self._forget(self.number_of(pending) or 0)
 
@@ -304,7 +324,11 @@ class Link:
         return True
 
     def receive_for(self, pending: Pending, timeout_ms: int) -> None:
-        """Receive in this thread until `pending` is done, if no other caller does, but only briefly."""
+        """Read replies in the calling thread until `pending` is done, which saves a switch to the link's thread.
+
+        This lasts at most `WAIT_POLL_MS`, and does nothing if another caller is already reading. The request may
+        therefore still be unanswered afterwards.
+        """
         connection, caller, now_ms = self._connection, self._runtime.caller(), self._clock.monotonic_ms()
         if connection is None or pending.done or timeout_ms <= 0 or self._receiving._is_owned():
             return
@@ -439,7 +463,10 @@ class Link:
             self.closed = True  # the opening has failed
 
     def _use(self, connection: Connection) -> bool:
-        """Use a connection until it breaks, and return whether the host admitted this guest."""
+        """Greet the host on a new connection, and receive its frames until the connection breaks or the link is closed.
+
+        Return whether the host admitted this guest. If the host rejected it, raise the host's error.
+        """
         try:
             self._poller.add(connection)
             connection.queue(frames.encode(self._client.hello()))
@@ -494,7 +521,11 @@ class Link:
             self._complete(number, None, NetworkError("the connection to the directory's owner was lost"))
 
     def _queue_again(self) -> list[int]:
-        """Mark the unanswered requests as unsent. Return the numbers of those that cannot be sent alone."""
+        """Queue all unanswered requests for resending after a disconnection.
+
+        Return the IDs of the EndTxn requests that were attached to a Produce. They cannot be resent, so the caller
+        fails them.
+        """
         requests = self._requests.copy()
         ends = [number for number, request in requests.items() if type(request.request) is AttachedEnd]
         self._unsent = {number: request for number, request in requests.items() if number not in ends}
@@ -513,7 +544,7 @@ def _finish(pending: Pending, value: object, error: StreamlogError | None) -> No
 
 
 def _entries(pending: Pending) -> list[routing.Entry]:
-    """Return the batches of a Produce, each with its transaction."""
+    """Return the batches of a Produce request, each with its transactional ID and whether its partition must join it."""
     entries: list[routing.Entry] = []
     request: Any = pending.request
     if pending.sent_items is None:  # it did not come from the dispatcher
@@ -530,7 +561,10 @@ def _entries(pending: Pending) -> list[routing.Entry]:
 
 
 def _is_abandoned(pending: Pending) -> bool:
-    """Return whether the dispatcher has timed a request out, and has failed or retried its batches."""
+    """Return whether a Produce no longer needs to be sent, because the dispatcher has timed it out.
+
+    The dispatcher has then failed its batches, or has put them into a new request.
+    """
     for item in pending.sent_items or ():
         if item.request is pending:
             return False
@@ -542,5 +576,7 @@ def _deletes_group(request: object) -> bool:
 
 
 def _in_doubt(produced: api.Produced) -> api.Produced:
-    """Mark the error of a repeated batch, whose first transmission may have been written."""
+    """Mark the error in a resent batch's result as `indefinite`, because an earlier transmission may
+    have been written.
+    """
     return produced if produced.error is None else api.Produced(-1, -1, -1, indefinite_copy(produced.error))

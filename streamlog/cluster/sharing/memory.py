@@ -26,7 +26,7 @@ def memory_transport(runtime: Runtime) -> MemoryTransport:
 
 
 class MemoryTransport:
-    """The `Transport` over queues."""
+    """A `Transport` that connects guests and the host through in-memory queues, for simulations."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -34,7 +34,8 @@ class MemoryTransport:
         self.connections: list[MemoryConnection] = []
         """The guests' ends of the open connections."""
         self.cuts_before: Callable[[Any], bool] | None = None
-        """Called with each frame that is about to be received. If it returns True, the connection breaks."""
+        """A fault-injection hook that sees each frame before it is received. If it returns True, the connection breaks.
+        """
 
     def listen(self, location: str) -> MemoryListener:
         listener = self.listeners[os.path.realpath(location)] = MemoryListener()
@@ -75,7 +76,7 @@ class _Source:
 
 
 class MemoryListener(_Source):
-    """The `Listener` whose inbox holds new connections."""
+    """The in-memory `Listener` of a simulation. Its `inbox` holds the connections that have not been accepted yet."""
 
     is_closed = False
 
@@ -92,7 +93,7 @@ class MemoryListener(_Source):
 
 
 class MemoryConnection(_Source):
-    """One end of a `Connection`, whose inbox holds encoded frames."""
+    """One end of an in-memory connection in a simulation. Its `inbox` holds the encoded frames that the peer has sent."""
 
     peer: MemoryConnection
     is_blocked = pauses_when_blocked = False
@@ -146,7 +147,7 @@ class MemoryConnection(_Source):
 
 
 class MemoryPoller:
-    """The `Poller` over a waiter of the runtime."""
+    """The in-memory `Poller` of a simulation. It blocks on one of the runtime's waiters instead of a system call."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._waiter = runtime.waiter()

@@ -29,7 +29,7 @@ from streamlog.runtime import ERROR, WARNING, Logger, Runtime, Task
 FAILURE_PAUSE_MS: Final = 100
 ASKS_MAX: Final = 64
 ANSWER_MS_MAX: Final = 5_000
-"""The time for which an asker may leave its answer unread."""
+"""How long the server waits for a peer to read the answer to its `Ask`, before it closes the connection."""
 
 
 class Session:
@@ -39,11 +39,13 @@ class Session:
         self.connection = connection
         self.is_open = True
         self.guest: Any = None
-        """The host's state for this session, once it has been admitted."""
+        """The `Host`'s state for the guest on this connection. It is None until the guest has been admitted."""
 
 
 class Server:
-    """A listener, its connections and their thread."""
+    """Accepts connections on a directory's socket and serves them in one thread. By itself, it only answers `Ask`
+    frames.
+    """
 
     def __init__(
         self,
@@ -53,7 +55,7 @@ class Server:
         location: str,
         handlers: list[Handler],
     ) -> None:
-        """Create the server. `handlers` is this process's list, which may change at any time."""
+        """Create the server. `handlers` are the functions that answer an `Ask`, in a list that may change at any time."""
         self.runtime = runtime
         self.location = location
         self.closed = False
@@ -68,7 +70,7 @@ class Server:
         self._tasks: deque[Callable[[], object]] = deque()
         self._is_woken = False
         self._has_one_frame = False
-        """Whether the frame that is being handled is the only one of this round."""
+        """Whether the frame that is being handled is the only one that the last poll returned, from any connection."""
         self._accepts_from_ms: int | None = None
         self._thread: int | None = None
         self._task: Task | None = None
@@ -91,7 +93,7 @@ class Server:
     # -- any thread ------------------------------------------------------------------------------------------
 
     def later(self, task: Callable[[], object]) -> None:
-        """Run a task in the server's thread."""
+        """Schedule a function to run in the server's thread, and wake that thread. Any thread may call this."""
         self._tasks.append(task)
         self.wake()
 
@@ -202,13 +204,15 @@ class Server:
         return None
 
     def _after_reading(self) -> None:
-        """Process the requests that were read."""
+        """Process the requests that this round of the loop has read. `Host` overrides this to run the brokers."""
 
     def _before_replying(self) -> None:
-        """Send the frames that must precede the replies."""
+        """Do the work that must precede this round's replies. `Host` overrides this to update the
+        status that it sends.
+        """
 
     def _after_replying(self) -> None:
-        """Send the frames that are less urgent than the replies."""
+        """Do the work that can wait until this round's replies are sent. `Host` overrides this to report changes."""
 
     def _handle(self, session: Session, frame: frames.Frame) -> None:
         if type(frame) is frames.Hello:
@@ -224,7 +228,11 @@ class Server:
         self.asks.spawn(partial(self._answer, session.connection, frame))
 
     def _collect(self, ask: frames.Ask) -> frames.Answers | None:
-        """Return the answers, or None if the asker should ask the next owner. Runs in its own thread."""
+        """Call this process's handlers with the request in an `Ask` frame, and return their answers.
+
+        A subclass returns None if it is closing, so that the sender asks the next owner. This runs in a worker
+        thread.
+        """
         return answers(0, [] if ask.plugin else list(self._handlers), ask.request)
 
     # -- the thread of a relayed request ---------------------------------------------------------------------

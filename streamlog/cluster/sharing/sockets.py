@@ -35,14 +35,20 @@ SEND_BUFFER_BYTES: Final = 4 * 1024 * 1024
 FRAMES_PER_SEND_MAX: Final = 64
 BACKLOG: Final = 512
 STRANGERS_MAX: Final = 64
-"""The limit on connections that have not sent the secret. The oldest one is closed for a new one."""
+"""The most connections that may be waiting to authenticate (on Windows). Beyond that, the oldest one is closed."""
 _NO_HOST: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ENOTSOCK, errno.ECONNREFUSED, errno.EAGAIN})
 
 _open: weakref.WeakSet[SocketConnection | SocketListener | SocketPoller] = weakref.WeakSet()
 _watched_by_gevent: Final[list[object]] = []
-"""gevent aborts if a descriptor is closed while a greenlet waits for it, as the parent's do in a forked child."""
+"""Inherited descriptors that a forked child keeps open under gevent.
+
+The parent's greenlets still wait for them in the child, and gevent aborts if such a descriptor is closed.
+"""
 _creating: Final = new_process_lock()
-"""Held from creating a descriptor until it is in `_open`, and during a fork."""
+"""A lock that keeps a fork from happening after a descriptor is created but before it is registered in `_open`.
+
+The child could not close such a descriptor.
+"""
 
 
 class SocketTransport:
@@ -136,7 +142,10 @@ class SocketListener:
             self.socket.close()
 
     def _disconnect_queued(self) -> None:
-        """End the connections that were not accepted. Closing does not if a child still shares the socket."""
+        """Accept and close the connections that are waiting in the listening socket's backlog.
+
+        Closing the listening socket would leave them hanging if a child process still has a copy of it.
+        """
         while (connection := self.accept()) is not None:
             connection.close()
 
@@ -211,7 +220,11 @@ class SocketConnection:
         self._update_poller()
 
     def _update_poller(self) -> None:
-        """Tell the poller what to wait for. Called with the lock held."""
+        """Set the events that the poller watches on this socket. The caller holds the lock.
+
+        It watches for incoming data unless the connection is lent or paused, and for writability while sending is
+        blocked.
+        """
         if self.poller is not None:
             is_muted = self._is_lent or (self.is_blocked and self.pauses_when_blocked)
             self.poller.modify(self, (0 if is_muted else POLLIN) | (self.is_blocked and POLLOUT))
@@ -303,7 +316,9 @@ class SocketPoller:
             greenlets.from_select("epoll"),
         )
         self.has_epoll = new_epoll is not None
-        """Only epoll lets one thread change what another waits for, which `lend` needs."""
+        """Whether epoll is in use. `lend` needs it, because only epoll lets one thread change what another is waiting
+        for.
+        """
         self._poll: Any = (new_epoll or self.new_poll)()
         self._unit_ms = 1000 if self.has_epoll else 1  # the unit of a timeout
         self._sources: dict[int, Any] = {}
@@ -363,7 +378,11 @@ class SocketPoller:
 
 
 def _close_inherited(inherited: _socket.socket) -> None:
-    """Release the parent's socket. Under gevent, the descriptor stays valid; see `_watched_by_gevent`."""
+    """Close a forked child's copy of one of its parent's sockets.
+
+    Under gevent, the descriptor is disconnected but left open, because closing one that a greenlet waits for would
+    abort.
+    """
     if greenlets.are_threads() and inherited.fileno() >= 0:
         forks.disconnect_inherited(inherited.fileno())
         inherited.detach()

@@ -24,9 +24,10 @@ from streamlog.version import VERSION
 def terms_of(
     sync: str, config: ClusterConfig, brokers: int | None = None, remembered: Collection[str] = ()
 ) -> Terms:
-    """Return the terms of a program, which requires the defaults for the options that it does not give.
+    """Return the options that an application requires of a shared directory, which the owner compares with its own.
 
-    `remembered` has Kafka's names of the remembered options that it gives.
+    An application requires the default for each option that it does not pass. `remembered` has Kafka's names of the
+    options that it passes and that the directory stores.
     """
     defaults = ClusterConfig()
     given = {name.replace(".", "_") for name in remembered}
@@ -41,7 +42,10 @@ def terms_of(
 def adopting_terms(
     sync: str | None, config: ClusterConfig, given: Collection[str], brokers: int | None
 ) -> Terms:
-    """Return the terms of a process that requires only the options in `given`, which are Kafka's names."""
+    """Return the required options of a process, such as a command, that accepts the owner's values for all others.
+
+    `given` has Kafka's names of the options that it does require.
+    """
     names = [option.name for option in config.options() if option.dotted in given] if given else []
     return Terms(sync, _values(config, names), brokers, adopts=True)
 
@@ -51,7 +55,7 @@ def config_of(terms: Terms) -> ClusterConfig:
 
 
 def remembered_of(terms: Terms) -> dict[str, str]:
-    """Return the remembered options that a process has passed, in their stored form."""
+    """Return those of a process's options that the directory stores for later openings, as Kafka's names and strings."""
     return config_of(terms).remembered(terms.options)
 
 
@@ -84,7 +88,7 @@ def check_brokers(location: str, wanted: Terms, count: int) -> None:
 
 
 def check_terms(location: str, pid: int | None, wanted: Terms, present: Terms) -> None:
-    """Raise ConfigError for the first option in which a new process differs from the process `pid`."""
+    """Raise ConfigError if the options `wanted` by a new process conflict with those `present` in the process `pid`."""
     if wanted.sync not in (None, present.sync):
         raise _difference(location, pid, "sync", wanted.sync, present.sync)
     new, old = config_of(wanted), config_of(present)
@@ -99,7 +103,9 @@ def check_terms(location: str, pid: int | None, wanted: Terms, present: Terms) -
 
 
 def check_remembered(location: str, pid: int | None, wanted: Terms, options: dict[str, Any]) -> None:
-    """Raise ConfigError if the process `pid`, which passed `options`, has another value for a remembered one."""
+    """Raise ConfigError if a new process and the process `pid` pass different values for an option that the directory
+    stores.
+    """
     new, old = config_of(wanted), ClusterConfig.from_options(options)
     for option in sorted(REMEMBERED_OPTIONS.intersection(wanted.options, options)):
         if getattr(new, option) != getattr(old, option):

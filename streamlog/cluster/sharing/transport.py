@@ -7,11 +7,12 @@ from typing import Any, Protocol
 
 
 class Connection(Protocol):
-    """An ordered stream of frames in both directions. No method blocks, unless its name says so."""
+    """An ordered stream of frames in both directions. Only `await_frames` blocks."""
 
     is_broken: bool
     is_blocked: bool
-    """Whether the peer has not made room for all queued frames. The poller reports when it has."""
+    """Whether queued frames remain unsent because the peer is not reading. The poller reports when sending can resume.
+    """
     frame_bytes_max: int
     pauses_when_blocked: bool
     """Whether the poller ignores incoming frames while the connection is blocked."""
@@ -26,10 +27,16 @@ class Connection(Protocol):
         """Return the complete frames that have arrived. Raises EOFError or MalformedFrameError."""
 
     def lend(self, is_lent: bool) -> bool:
-        """Stop or resume reporting incoming frames to the poller. Return False if that is not supported."""
+        """Hand the reading of this connection to the calling thread (True), or back to the poller's thread (False).
+
+        While it is lent, the poller ignores its incoming frames. Return False if the transport does not support
+        lending.
+        """
 
     def await_frames(self, timeout_ms: int) -> bool:
-        """Block until there is something to receive on a lent connection, and return whether there is."""
+        """Wait up to `timeout_ms` for incoming data on a connection taken with `lend`, and return whether some has
+        arrived.
+        """
 
     def abort(self) -> None:
         """Break the connection, so that both ends get EOFError. Any thread may call this."""
@@ -43,7 +50,7 @@ class Listener(Protocol):
         """Return a new connection, or None if there is none. Raises OSError if descriptors have run out."""
 
     def is_deleted(self) -> bool:
-        """Return whether peers can no longer find this listener."""
+        """Return whether the listener's socket file was deleted or replaced, so that no new peer can connect to it."""
 
     def close(self) -> None: ...
 
@@ -57,7 +64,9 @@ class Poller(Protocol):
     def remove(self, source: Any) -> None: ...
 
     def wait(self, timeout_ms: int | None) -> list[Any]:
-        """Block until `wake` or until some sources need attention, and return those."""
+        """Return the connections and listeners that are ready, after blocking until there is one, `wake` or the
+        timeout.
+        """
 
     def wake(self) -> None: ...
 
@@ -66,7 +75,9 @@ class Poller(Protocol):
 
 class Transport(Protocol):
     def listen(self, location: str) -> Listener:
-        """Listen for a directory whose lock this process holds. Raises StorageError."""
+        """Start accepting connections for a directory. This process must hold the directory's lock. Raises
+        StorageError.
+        """
 
     def connect(self, location: str) -> Connection | None:
         """Connect to a directory's host, or return None if there is none. Raises StorageError."""

@@ -28,9 +28,10 @@ def raise_mmap_threshold() -> None:
 
 
 def limit_malloc_arenas() -> None:
-    """Under a tight limit, keep glibc from reserving 64 MiB for each thread, unless MALLOC_ARENA_MAX is set.
+    """Limit glibc to two malloc arenas if the process has little address space (`ulimit -v`).
 
-    The threads of three brokers would otherwise use up 2 GB and leave no room for the next thread's stack.
+    By default, glibc reserves a 64 MiB arena for each thread. The threads of three brokers would use up 2 GB that
+    way, and leave no space for the next thread's stack. A MALLOC_ARENA_MAX that the user has set takes precedence.
     """
     limit = address_space_limit()
     if (

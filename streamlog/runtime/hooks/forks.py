@@ -22,14 +22,17 @@ PF_FORKNOEXEC: Final = 0x40
 _in_child: Final[list[Callable[[], object]]] = []
 _unannounced: Final[list[Callable[[], object]]] = []
 _locks: Final[dict[int, Any]] = {}
-"""By pid, because the lock of another process may have been held at the fork."""
+"""The lock under which a child runs its hooks, by process ID. An inherited lock may have been held at the fork."""
 _forking_threads: Final[set[int]] = set()
-"""The threads for which Python has run the hooks that precede a fork. uWSGI can run only those that follow it."""
+"""The IDs of the threads that are in the middle of a fork, and for which Python has run the before-fork hooks.
+
+A child that does not find its thread here knows that the parent could not prepare, as happens under uWSGI.
+"""
 _sockets: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 
 
 class _PidFlag:
-    """A flag that is false in a forked child, for a system that cannot clear a page."""
+    """The fallback for `is_current` on systems that cannot zero a memory page at a fork. It compares process IDs."""
 
     _pid = 0
 
@@ -49,16 +52,22 @@ def _new_flag() -> Any:
 
 
 is_current: Final[Sequence[int]] = _new_flag()
-"""`is_current[0]` is false in a child whose hooks have not run. Hot paths test it before they call `notice`."""
+"""A one-item flag, which is false in a forked child until the child's hooks have run.
+
+Hot paths test `is_current[0]` themselves, because that is cheaper than calling `notice`.
+"""
 
 
 def in_child(hook: Callable[[], object]) -> None:
-    """Register a hook. Hooks run in the order of their registration."""
+    """Register a function to run in every forked child. The functions run in the order of their registration."""
     _in_child.append(hook)
 
 
 def if_unannounced(hook: Callable[[], object]) -> None:
-    """Register a hook that precedes the others if the parent could not prepare for the fork."""
+    """Register a function to run first in a child whose parent did not run Python's before-fork hooks.
+
+    That happens when C code, such as uWSGI, calls `fork` itself.
+    """
     _unannounced.append(hook)
 
 
@@ -75,7 +84,7 @@ def is_worker() -> bool:
 
 
 def keep_from_children(sock: Any) -> None:
-    """Keep forked children from holding a socket's port or connection open."""
+    """Register a socket that forked children disconnect from, so that they do not keep its port or connection open."""
     _sockets.add(sock)
 
 
@@ -112,7 +121,7 @@ def _forget_lock_waiters() -> None:
 
 
 def notice() -> None:
-    """Run the hooks if this process was forked in C and has not run them yet."""
+    """Run the child's fork hooks now, if C code has forked this process and they have not run yet."""
     if not is_current[0]:
         lock = _locks.setdefault(os.getpid(), threading.RLock())
         if not lock._is_owned():  # otherwise a hook has called this function

@@ -20,7 +20,11 @@ YOUNG_OBJECTS: Final = 500_000
 
 @contextmanager
 def rare_collections(threshold: int = YOUNG_OBJECTS) -> Iterator[None]:
-    """Raise the garbage collector's threshold, unless another thread has done so and will restore it."""
+    """Make garbage collections rare during the block, by raising the collector's first threshold to `threshold`.
+
+    Nothing changes if the threshold is already that high, for example because another thread is in such a block.
+    That thread then restores it.
+    """
     young = gc.get_threshold()[0]
     is_raised_here = 0 < young < threshold and tuning.is_allowed()
     if is_raised_here:

@@ -15,31 +15,41 @@ from typing import Any, Final
 from streamlog.runtime import is_main_thread, live_threads
 
 _OTHER_EXECUTORS: Final = ("anyio.", "trio.", "twisted.", "multiprocessing.pool")
-"""The end of their jobs cannot be observed, unless a job is nothing but the poll."""
+"""The module prefixes of thread pools that give us no way to see when one of their jobs ends.
+
+The result of such a job is known only if the job does nothing but call `poll`.
+"""
 _RECORD_MODULES: Final = ("streamlog.record", "streamlog.columns")
 
 
 class State(Enum):
-    """The progress of a poller."""
+    """Whether the thread, task or job that polled records is still running and, if not, how it ended."""
 
     RUNNING = auto()
     RETURNED = auto()
     PASSED_ON = auto()
-    """It has returned the records to whatever started it, as in `asyncio.to_thread(consumer.poll)`."""
+    """The poller returned the records to the code that started it, as in `asyncio.to_thread(consumer.poll)`."""
     FAILED = auto()
 
 
 class Poller:
-    """A caller of `poll`. This base class stands for one whose end is not observed."""
+    """A thread, asyncio task or executor job that has called a consumer's `poll`.
+
+    Subclasses detect when it ends. This base class is used where that cannot be detected.
+    """
 
     def __init__(self, state: State = State.RUNNING) -> None:
         self.state = state
         self.source: Any = None
-        """The thread, task or future."""
+        """The thread, task or future that called `poll`."""
         self.polls = 0
 
     def has_finished(self, *, is_explicit: bool) -> bool:
-        """Return whether a close by the caller may commit. `is_explicit` is False if it closes the whole cluster."""
+        """Return whether the polled records count as processed, so that closing the consumer may commit their offsets.
+
+        They do if the poller has returned normally, or is itself closing the consumer. `is_explicit` is false if
+        the consumer is only being closed along with its cluster.
+        """
         self._update()
         if self.state is State.RUNNING:
             # The context also reaches a helper that the poller has started since its last poll, as with
@@ -48,7 +58,7 @@ class Poller:
         return self.state is State.RETURNED or (is_explicit and self.state is State.PASSED_ON)
 
     def _update(self) -> None:
-        """Change the state if the source has ended."""
+        """Update `state` if the thread, task or future that polled has ended. Subclasses implement this."""
 
 
 class _ThreadPoller(Poller):
@@ -99,7 +109,10 @@ class _FuturePoller(Poller):
 
 
 class WrappedPoller(Poller):
-    """A task that has called `poll`, and the task in which a wrapper such as `asyncio.shield` has run it."""
+    """A poller that consists of two asyncio tasks, both of which must have finished with the records.
+
+    One task awaited `poll`. A wrapper such as `asyncio.shield` created the other one to run that call.
+    """
 
     def __init__(self, caller: Poller, wrapper: Poller) -> None:
         super().__init__()
@@ -114,7 +127,7 @@ _this_thread: Final = threading.local()
 
 
 def current_poller() -> Poller:
-    """Note that the caller has polled records, and return its poller."""
+    """Record that the current task, executor job or thread has polled records, and return its `Poller`."""
     asyncio = sys.modules.get("asyncio")
     loop = getattr(asyncio, "_get_running_loop", lambda: None)()
     if asyncio and loop and (task := asyncio.current_task(loop)) is not None:
@@ -127,7 +140,10 @@ def current_poller() -> Poller:
 
 
 def note_thread_end(*, has_returned: bool) -> None:
-    """Record how the current thread's function has ended, for a thread that catches its errors."""
+    """Record whether the current thread's function returned or failed.
+
+    A thread that catches its own exceptions calls this, because its `Poller` would otherwise see a normal end.
+    """
     if (poller := getattr(_this_thread, "poller", None)) is not None:
         poller.state = State.RETURNED if has_returned else State.FAILED
 
@@ -138,9 +154,10 @@ def _poller_of(future: Any) -> Poller:
 
 
 def _poller_in_thread() -> Poller:
-    """Return the poller for the executor's job that this thread runs, or else for the whole thread.
+    """Return the `Poller` of the executor job that this thread is running, or of the thread if it is not in an
+    executor.
 
-    An executor's thread outlives its jobs, and only its stack shows which one it is running.
+    An executor's thread outlives its jobs, and only its call stack shows which job it is running.
     """
     frame = sys._getframe().f_back
     is_direct = True

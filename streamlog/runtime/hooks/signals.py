@@ -40,7 +40,10 @@ if TYPE_CHECKING:
 
 EXIT_CODE: Final = 128 + signal.SIGTERM
 STOP_MS_MAX: Final = 300_000
-"""The time for the current records: the default `max_poll_interval_ms`. Supervisors have their own, shorter limits."""
+"""How long runs may take to finish their current records after SIGTERM, before the process is killed.
+
+It equals the default `max_poll_interval_ms`. Supervisors have their own, shorter limits.
+"""
 EXIT_MS_MAX: Final = 5_000
 CHECK_MS: Final = 10
 _DEFAULTS: Final[dict[int, Any]] = {signal.SIGTERM: signal.SIG_DFL, signal.SIGINT: signal.default_int_handler}
@@ -55,22 +58,27 @@ class Stoppable(Protocol):
 
 
 class _Loop:
-    """One call of `run` or `process`."""
+    """One active call of `run` or `process`, which a signal can ask to stop. It is not an asyncio event loop."""
 
     def __init__(self, stop: Callable[[], None], returning: Stoppable | None = None) -> None:
         self.stop = stop
         self.returning = returning
-        """Set for a loop after which the program continues."""
+        """The object that is running, if a signal only makes its call return. None if a signal ends the program."""
         self.signals: list[int] = []
-        """The signals that it handles. There are none outside the main thread."""
+        """The signals whose handlers were installed for this run. It is empty outside the main thread."""
         self.is_in_other_thread = not (is_main_thread() or is_own_thread())
-        """Whether the program has started it in a thread. Whatever started one of streamlog's also stops it."""
+        """Whether the run is in a thread that the application started, and not in the main thread or one of
+        streamlog's.
+
+        Ctrl-C must stop such a run directly. A run in one of streamlog's threads is stopped by the code that
+        started it.
+        """
         self.interrupted_by = 0
         """The signal that has stopped it without having to end the process, or 0."""
 
 
 class _Process:
-    """The loops of this process."""
+    """The signal-handling state of this process: its active runs, and whether SIGTERM is terminating it."""
 
     def __init__(self) -> None:
         self.pid = os.getpid()
@@ -78,7 +86,7 @@ class _Process:
         self.is_terminating = False
         self.exiting_event_loops: set[AbstractEventLoop] = set()
         self.asyncio_handler: Any = None
-        """The Ctrl-C handler of `asyncio.run`, while it is replaced."""
+        """The Ctrl-C handler that `asyncio.run` installed, saved here while ours replaces it."""
         self.owes_interrupt = False
         """Whether a Ctrl-C is held back until the loops have stopped."""
 
@@ -93,7 +101,10 @@ _blocked_for_fork: Final[ContextVar[bool]] = ContextVar("streamlog.blocked_for_f
 
 @contextmanager
 def stopped_by_signals(running: Stoppable) -> Iterator[None]:
-    """Make SIGTERM and Ctrl-C stop the runs, if this is the main thread. A second signal raises KeyboardInterrupt."""
+    """During the block, make SIGTERM and Ctrl-C stop `running` and the runs of other threads, but not the program.
+
+    Handlers are installed only if this is the main thread. A second signal raises KeyboardInterrupt.
+    """
     with _registered(_Loop(running.stop, running), signal.SIGTERM, signal.SIGINT) as loop:
         if not (loop.signals or loop.is_in_other_thread):
             _process.loops.pop(loop, None)  # whatever started it also stops it
@@ -107,7 +118,11 @@ def stopped_by_signals(running: Stoppable) -> Iterator[None]:
 
 @contextmanager
 def ended_by_sigterm(stop: Callable[[], None]) -> Iterator[None]:
-    """Make SIGTERM call `stop` in another thread, and raise SystemExit once all loops have finished."""
+    """During the block, make SIGTERM end the program gracefully.
+
+    The signal calls `stop` in another thread. SystemExit is raised when the block has ended and the process's other
+    runs have finished too.
+    """
     is_nested = _enclosing.get() in _process.loops
     with _registered(_Loop(stop), signal.SIGTERM) as loop:
         yield
@@ -123,10 +138,11 @@ def ended_by_sigterm(stop: Callable[[], None]) -> Iterator[None]:
 
 @asynccontextmanager
 async def task_ended_by_sigterm(stop: Callable[[], None]) -> AsyncIterator[None]:
-    """Like `ended_by_sigterm`, but SystemExit is raised by the event loop, and only once.
+    """During the block, make SIGTERM and Ctrl-C call `stop`, and end the asyncio program after its runs have finished.
 
-    `asyncio.run` then cancels all tasks and waits for their cleanup, which a second SystemExit would interrupt.
-    Ctrl-C would cancel the handlers, so it takes effect only after their current records, or if it is repeated.
+    After SIGTERM, the event loop raises SystemExit, and only once. `asyncio.run` then cancels all tasks and waits
+    for their cleanup, which a second SystemExit would interrupt. Ctrl-C would cancel the record handlers, so it
+    takes effect only after their current records, or if it is repeated.
     """
     import asyncio
 
@@ -145,7 +161,11 @@ async def task_ended_by_sigterm(stop: Callable[[], None]) -> AsyncIterator[None]
 
 
 async def _resume_interrupt(loop: _Loop, event_loop: AbstractEventLoop) -> None:
-    """Once the interrupted loops have finished, end another thread, or pass Ctrl-C to its usual handler."""
+    """Let a Ctrl-C that we held back take effect, after waiting for the runs that it stopped.
+
+    In the main thread, the signal is raised again for its original handler. In any other thread, the event loop
+    exits with SystemExit. This coroutine never returns normally.
+    """
     import asyncio
 
     while any(other.interrupted_by for other in _process.loops.copy()):
@@ -157,6 +177,8 @@ async def _resume_interrupt(loop: _Loop, event_loop: AbstractEventLoop) -> None:
         await event_loop.create_future()
     if _process.owes_interrupt:
         _process.owes_interrupt = False
+        """Whether we have caught a Ctrl-C, and must raise it again once the runs have finished their current records.
+        """
         _restore(signal.SIGINT)  # a loop may have started meanwhile
         event_loop.call_soon(signal.raise_signal, signal.SIGINT)
     await asyncio.sleep(CHECK_MS / 1000)
@@ -164,7 +186,10 @@ async def _resume_interrupt(loop: _Loop, event_loop: AbstractEventLoop) -> None:
 
 
 def stop_threads_after(error: BaseException | None, *, waits: bool = True) -> None:
-    """If an error is the first Ctrl-C, stop the loops of the program's other threads."""
+    """Stop the runs in the application's other threads if `error` is the main thread's first KeyboardInterrupt.
+
+    With `waits`, block until those runs have ended.
+    """
     if (
         isinstance(error, KeyboardInterrupt)
         and not isinstance(error.__context__, KeyboardInterrupt)
@@ -176,10 +201,12 @@ def stop_threads_after(error: BaseException | None, *, waits: bool = True) -> No
 
 
 def _interrupt(number: int, own: list[_Loop]) -> None:
-    """Stop some loops of the main thread, and those of the program's other threads."""
+    """Ask runs to stop because of signal `number`: those in `own`, and all in the application's other threads."""
     for loop in _process.loops.copy():
         if (loop.is_in_other_thread or loop in own) and not loop.interrupted_by:
             loop.interrupted_by = number
+            """The number of the signal that stopped this run without terminating the whole process, or 0 if none has.
+            """
             start_bare_thread(loop.stop)
 
 
@@ -196,7 +223,10 @@ def _exit_after_last_loop(event_loop: AbstractEventLoop) -> None:
 
 @contextmanager
 def _registered(loop: _Loop, *numbers: int) -> Iterator[_Loop]:
-    """Let signals stop a loop. If it fails while a signal ends it, its error is only logged."""
+    """Register a run for the duration of the block, and install handlers so that the given signals stop it.
+
+    If the run raises an exception while a signal is stopping it, the exception is logged instead of propagated.
+    """
     forks.notice()
     if _enclosing.get() in _process.loops:
         yield loop
@@ -246,10 +276,11 @@ def _install(loop: _Loop, numbers: tuple[int, ...]) -> None:
 
 
 def _is_of_asyncio_run(handler: Any) -> bool:
-    """Return whether a handler is that of an `asyncio.run` which has yet to remove it. Python 3.10 has none.
+    """Return whether `handler` is the Ctrl-C handler of an `asyncio.run` call that will still uninstall it.
 
     After an error such as SystemExit, `asyncio.run` removes its handler first and then cancels the tasks. If one of
-    them put the handler back, it would stay forever. Only the stack tells this phase from another cancellation.
+    them put the handler back, it would stay forever. Only the call stack distinguishes this phase from another
+    cancellation. In Python 3.10, `asyncio.run` installs no handler.
     """
     if getattr(getattr(handler, "func", None), "__module__", "") != "asyncio.runners":
         return False
@@ -270,7 +301,7 @@ def _is_killed_by_sigterm() -> bool:
 
 
 def _is_handled_in_c() -> bool:
-    """Return whether a server such as uWSGI has a SIGTERM handler, which Python does not know of."""
+    """Return whether C code, such as uWSGI, has installed a SIGTERM handler that Python's `signal` module cannot see."""
     if not platform.IS_LINUX:
         return False
     with suppress(OSError, IndexError), open(platform.proc_file("self/status"), "rb") as file:
@@ -320,7 +351,11 @@ def _stop_loops() -> None:
 
 
 def _kill_if_overdue() -> None:
-    """Keep invariant 2."""
+    """Kill the process if it does not exit by itself after SIGTERM.
+
+    The runs get `STOP_MS_MAX` to finish their records, and the process then gets `EXIT_MS_MAX` to exit. Our handler
+    replaced the default one, which would have ended the process.
+    """
     waiter = ThreadWaiter()
     for _ in range(STOP_MS_MAX // 100):
         if not _process.loops:
@@ -345,7 +380,10 @@ def _kill_if_overdue() -> None:
 
 
 def _before_fork() -> None:
-    """Block SIGTERM, because Python discards a signal that a child catches before its hooks have run."""
+    """Block SIGTERM in this thread until the fork is complete, if our handler is installed.
+
+    Python would discard a signal that reaches the child before the child's fork hooks have run.
+    """
     if signal.getsignal(signal.SIGTERM) is _on_signal:
         from streamlog.runtime.platform.unix import set_signal_blocked
 

@@ -17,14 +17,14 @@ from streamlog.runtime.hooks import forks, tuning
 
 DEFAULT_US: Final = 5_000
 SHORT_US: Final = 101
-"""Not a round number, so that it differs from an interval that the program has set."""
+"""The shortened switch interval. It is not a round number, so that it differs from one that the program has set."""
 
 _holders: Final[set[object]] = set()
 _lock: Final = new_process_lock()
 
 
 def shorten(holder: object) -> None:
-    """Keep the interval short until `restore` is called with the same holder. Idempotent."""
+    """Shorten Python's thread switch interval until `restore` is called with the same `holder` object. Idempotent."""
     if not tuning.is_allowed():
         return
     with _lock:
@@ -33,7 +33,7 @@ def shorten(holder: object) -> None:
 
 
 def restore(holder: object) -> None:
-    """Restore the default interval, unless another holder needs the short one. Idempotent."""
+    """Undo `shorten` for `holder`, and restore Python's default switch interval if it was the last one. Idempotent."""
     with _lock:
         _holders.discard(holder)
         if not _holders:

@@ -17,11 +17,15 @@ from streamlog.runtime import ThreadWaiter, platform, start_bare_thread
 CHECK_MS: Final = 100
 STARTUP_MS_MAX: Final = 5_000
 PITFALLS: Final = "streamlog.pitfalls"
-"""It builds on this package, so it is imported by name."""
+"""The package that logs named warnings. It imports `runtime`, so it is imported by name to avoid a cycle."""
 
 
 def watch(is_unguarded: Callable[[], bool]) -> None:
-    """Warn if `is_unguarded` stays true. Tests stop their own threads, and Windows has no SIGTERM to handle."""
+    """Start a thread that warns if `is_unguarded()` stays true for `STARTUP_MS_MAX`.
+
+    A run is unguarded if SIGTERM would kill the process in the middle of its records. There is no warning in tests,
+    which stop their own threads, or on Windows, which has no SIGTERM to handle.
+    """
     is_test = "pytest" in sys.modules or "streamlog.testing" in sys.modules
     if not (is_test or platform.IS_WINDOWS) and is_unguarded():
         start_bare_thread(partial(_watch, is_unguarded))

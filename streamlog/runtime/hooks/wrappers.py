@@ -10,11 +10,14 @@ from collections.abc import Callable
 from typing import Any, Final
 
 _installed: Final[list[tuple[object, str, object, object]]] = []
-"""The owner, the attribute, the wrapper and the value that it has replaced, oldest first."""
+"""The installed wrappers, oldest first, as tuples of (module or class, attribute name, wrapper, original value)."""
 
 
 def install(owner: object, name: str, wrap: Callable[[Any], object]) -> None:
-    """Replace an attribute by `wrap(value)`, unless it is a wrapper from here. A missing one counts as None."""
+    """Replace the attribute `name` of `owner` by `wrap(current value)`, unless this module has already wrapped it.
+
+    If the attribute does not exist, `wrap` receives None.
+    """
     current = vars(owner).get(name)
     if not any(wrapper is current for _, _, wrapper, _ in _installed):
         wrapper = wrap(current)
@@ -23,7 +26,7 @@ def install(owner: object, name: str, wrap: Callable[[Any], object]) -> None:
 
 
 def restore_all() -> None:
-    """Remove the wrappers that no other code has replaced."""
+    """Put back the original value of each wrapped attribute, unless other code has replaced our wrapper since."""
     for index, (owner, name, wrapper, original) in reversed(list(enumerate(_installed))):
         if vars(owner).get(name) is wrapper:
             if original is None:
