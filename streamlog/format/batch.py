@@ -335,7 +335,7 @@ def seal_one(
     producer_epoch: int = NO_PRODUCER_EPOCH,
     base_sequence: int = NO_SEQUENCE,
 ) -> Batch:
-    """Seal one record like `seal_columnar`, storing each of the five columns as a scalar.
+    """Encode a single record as an uncompressed batch in the columnar layout. This is faster than the general encoder.
 
     `headers` is a one-element list of the record's headers, or None.
     """
@@ -345,7 +345,9 @@ def seal_one(
 
 
 def _sealed(keys: object, values: Sequence[bytes | None], timestamps: object, *header: int) -> Batch | None:
-    """Seal a batch with the C extension, or return None if it cannot handle the input."""
+    """Encode columns as an uncompressed batch with the C extension. Return None if the Python encoder must be used
+    instead.
+    """
     found = speedups.encode_columnar(keys, values, timestamps, *header)  # type: ignore[union-attr]
     if found is None:
         return None
@@ -385,7 +387,7 @@ def seal_v2_columns(
     transactional: bool = False,
     control: bool = False,
 ) -> Batch:
-    """Seal columns like `seal_columnar`, but in Kafka's layout."""
+    """Encode columns as a batch in Kafka's record format (magic 2). The arguments are those of `seal_columnar`."""
     count = len(values)
     if count == 1 and offsets is None:
         base_timestamp = max_timestamp = timestamps if isinstance(timestamps, int) else timestamps[0]
@@ -455,7 +457,10 @@ def _body_of(
     timestamps: int | Sequence[int],
     offsets: Sequence[int] | None,
 ) -> tuple[Body, int, int, int]:
-    """Validate the columns and return (body, base timestamp, max timestamp, last offset delta)."""
+    """Validate the columns of a new batch, and convert its timestamps to deltas from the first one.
+
+    Return the columns as a `Body`, the base timestamp, the largest timestamp and the last offset delta.
+    """
     count = len(values)
     deltas: int | list[int]
     if isinstance(timestamps, int):

@@ -56,11 +56,16 @@ _decode_headers: Callable[[msgspec.Raw], HeadersColumn] = msgspec.msgpack.Decode
 HAS_KEY, HAS_VALUE = "has_key", "has_value"
 """Fields that can be requested instead of "key" and "value", to test only for presence."""
 COPY_HEADERS = "copy_headers"
-"""An internal field that requests the headers only of batches that may have resent dead letters."""
+"""A pseudo-field that decodes a batch's headers only if they may mark a resent dead letter, and
+otherwise skips them.
+"""
 COPY_PREFIX = "__streamlog.resent."
 """The prefix of the headers that mark a resent dead letter."""
 PRESENT = b"1"
-"""The placeholder for a non-null key or value. A decoder may return the real bytes instead."""
+"""The stand-in for a non-null key or value when only "has_key" or "has_value" was requested.
+
+A decoder may return the real bytes instead.
+"""
 _NIL = b"\xc0"
 _SKIPPED_COLUMNS: Body = (0, None, None, None, 0)
 """The placeholders for columns that were not requested."""
@@ -130,9 +135,10 @@ def _decode_some(data: bytes | memoryview, fields: frozenset[str]) -> Body:
 
 
 def _presence(column: bytes) -> BytesColumn:
-    """Return PRESENT for each non-null item of an encoded column, and None for each null.
+    """Find out which items of a msgpack-encoded column of keys or values are null, without returning their bytes.
 
-    The column is decoded only if it contains the byte that msgpack uses for nil.
+    Return a list with PRESENT or None for each item, or a single one of those that applies to all. The column is
+    decoded only if it contains the byte that msgpack uses for nil.
     """
     if _NIL not in column:
         return PRESENT
@@ -144,7 +150,10 @@ def _presence(column: bytes) -> BytesColumn:
 
 @lru_cache(16)
 def _decoder_of(fields: frozenset[str]) -> Callable[[bytes | memoryview], Body]:
-    """Return a decoder that skips unrequested columns, at a fifth of the cost of decoding them."""
+    """Return a function that decodes only the given fields of a columnar body.
+
+    Skipping a column costs a fifth as much as decoding it.
+    """
     columns: Any = (
         IntColumn if "timestamp" in fields else msgspec.Raw,
         BytesColumn if "key" in fields else msgspec.Raw,

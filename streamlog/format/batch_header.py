@@ -91,7 +91,9 @@ DELETE_HORIZON = 0x40
 
 
 class BatchHeader(msgspec.Struct, frozen=True, gc=False):
-    """The header of a batch. It satisfies invariants 1 and 2, but its CRC has not been checked."""
+    """The parsed header of a record batch. Its length, magic, codec and counts are valid, but its CRC
+    was not checked.
+    """
 
     base_offset: int
     leader_epoch: int
@@ -213,7 +215,9 @@ def parse_header(data: bytes | memoryview, position: int = 0) -> BatchHeader:
 def check_fields(
     base_offset: int, length: int, magic: int, attributes: int, last_offset_delta: int, record_count: int
 ) -> None:
-    """Raise an error unless these fields satisfy invariants 1 and 2."""
+    """Raise CorruptRecordError for a batch header's invalid length or magic, and InvalidRecordError for its other
+    fields.
+    """
     if length < HEADER_BYTES - LENGTH_END:
         raise CorruptRecordError(
             f"the batch at offset {base_offset} declares a length of {length} bytes, which is too short for "

@@ -69,7 +69,10 @@ class Batch(BatchHeader, frozen=True, gc=False):
     payload: bytes  # bytes 21..end of the batch
 
     def prefix(self, base_offset: int, leader_epoch: int) -> bytes:
-        """Return the first 21 bytes with this offset and epoch. The stored batch is prefix + payload."""
+        """Return the batch's first 21 bytes, which the CRC does not cover, with this base offset and leader epoch.
+
+        The stored batch is this prefix followed by `payload`.
+        """
         return pack_prefix(base_offset, self.size_bytes - LENGTH_END, leader_epoch, self.magic, self.crc)
 
     def encode(self) -> bytes:
@@ -335,7 +338,7 @@ def decode_payload(
 
 
 def _plain_body(payload: bytes, attributes: int) -> bytes:
-    """Return the decompressed body."""
+    """Return the part of a batch's payload that follows the header, decompressed if `attributes` names a codec."""
     codec = attributes & CODEC_MASK
     if not codec:
         return payload[BODY_START:]
@@ -411,7 +414,10 @@ def _map_records(
     append_time: int | None,
     start_offset: int,
 ) -> list[Record]:
-    """Build records with a single `map` over the columns, so that the loop runs in C."""
+    """Build the `Record` objects at or after `start_offset` from a batch's decoded columns.
+
+    A single `map` over the columns does this, so that the loop runs in C.
+    """
     timestamps, keys, values, headers, offsets = body
     skip = 0
     if start_offset > base_offset:

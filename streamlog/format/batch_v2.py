@@ -162,7 +162,9 @@ def encode_length(content: bytes | None) -> bytes:
 
 
 def _lengths_and_bytes(column: BytesColumn) -> tuple[Iterable[bytes], Iterable[bytes]]:
-    """Return a column's encoded lengths and its contents, with b"" for null."""
+    """Return two iterables for a column of keys or values: each item's length as a varint, and its bytes (b"" for
+    null).
+    """
     varint = _varints.__getitem__
     if column is None:
         return repeat(varint(-1)), repeat(b"")
@@ -264,7 +266,11 @@ def _decode_bytes(payload: bytes, position: int) -> tuple[bytes | None, int]:
 def _decode_records(
     body: bytes, count: int, timestamps: _Ints, offsets: _Ints, keys: _Cells, values: _Cells, headers: _Found
 ) -> int:
-    """Append `count` records to the columns and return the end position. Inlining halves the time."""
+    """Decode `count` records from a body in Kafka's format, append their fields to the given lists, and return the end
+    position.
+
+    The varint decoding is inlined, which halves the time.
+    """
     position = 0
     names: dict[bytes, str] = {}
     for index in range(count):

@@ -51,7 +51,7 @@ from streamlog.format.compression import Codec, try_decompress
 from streamlog.record import Record
 
 RUN_RECORDS: Final = 256
-"""The length of a full run, which is unpacked in one `struct` call. Shorter runs cost more per record."""
+"""The number of consecutive single-record batches that one `struct` call unpacks. Fewer cost more per record."""
 
 # Byte positions in the header.
 _LENGTH: Final = 8
@@ -85,7 +85,7 @@ class _FieldPositions(msgspec.Struct, frozen=True, gc=False):
 
 
 class SingleColumns(NamedTuple):
-    """The records of a run, as columns. A column is None if no record has that field."""
+    """The records of consecutive single-record batches, as columns. A column is None if no record has that field."""
 
     timestamps: Sequence[int]
     keys: Sequence[bytes | None] | None
@@ -131,7 +131,11 @@ def single_columns_of(
     check_crc: bool,
     position: int,
 ) -> SingleColumns | None:
-    """Decode a run like `single_records_of`, but return columns."""
+    """Decode single-record batches at consecutive offsets into columns. Return None if one does not qualify or is
+    corrupt.
+
+    The arguments are those of `single_records_of`.
+    """
     size = sizes[0]
     if min(sizes) <= position + HEADER_BYTES:
         return None
@@ -147,7 +151,10 @@ def single_columns_of(
 
 
 def _field_positions(magic: int, body: bytes) -> _FieldPositions | None:
-    """Locate the key and value in a body. Return None if it has headers or deltas, or is not canonical."""
+    """Return the byte positions of the key and the value in the body of a single-record batch.
+
+    Return None if the record has headers or nonzero deltas, or is not encoded exactly as streamlog would encode it.
+    """
     try:
         if magic == MAGIC_COLUMNAR:
             key, value = decode_single(body)[1:3]
@@ -173,7 +180,10 @@ def _field_positions(magic: int, body: bytes) -> _FieldPositions | None:
 
 
 def _are_alike(joined: bytes, size: int, position: int, positions: _FieldPositions) -> bool:
-    """Return whether all batches have the same magic, length and framing, so `positions` applies to all."""
+    """Return whether the equally sized batches in `joined` all have their key and value at `positions`.
+
+    That is so if they have the same magic and length, and the same body bytes around the key and the value.
+    """
     count = len(joined) // size
     body = position + HEADER_BYTES
     end = size
@@ -223,15 +233,16 @@ def _take_alike(
 
 
 def _crcs_match(joined: bytes, size: int, position: int) -> bool:
-    """Check the CRC-32C of every payload, at a third of the cost of one call per payload.
+    """Return whether each of the equally sized batches in `joined` matches its CRC-32C, using one CRC computation for
+    all.
 
-    After a payload followed by its own CRC, the CRC register depends only on the sizes and on its previous
-    state, not on the payload. So a single CRC over
+    That costs a third as much as one computation per batch. After a payload followed by its own CRC, the CRC
+    register depends only on the sizes and on its previous state, not on the payload. So a single CRC over
 
-        payload | its CRC | zeros | payload | its CRC | zeros | ... payload | its CRC
+    `payload | its CRC | zeros | payload | its CRC | zeros | ... payload | its CRC`
 
-    has a fixed value if every payload matches its CRC, and a different one otherwise. Two or more corrupt
-    payloads cancel out with a probability of 2**-32, the same risk as with one CRC over one large batch.
+    has a fixed value if every payload matches its CRC, and a different one otherwise. Two or more corrupt payloads
+    cancel out with a probability of 2**-32, the same risk as with one CRC over one large batch.
     """
     count = len(joined) // size
     crc_start = position + CRC_START
@@ -251,7 +262,10 @@ def _crcs_match(joined: bytes, size: int, position: int) -> bool:
 
 @lru_cache(_STRUCTS_MAX)
 def _crc_of_run(payload_bytes: int, zeros_between: int, count: int) -> int:
-    """Return the CRC that `_crcs_match` expects, computed from payloads of zeros."""
+    """Return the combined CRC that `_crcs_match` expects for `count` intact batches with payloads of this size.
+
+    It does not depend on the payloads' contents, so it is computed from payloads of zeros.
+    """
     payload = bytes(payload_bytes)
     checksummed = payload + crc32c(payload).to_bytes(4, "little")
     crc: int = crc32c((checksummed + bytes(zeros_between)) * (count - 1) + checksummed)
@@ -308,9 +322,11 @@ def _general(
 
 
 def _time_code(data: bytes, stride: int, position: int, codec: int = 0) -> str | None:
-    """Return the struct code that reads the timestamp, or None if any header does not qualify for a run.
+    """Return the `struct` format that reads the record's timestamp from each of several batch headers, `stride` bytes
+    apart.
 
-    The headers are `stride` bytes apart, and must all have this codec.
+    Return None if they cannot be decoded together. Each must describe exactly one ordinary record, with this codec
+    and the same timestamp type.
     """
     count = len(data) // stride
     for at, byte in _CONSTANTS:

@@ -55,14 +55,18 @@ COMMIT_BYTES_MAX: Final = 1024 * 1024
 """Maximum total size of the batches from one call that are written in a single commit."""
 
 KEYLESS_CHUNK_RECORDS: Final = 1000
-"""Maximum number of consecutive keyless records that stick to one partition, regardless of their size."""
+"""The most records without a key that one bulk send puts into the same partition in a row, whatever their size."""
 
 STEP_RECORDS: Final = 1000
-"""The number of records first taken from the columns. Their size shows how many of the rest fit in a batch."""
+"""The size of the first slice that a bulk send appends. Later slices are sized from its bytes to fill
+one batch each.
+"""
 
 
 class RecordAccumulator:
-    """The open batches of one producer."""
+    """Collects one producer's records into an open batch for each partition, and passes closed batches
+    to its `Sender`.
+    """
 
     timestamp_ms_min = 0
 
@@ -108,7 +112,7 @@ class RecordAccumulator:
 
     @property
     def is_in_loop(self) -> bool:
-        """Whether the producer belongs to an event loop."""
+        """Whether this is an asyncio producer, whose calls must not block the event loop."""
         return self._loop is not None
 
     @property
@@ -134,9 +138,10 @@ class RecordAccumulator:
                 raise
 
     def move_to(self, backend: WritableBackend, timeout_ms: int) -> None:
-        """Continue with another backend of the same cluster, once all records so far have been written.
+        """Switch the producer to another backend of the same cluster, after writing all its records through the current
+        one.
 
-        Raises StreamlogTimeoutError, and then nothing has changed.
+        If they are not written in time, raise StreamlogTimeoutError and keep the current backend.
         """
         if backend is not self._backend:
             self.sender.run_step(self._move, backend, timeout_ms)
@@ -171,7 +176,10 @@ class RecordAccumulator:
         return buffer
 
     def _installed(self, fresh: TopicBuffer) -> TopicBuffer:
-        """Install a buffer, replacing the old one if the topic was expanded, reconfigured or recreated."""
+        """Try to make `fresh` the buffer of its topic, and return the buffer that the caller should use.
+
+        A topic needs a new buffer when it gains partitions, is reconfigured or is recreated.
+        """
         installed = self.sender.try_step(self._install, fresh)
         if installed is None:
             return fresh  # the record gets a separate batch, and needs the buffer only for partitioning
@@ -179,7 +187,12 @@ class RecordAccumulator:
         return installed
 
     def _install(self, fresh: TopicBuffer) -> TopicBuffer:
-        """Make `fresh` the topic's buffer unless it is outdated, and return the topic's buffer."""
+        """Make `fresh` its topic's buffer, after sending the old buffer's batches, and return the topic's current
+        buffer.
+
+        The old buffer stays if it has the same metadata, or if `fresh` is itself outdated. The caller holds the
+        sender's lock.
+        """
         topic = fresh.image.name
         former = self.topics.get(topic)
         if former is not None:
@@ -270,7 +283,10 @@ class RecordAccumulator:
         headers: Headers,
         timestamp: int,
     ) -> SendFuture:
-        """Queue a record in its own batch, after all earlier ones, when the caller cannot start a step."""
+        """Queue a record as a closed batch of its own, after all earlier records, without taking the producer's lock.
+
+        This serves a `send` from a finalizer or signal handler, which may have interrupted code that holds a lock.
+        """
         transactions = self.transactions
         ongoing = None if transactions is None else transactions.current
         self._check_may_send()
@@ -299,9 +315,10 @@ class RecordAccumulator:
             self.transactions.check_may_send()
 
     def _batch_for(self, topic: str, partition: int, fits: bool) -> ProducerBatch:
-        """Return the partition's open batch, opening a new one if there is none or `fits` is false.
+        """Return the partition's open batch. Open a new one if there is none, or if `fits` says that the records do not
+        fit.
 
-        Must be called inside a step.
+        The caller must hold the sender's lock, through `Sender.run_step` or `try_step`.
         """
         buffer = self.topics[topic]
         if partition >= buffer.count:  # the topic was recreated after the partition was validated
@@ -332,7 +349,11 @@ class RecordAccumulator:
     # -- batching columns ----------------------------------------------------------------------------------
 
     def append_columns(self, topic: str, records: Outgoing, partition: int | None) -> SentMany:
-        """Append many records. If some have no key, use chunks so that the sticky partition can change."""
+        """Partition the records of a bulk send, append them to batches, and return their futures.
+
+        If some records have no key, the input is split into chunks, so that they do not all go to the same
+        partition.
+        """
         buffer = self.buffer_of(topic)
         total = chunk_records = len(records.values)
         if partition is not None:
@@ -367,7 +388,11 @@ class RecordAccumulator:
         records: Outgoing,
         segments: list[tuple[ProducerBatch, int, int]],
     ) -> None:
-        """Append one partition's records in slices, measuring single records only if a slice is too big."""
+        """Append the records of a bulk send that belong to one partition, and add their locations to `segments`.
+
+        The C extension writes whole batches if it can. The rest is appended in slices of about one batch, so that
+        individual records are measured only if a slice turns out too large.
+        """
         topic = buffer.image.name
         capacity_bytes = buffer.batch_bytes
         total = len(records.values)
@@ -395,7 +420,9 @@ class RecordAccumulator:
         capacity_bytes: int,
         segments: list[tuple[ProducerBatch, int, int]],
     ) -> None:
-        """Append records to the open batch, or to a new one if they do not fit."""
+        """Append records that fit in one batch to the partition's open batch, or to a new one if that
+        lacks the space.
+        """
         if self._gate.record_bytes_max < 0:
             self._pool.admit(0, topic)
         sender = self.sender
@@ -406,7 +433,11 @@ class RecordAccumulator:
     def _extend(
         self, topic: str, partition: int, records: Outgoing, size_bytes: int, capacity_bytes: int
     ) -> tuple[ProducerBatch, int, int]:
-        """Add records to a batch. Return the batch, the index of the first added record, and the count."""
+        """Add records to a partition's open batch, and return the batch, the index of the first added record and their
+        count.
+
+        The batch is closed and sent if it could not take as many bytes again. The caller holds the sender's lock.
+        """
         before = self.topics[topic].batches[partition]
         fits = before is not None and before.size_bytes + size_bytes <= capacity_bytes
         batch = self._batch_for(topic, partition, fits)
@@ -424,9 +455,9 @@ class RecordAccumulator:
         self.sender.run_step(self._close_and_send, batches)
 
     def try_send(self, batches: Sequence[ProducerBatch]) -> None:
-        """Send batches immediately. The C version of `Producer.send` calls this if they must not linger.
+        """Close and send batches now, without waiting for `linger_ms`. The C version of `Producer.send` calls this.
 
-        If waiting for the lock could deadlock, the producer's thread sends them instead.
+        If waiting for the producer's lock could deadlock, the producer's background thread sends them instead.
         """
         sender = self.sender
         sender.try_step(self._close_and_send, batches)
@@ -439,7 +470,7 @@ class RecordAccumulator:
         self.sender.send_ready()
 
     def _close_batch(self, batch: ProducerBatch) -> None:
-        """Close a batch and mark it as ready to send. Idempotent; must be called inside a step."""
+        """Close a batch to further records and queue it for sending. Idempotent. The caller holds the sender's lock."""
         if batch.is_closed:
             return
         buffer = self.topics[batch.topic]
@@ -548,7 +579,11 @@ class RecordAccumulator:
     # -- the producer's thread -----------------------------------------------------------------------------
 
     def _serve(self, now_ms: int) -> int | None:
-        """Send batches whose `linger_ms` has expired and run callbacks. Return the next time to run."""
+        """Do one round of the producer's background thread: send batches whose `linger_ms` has expired, and run
+        callbacks.
+
+        Return the time at which to run again, or None to sleep until woken.
+        """
         if self.is_closed:
             return None
         if (later_ms := self._postponed_until(now_ms)) is not None:
@@ -573,10 +608,10 @@ class RecordAccumulator:
         return min(deadlines) if deadlines else None
 
     def _postponed_until(self, now_ms: int) -> int | None:
-        """Return the time of the next check if callers are sending all batches themselves.
+        """Return a later time for the background thread to run, if it has nothing to do now. Otherwise return None.
 
-        This check takes no lock, since that would make a caller leave its fast path. Once no more batches are
-        opened, `_serve` does all of its work again.
+        It has nothing to do while the application's threads keep opening batches and sending them themselves. This
+        check takes no lock, because holding it would force those threads off their fast path.
         """
         opened = self._batches_opened
         if self.sender.service.was_woken or self.callbacks.waiting or opened == self._batches_opened_before:
@@ -620,13 +655,13 @@ class RecordAccumulator:
                     batch.take()
 
     def _stop_accepting(self) -> bool:
-        """Stop opening batches before the final flush. Return False if another thread already did."""
+        """Mark the producer as closed, so that it opens no more batches. Return False if it was already marked."""
         was_open, self.is_closed = not self.is_closed, True
         return was_open
 
 
 def _is_patient(timeout: object) -> bool:
-    """Return whether a timeout is long enough to wait for the commit of another thread first."""
+    """Return whether a caller's timeout is long enough (None, or at least a second) to wait for a group commit."""
     return timeout is None or (isinstance(timeout, (int, float)) and timeout >= 1)
 
 

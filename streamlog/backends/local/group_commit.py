@@ -23,7 +23,10 @@ WAIT_MS_MAX: Final = 50
 
 
 class _Round:
-    """The batches that one thread, the leader, writes for itself and for its followers."""
+    """A group of waiting threads' batches that are written with one request.
+
+    The thread that creates the round (the leader) writes them. The threads that join it (the followers) only wait.
+    """
 
     __slots__ = ("batches", "dissolved", "members", "written")
 
@@ -32,10 +35,14 @@ class _Round:
         self.members = 1
         self.written = written
         self.dissolved = dissolved
-        """Set when all members have left."""
+        """An event that is set when the leader and all followers have left this round, so that the next round can
+        start.
+        """
 
     def follow(self, batch: ProducerBatch) -> None:
-        """Add a batch, and wait briefly for the leader to write it."""
+        """Add the calling thread's batch to this round, and wait up to `WAIT_MS_MAX` for the round's leader to write
+        it.
+        """
         self.members += 1
         try:
             self.batches.append(batch)
@@ -52,7 +59,9 @@ class _Round:
 
 
 class GroupCommit:
-    """The rounds of one producer."""
+    """Combines the batches of threads that share a producer and wait at the same time, so that they share one disk
+    sync.
+    """
 
     def __init__(self, runtime: Runtime) -> None:
         self._new_waiter = runtime.waiter
@@ -60,7 +69,12 @@ class GroupCommit:
         self._latest: _Round | None = None
 
     def write(self, batch: ProducerBatch, write: Callable[[list[ProducerBatch]], None]) -> None:
-        """Have `write` called with this batch and those of other threads. The batch may remain unsent."""
+        """Write a batch together with those of other waiting threads. One of the threads calls `write` with all of
+        them.
+
+        The wait for another thread is limited, so the batch may still be unsent on return. The caller then sends
+        it.
+        """
         joined = self._next
         if joined is not None:
             joined.follow(batch)

@@ -82,14 +82,20 @@ class Sender:
         self.topic_codecs: dict[str, Codec] = {}
         """The codecs of topics whose `compression.type` is not "producer"."""
         self.gate = Gate(config.max_request_size)
-        """Closed while `buffered_bytes` exceeds the limit, so that the next append waits for space."""
+        """The size limit for appending a record without further checks.
+
+        It is set to -1 while `buffered_bytes` exceeds `buffer_memory`, so that the next append waits for space.
+        """
         self.backend = backend
         self._loop = loop
         self._runtime = runtime = backend.runtime
         self.lock = runtime.turn_lock()  # reentrant, for signal handlers in the owning thread
         self.is_in_step = False
         self.after_step: list[Callable[[], None]] = []
-        """Calls deferred by a signal handler, which the interrupted thread runs after its step."""
+        """Calls, such as `close`, that a signal handler postponed because its thread held the producer's lock.
+
+        That thread runs them once it has released the lock.
+        """
         self._interrupted_thread: int | None = None
         self._codec = CODECS[config.compression] or Codec.NONE
         self.writes_directly = (
@@ -99,7 +105,7 @@ class Sender:
             and config.acks != 0
             and config.transactional_id is None
         )
-        """Whether a batch may be written directly, without a request; see `_write_directly`."""
+        """Whether this producer's options allow the C extension to commit a batch itself, without a Produce request."""
         self._retrying = api.Retrying(
             config.delivery_timeout_ms,
             config.request_timeout_ms,
@@ -114,7 +120,11 @@ class Sender:
     # -- steps -----------------------------------------------------------------------------------------------
 
     def run_step(self, step: Callable[..., ResultT], *arguments: Any) -> ResultT:
-        """Run a step under the lock. Raises ReentrantCallError if this thread is already inside one."""
+        """Call `step(*arguments)` while holding the producer's lock, and return its result.
+
+        A step is any operation that changes the producer's batches. If a signal handler or finalizer calls this in
+        the middle of another step, it raises ReentrantCallError.
+        """
         with self.lock:
             if self.is_in_step:
                 raise ReentrantCallError(
@@ -128,11 +138,11 @@ class Sender:
                 self.is_in_step = False
 
     def try_step(self, step: Callable[..., ResultT], *arguments: Any) -> ResultT | None:
-        """Run a step on behalf of `send`, which finalizers and signal handlers may call anywhere.
+        """Call `step(*arguments)` while holding the producer's lock, unless that is unsafe in this thread.
 
-        Returns:
-            The result of the step, or None if it was not run. That happens if this thread is inside another
-                step, or if it holds another lock and waiting for the producer's lock could deadlock.
+        This serves `send`, which finalizers and signal handlers may call at any point. Return the step's result, or
+        None if it was not run. That happens if this thread is in the middle of another step, or if it holds another
+        lock and waiting for the producer's lock could deadlock.
         """
         lock = self.lock
         was_owned = lock._is_owned()
@@ -154,11 +164,16 @@ class Sender:
                     pass  # it was not acquired
 
     def has_lock(self) -> bool:
-        """Return whether this thread holds the lock, as it does in a handler that interrupted a step."""
+        """Return whether this thread holds the producer's lock, as in a signal handler that interrupted a producer
+        call.
+        """
         return self.lock._is_owned()
 
     def after_own_step(self, call: Callable[[], None]) -> bool:
-        """Implement `ProducerBackend.after_own_step`."""
+        """Postpone `call` if a signal handler or finalizer has interrupted this thread in the producer or in a broker.
+
+        Return whether it was postponed. If so, it runs when the interrupted operation has ended.
+        """
         if self.has_lock():  # waiting would deadlock, because the producer's thread also needs the lock
             self._interrupted_thread = self._runtime.caller()
             self.after_step.append(call)
@@ -169,7 +184,9 @@ class Sender:
     # -- sending ---------------------------------------------------------------------------------------------
 
     def send_ready(self) -> None:
-        """Put the ready batches into the brokers' inbox, in order. Must be called inside a step."""
+        """Send the closed batches to the brokers, in order. The caller must hold the producer's lock, through
+        `run_step`.
+        """
         if not self.ready:
             return
         if self._loop is not None and self._loop.is_running():
@@ -190,7 +207,10 @@ class Sender:
             self.gate.record_bytes_max = -1
 
     def _write_directly(self, batch: ProducerBatch) -> bool:
-        """Write the only ready batch directly if the broker is idle. Return whether it was written."""
+        """Try to commit a batch with one call into the C extension, without a request. Return whether it was written.
+
+        This works only if it is the only batch waiting to be sent and the broker is idle.
+        """
         wall_ms = self._runtime.clock.wall_ns() // 1_000_000
         took_us = speedups.write_ready(self, batch, wall_ms)  # type: ignore[union-attr]
         if took_us is None:
@@ -201,10 +221,10 @@ class Sender:
         return True
 
     def _send_request(self, batches: list[ProducerBatch]) -> None:
-        """Encode batches and put them into the inbox as one request.
+        """Encode batches and put them into the broker's inbox as one Produce request.
 
-        If this is interrupted, the next step repeats it. A request records whether it reached the inbox, so
-        it is not sent twice.
+        If an exception such as Ctrl-C interrupts this, the next call repeats it. A request records whether it
+        reached the inbox, so no batch is sent twice.
         """
         identity = self.identity
         if identity is None and self.backend.is_replicated:
@@ -255,7 +275,11 @@ class Sender:
             del ready[batch]
 
     def _encoded(self, batch: ProducerBatch, identity: ProducerIdentity | None) -> list[Batch]:
-        """Encode a batch. Return no parts if it is empty or cannot be encoded; other batches continue."""
+        """Encode a batch for sending, and return it as one or more parts that each fit the topic's size limit.
+
+        Return an empty list if the batch has no records, or if encoding fails. In that case only this batch's
+        records fail.
+        """
         if not batch.values:
             return []
         codec = self.topic_codecs.get(batch.topic, self._codec)
@@ -277,7 +301,10 @@ class Sender:
         return []
 
     def _identify(self) -> ProducerIdentity | None:
-        """Create the idempotent producer identity. A single broker needs none, as nothing is resent."""
+        """Create and return the producer ID and sequence numbers by which leaders recognize a resent batch.
+
+        Return None if idempotence is not needed, or if no ID can be allocated right now.
+        """
         if self.config.enable_idempotence or self.backend.always_numbers_batches:
             from streamlog.broker.requests.producer_identity import ProducerIdentity
 
@@ -288,7 +315,9 @@ class Sender:
         return self.identity
 
     def advance(self) -> None:
-        """Run the brokers' turn for the batches that were sent, and process the responses."""
+        """Make the brokers process the sent batches in this thread, and handle the responses. An event loop's thread
+        skips this.
+        """
         if self._loop is None or not self._loop.is_running():
             self.backend.advance()
             self.reap(may_skip=True)
@@ -340,7 +369,11 @@ class Sender:
                     self._complete(batch)
 
     def _complete(self, batch: ProducerBatch) -> None:
-        """Account for a completed batch and remove it from the queue. Safe to repeat after an interrupt."""
+        """Finish a batch that was written or has failed: update the metrics, free its buffer space and stop tracking
+        it.
+
+        It is safe to repeat this after an interrupt.
+        """
         self.traffic.settled(batch)
         if batch.error is not None:
             self._note_failed(batch)

@@ -72,7 +72,9 @@ class PartitionLog(Protocol):
 
 
 def view_of(partition: PartitionLog) -> ReplicaState:
-    """Return the published view. Raises NotLeaderOrFollowerError if the partition is not served."""
+    """Return a partition's current offsets (its view). Raises NotLeaderOrFollowerError if this replica does not serve
+    clients.
+    """
     view = partition.view
     if view is None or not partition.serves:
         raise NotLeaderOrFollowerError(
@@ -110,11 +112,11 @@ def check_end_known(partition: PartitionLog, view: ReplicaState) -> None:
 
 
 def settled_view_of(partition: PartitionLog) -> ReplicaState:
-    """Like `view_of`, but require a reliable high watermark. For callers that report record counts.
+    """Return a partition's current offsets, but only if its high watermark is reliable enough to report record counts.
 
-    Raises OffsetNotAvailableError until a new leader knows which records are replicated, because its high
-    watermark may be below acknowledged records until then. If the ISR is smaller than `min.insync.replicas`,
-    the high watermark cannot advance, so the view is returned as it is.
+    Raises OffsetNotAvailableError until a new leader knows which records are replicated, because its high watermark
+    may be below acknowledged records until then. If the ISR is smaller than `min.insync.replicas`, the high
+    watermark cannot advance, so the offsets are returned as they are.
     """
     view = view_of(partition)
     leadership = partition.leadership
@@ -148,7 +150,10 @@ def aborted_in_read(
 
 
 def same_log(before: ReplicaState, after: ReplicaState | None) -> bool:
-    """Return whether a snapshot opened between the two views is consistent with `before`."""
+    """Return whether a log kept its leader epoch and start offset, and was not truncated, between two of its views.
+
+    If so, an LMDB snapshot that was opened between them contains all the records that `before` describes.
+    """
     return after is not None and (
         after is before
         or (
@@ -160,7 +165,7 @@ def same_log(before: ReplicaState, after: ReplicaState | None) -> bool:
 
 
 class LogReader:
-    """A reader of the logs in one environment. Any thread may use it."""
+    """Reads the partitions in one broker's LMDB store without taking the broker's lock. Any thread may use it."""
 
     __slots__ = ("environment", "_waiter")
 
@@ -170,7 +175,11 @@ class LogReader:
         self._waiter = waiter
 
     def open(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
-        """Return a view and a matching snapshot. The caller must close the snapshot promptly."""
+        """Return a partition's current offsets (its view), and an LMDB snapshot that contains the records in that
+        range.
+
+        The caller must close the snapshot promptly.
+        """
         while True:
             view = partition.view
             if view is None or not partition.serves:
@@ -182,7 +191,8 @@ class LogReader:
                 return view, snapshot
 
     def open_follower(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
-        """Open a follower's replica like `open`, for consumers in its rack (KIP-392).
+        """Return the offsets of a follower's replica and a matching snapshot, for a consumer in the same rack
+        (KIP-392).
 
         Raises NotLeaderOrFollowerError if the replica is no longer following a leader.
         """
@@ -199,7 +209,9 @@ class LogReader:
                 return view, snapshot
 
     def open_as_replica(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
-        """Open a replica like `open`, but for brokers, which may read replicas that clients may not."""
+        """Return a replica's offsets and a matching snapshot for another broker, even if the replica does not serve
+        clients.
+        """
         while True:
             view = partition.view or view_of(partition)  # `view_of` raises the appropriate error
             snapshot = self.environment.snapshot()
@@ -207,7 +219,11 @@ class LogReader:
                 return view, snapshot
 
     def _is_same_log(self, partition: Partition, view: ReplicaState, snapshot: Snapshot) -> bool:
-        """Return whether a snapshot matches the view read before it. If not, close the snapshot."""
+        """Return whether the offsets in `view` are still valid for a snapshot that was opened after `view` was read.
+
+        They are not if the log was truncated, or its start or leader epoch changed. The snapshot is then closed,
+        and the caller must retry.
+        """
         # The order matters: once `is_cutting` is false, the new view has been published.
         if not partition.is_cutting and same_log(view, partition.view):
             return True

@@ -38,7 +38,7 @@ class Watched:
 
 
 class Watch:
-    """One watcher's subscription to one source."""
+    """The subscription of one reader to one partition or group. `subject` is the reader's own label for that source."""
 
     __slots__ = ("watcher", "source", "subject")
 
@@ -79,7 +79,10 @@ class Watcher:
         self.ready[watch] = None
 
     def take(self) -> Watch | None:
-        """Return the next ready watch, or None. The caller must check its source after this call."""
+        """Remove and return the next watch whose partition or group has changed, or return None.
+
+        The caller must read that source after this call and not before, or it could miss a change.
+        """
         ready = self.ready
         while ready:
             try:

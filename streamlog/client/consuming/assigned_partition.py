@@ -62,7 +62,7 @@ Deserializer = Callable[[Record], Any]
 
 
 class KeptColumns(msgspec.Struct, frozen=True, gc=False):
-    """Columns from one fetch that have not all been delivered."""
+    """Records that one fetch decoded as columns, kept because `poll_columns` has not returned all of them yet."""
 
     columns: Any  # a Columns; typed as Any so that record consumers need not import it
     fields: frozenset[str]
@@ -71,7 +71,9 @@ class KeptColumns(msgspec.Struct, frozen=True, gc=False):
 
 
 class AssignedPartition:
-    """A partition that is assigned to a consumer."""
+    """A consumer's state for one assigned partition: its position, and the fetched records that it has not returned
+    yet.
+    """
 
     __slots__ = (
         "tp", "partition", "replica", "is_chosen",
@@ -161,7 +163,7 @@ class AssignedPartition:
         return self.epochs.epoch_of(offset - 1) if 0 < offset <= self.epochs_end else UNDEFINED
 
     def divergence_offset(self, partition: Partition) -> int | None:
-        """Return the offset at which a new leader's log diverges from the records read so far, or None.
+        """Return the offset at which a new leader's log diverges from the records read so far, or None if it does not.
 
         Logs can diverge after an unclean election. Source: KIP-320, OffsetsForLeaderEpoch.
         """
@@ -300,7 +302,9 @@ class AssignedPartition:
         return columns
 
     def put_back(self, records: list[Record]) -> None:
-        """Put the most recently taken records back into the buffer. They must be in serialized form."""
+        """Undo the last `take`: return its records to the buffer and move the position back. They must not be
+        deserialized.
+        """
         self.buffer, self.next_index = records + self.buffer[self.next_index :], 0
         self.position = records[0].offset
         if self.uncommitted_from >= self.position:

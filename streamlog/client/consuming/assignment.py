@@ -95,7 +95,7 @@ class Assignment:
         return bool(self.topics) or self.pattern is not None
 
     def assign(self, wanted: list[TopicPartition]) -> None:
-        """Implement `Consumer.assign`."""
+        """Replace the manually assigned partitions with `wanted`, after auto-committing the current positions."""
         engine = self._engine
         if self.is_subscribed:
             raise IllegalStateError(
@@ -129,7 +129,7 @@ class Assignment:
     def subscribe(
         self, topics: Topics, listeners: tuple[Listener | None, Listener | None, Listener | None]
     ) -> None:
-        """Implement `Consumer.subscribe`. `listeners` is `(on_assigned, on_revoked, on_lost)`."""
+        """Subscribe to topics or a pattern, and join the group. `listeners` is `(on_assigned, on_revoked, on_lost)`."""
         engine = self._engine
         if engine.config.group_id is None:
             raise InvalidGroupIdError(
@@ -164,7 +164,7 @@ class Assignment:
         engine.backend.wake()
 
     def unsubscribe(self) -> None:
-        """Implement `Consumer.unsubscribe`."""
+        """Auto-commit, leave the group, and drop the subscription and all assigned partitions."""
         self._engine.commits.maybe_auto_commit(force=True)
         try:
             self.leave()
@@ -269,7 +269,11 @@ class Assignment:
             assigned.buffer, assigned.next_index = [], 0
 
     def _record_start(self, assigned: AssignedPartition) -> None:
-        """Record the first offset that this member has yet to process."""
+        """Save the offset of the first record that this member has yet to process in the cluster's history of group
+        reads.
+
+        This applies only to a consumer that has subscribed to topics.
+        """
         if self.is_subscribed:
             engine = self._engine
             has_fetched = assigned.has_uncommitted

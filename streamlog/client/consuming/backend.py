@@ -69,7 +69,7 @@ class ConsumerBackend(Protocol):
 
     @property
     def waiting(self) -> Any:
-        """A list with one entry for each waiting caller."""
+        """A list with one entry for each thread that is blocked in `wait`."""
 
     def wait(self, timeout_ms: int | None) -> None:
         """Wait for records, a group change or `wake`. May return spuriously."""
@@ -149,7 +149,9 @@ class GroupMember(Protocol):
         """Note that the subscription may have changed."""
 
     def is_answered(self) -> bool:
-        """Return whether the latest request has a response to process. True at most once per request."""
+        """Return whether the coordinator has answered this member's latest request. It returns True only once per
+        request.
+        """
 
     def request_rejoin(self) -> None:
         """Rejoin the group because part of the assignment could not be read."""

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 RETRY_MS: Final = 20
 LAST_COMMIT_MS: Final = 1_000
-"""Minimum time that a poll waits for the commit of revoked partitions, which is never retried."""
+"""The least time that a poll waits for the final commit of revoked partitions, because that commit is never retried."""
 KAFKA_RETENTION_MINUTES: Final = 10_080
 """Apache Kafka's default for `offsets.retention.minutes`."""
 _STALE = (UnknownMemberIdError, IllegalGenerationError, FencedInstanceIdError)
@@ -52,7 +52,9 @@ class Undecided(Protocol):
     """A transaction whose outcome has not been applied to the consumer's positions yet."""
 
     def learn(self) -> None:
-        """Apply the outcome, if it is known by now."""
+        """Update the consumer's positions according to whether the transaction committed or aborted, if that is known
+        yet.
+        """
 
 
 class Commits:
@@ -68,7 +70,9 @@ class Commits:
         self._renew_ms = self._clock.monotonic_ms() + self._renew_every_ms
         self.counts = engine.traffic.member
         self.lost: set[TopicPartition] = set()
-        """Partitions taken away since the last transaction ended, while they had uncommitted records."""
+        """Partitions that the consumer lost since its last transaction ended, while it had uncommitted records from
+        them.
+        """
         self.undecided: Undecided | None = None
         """The consumer's last transaction, until its outcome has been applied to the positions."""
         self.sought_from: dict[AssignedPartition, int] | None = None
@@ -85,9 +89,15 @@ class Commits:
         # The latch that a commit waits on during a rebalance. Created on first use.
         self.waiter: Waiter | None = None
         self.finished_offsets: Callable[[], Mapping[TopicPartition, int]] | None = None
-        """While a run handles a poll, returns the offsets after the records that it has finished."""
+        """A callback that `run` sets while its handler works on a poll. It returns the offsets after the finished
+        records.
+        """
         self.barred_thread: int | None = None
-        """A thread that closes the consumer while records are unfinished. Its listener cannot commit the positions."""
+        """The thread that is closing the consumer while another thread or task may still be processing its records.
+
+        A `commit()` without offsets does nothing in that thread, so that a rebalance listener cannot commit those
+        records.
+        """
 
     # -- auto-commit ---------------------------------------------------------------------------------------
 
@@ -165,7 +175,9 @@ class Commits:
                 _log_lost_commit(self._config.group_id, error)
 
     def commit_finished(self) -> None:
-        """Commit for a run whose consumer is closed while the handler is busy."""
+        """Commit the records that a `run` has finished, if the consumer is closed while its handler works on later
+        ones.
+        """
         finished_offsets = self.finished_offsets
         if finished_offsets is not None and (offsets := self.checked(finished_offsets())):
             try:
@@ -175,7 +187,7 @@ class Commits:
 
     @property
     def has_moved(self) -> bool:
-        """Whether an explicit commit of the positions would store anything."""
+        """Whether any position has changed since the last commit, so that `commit()` would store something."""
         return bool(self.uncommitted())
 
     def uncommitted(self) -> dict[TopicPartition, OffsetAndMetadata]:
@@ -212,16 +224,19 @@ class Commits:
             del self._pending_commit[tp]
 
     def forfeit(self, partitions: Collection[TopicPartition]) -> None:
-        """Remove lost partitions from an explicit commit that is waiting for a rebalance to complete."""
+        """Drop lost partitions from a `commit()` call that is waiting for a rebalance. That call then reports them as
+        failed.
+        """
         if self._pending_commit is not None:
             self._forfeited += [tp for tp in partitions if self._pending_commit.pop(tp, None) is not None]
 
     def _positions(self, skips_start: bool = False) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Return the positions that have changed since the last commit.
+        """Return the offsets to commit: the position of each partition that has changed since its last commit.
 
-        With `skips_start`, omit partitions that were reset to "earliest" at offset 0 and not read, since
-        committing them adds no information. A later start shows `Gaps` which records the group was never
-        meant to read. With another policy, the next member would skip the records written in between.
+        With `skips_start`, omit the partitions that "earliest" has started at offset 0 and that were not read,
+        because committing them adds no information. Any other starting offset is included. With "earliest", it
+        tells `Gaps` which records the group was never meant to read. With another policy, the next member would
+        otherwise skip the records written in between.
         """
         skips_start = skips_start and self._config.auto_offset_reset == "earliest"
         found: dict[TopicPartition, OffsetAndMetadata] = {}
@@ -234,9 +249,10 @@ class Commits:
         return found | self._unnamed_topics(found) if skips_start else found
 
     def _unnamed_topics(self, moved: Collection[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Return offset 0 for the topics without any commit, once another topic has one.
+        """Return commits of offset 0 for the unread topics that have no committed offset, if another assigned topic has
+        one.
 
-        Only commits tell which topics a stopped group reads, so its lag would omit them.
+        A stopped group's topics are known only from its commits, so its lag would otherwise omit those topics.
         """
         starts = {tp for tp, position in self.never_committed().items() if not position and tp not in moved}
         named = {tp.topic for tp in self._assigned.keys() - starts}
@@ -255,7 +271,9 @@ class Commits:
         return checked
 
     def commit(self, offsets: Mapping[TopicPartition, Any] | None, timeout_ms: int) -> None:
-        """Implement `Consumer.commit`, completing any rebalance that blocks the commit."""
+        """Commit the given offsets, or the current positions if None, and wait. A rebalance that blocks this is
+        completed first.
+        """
         group_id = self._config.group_id
         if group_id is None:
             raise InvalidGroupIdError(
@@ -311,7 +329,11 @@ class Commits:
         left_ms: int,
         error: StreamlogError,
     ) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Advance a rebalance and return the offsets left to commit. Add lost partitions to `reassigned`."""
+        """Handle a commit that the coordinator rejected because of a rebalance, by advancing that rebalance.
+
+        Return the offsets that still have to be committed. Partitions that went to other members are added to
+        `reassigned`.
+        """
         membership = self._engine.membership
         is_stale = isinstance(error, IllegalGenerationError)
         if membership is None or (membership.is_stable and is_stale):
@@ -371,7 +393,9 @@ class Commits:
         self._apply_result(offsets, self._engine.backend.commit(offsets, timeout_ms), begun_us)
 
     def _store_last(self, offsets: Offsets, timeout_ms: int, rebalance_timeout_ms: int) -> None:
-        """Commit before giving up partitions, waiting up to `rebalance_timeout_ms` for the group."""
+        """Make the final commit for partitions that are being given up, waiting up to `rebalance_timeout_ms` for a
+        rebalance.
+        """
         begun_us = self._clock.monotonic_us()
         errors = self._engine.backend.commit_last(offsets, timeout_ms, rebalance_timeout_ms)
         self._apply_result(offsets, errors, begun_us)
@@ -415,7 +439,7 @@ class Commits:
         return self._engine.backend.offset_commit(self.checked(offsets))
 
     def enter_transaction(self) -> None:
-        """Start tracking seeks so that an abort can undo them."""
+        """Prepare the consumer for a new transaction: start recording its seeks, so that an abort can undo them."""
         if self.undecided is not None:
             self.undecided.learn()
         if self.sought_from != {}:

@@ -291,7 +291,10 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         self._use_formats(topics)
 
     def _use_formats(self, topics: Any) -> None:
-        """Decode with the formats of the declared topics among `topics`, instead of earlier ones."""
+        """Make the consumer decode keys and values with the formats of the declared topics in `topics`.
+
+        This replaces the formats from an earlier subscription or assignment.
+        """
         if not has_formats(topics):
             self._engine.use_formats()
             return
@@ -544,7 +547,9 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         return [self._assigned(tp) for tp in checked_partitions(partitions)]
 
     def _named(self, arguments: tuple[Any, ...]) -> list[AssignedPartition]:
-        """Resolve partitions that were passed as separate arguments or as one list."""
+        """Return the consumer's state for the partitions that a caller passed, either as separate arguments or as one
+        list.
+        """
         one_list = len(arguments) == 1 and isinstance(arguments[0], (list, set, frozenset))
         return self._several(arguments[0] if one_list else list(arguments))
 
@@ -637,9 +642,10 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
 def consumer_handle(
     consumer: Consumer, config: ConsumerConfig, lifeline: Lifeline, cluster: ClusterCore
 ) -> Consumer:
-    """Return a handle for the application that shares the consumer's engine.
+    """Return a second `Consumer` object for the application to hold, which shares all state with `consumer`.
 
-    `config` contains the deserializers that the application originally passed.
+    The cluster references only the original, so it can notice when the application drops this one. `config`
+    contains the deserializers that the application originally passed.
     """
     handle = object.__new__(type(consumer))
     vars(handle).update(vars(consumer), config=config, _lifeline=lifeline, _cluster_handle=cluster)

@@ -73,7 +73,10 @@ CLOSE_POLL_MS: Final = 2
 
 
 class ConsumerEngine:
-    """The implementation of one consumer. Its components, metrics and tests share its attributes."""
+    """The state and logic behind one `Consumer`: polling, group membership, commits and closing.
+
+    Its helper objects, the metrics and tests access its attributes directly.
+    """
 
     def __init__(
         self,
@@ -90,7 +93,9 @@ class ConsumerEngine:
         self._set_deserializers(config.key_deserializer, config.value_deserializer)
         self.assigned: dict[TopicPartition, AssignedPartition] = {}
         self.filled: dict[AssignedPartition, None] = {}
-        """Partitions that may have decoded records. This avoids scanning thousands of assigned partitions."""
+        """The partitions that may have fetched records in their buffers, so that a poll need not scan all assigned
+        ones.
+        """
         self.gaps = Gaps(self)
         self.offsets = OffsetLookup(cluster, config, self.gaps)
         self.traffic = ConsumerTraffic(cluster.metrics, self, self.clock.monotonic_ms())
@@ -101,7 +106,9 @@ class ConsumerEngine:
         self.last_stored: list[Record] = []
         """The records of the last poll before deserialization. It is empty if there are no deserializers."""
         self.last_polled: PolledList[Record] | None = None
-        """The list that a group's member got from its last poll, until that is checked for unread records."""
+        """The list that the last poll returned to a group member, kept to warn if the application's loop over it ended
+        early.
+        """
         self.collect_fast: Callable[[int], list[Record] | AssignedPartition | None] | None = None
         """An optional fast path, set by the backend, that takes the maximum number of records to return.
 
@@ -109,29 +116,45 @@ class ConsumerEngine:
         nothing.
         """
         self.is_internal = False
-        """Whether the library keeps the consumer open, so that the application is not expected to close it."""
+        """Whether streamlog created this consumer for its own use, so that the application is not
+        expected to close it.
+        """
         self.reads_recreated_topics = True
-        """Whether to continue with a topic that replaces an assigned one, instead of raising an error."""
+        """Whether to continue reading if an assigned topic is deleted and created again, instead of
+        raising an error.
+        """
         self.backend = connect(self)
         self._on_close = on_close
         self.caller: int | None = None
-        """The thread that is inside `run_step`."""
+        """The ID of the thread that is currently in a call that changes the consumer's state (`run_step`), or None."""
         self.in_step = False
-        """Whether a step is running or was interrupted; see invariant 4."""
+        """Whether a call is changing the consumer's state.
+
+        It stays true if an exception such as Ctrl-C interrupts that call. The consumer is then unusable, and
+        closing it commits nothing, because its positions may be past records that were never delivered.
+        """
         self.is_waiting = False
-        """Whether the consumer is waiting (or was when interrupted), so no record is being processed."""
+        """Whether the consumer is blocked waiting for records, or was interrupted there. No record is being processed
+        then.
+        """
         self.deadline_ms: int | None = None
         """The deadline of the current poll."""
         self.is_closed = False
         self.is_dropped = False
-        """Whether the application's handle was garbage-collected."""
+        """Whether the application's `Consumer` object has been garbage-collected."""
         self.is_drained = False
         """Whether the last poll found no records, so the application has processed all earlier ones."""
         self.poller: Poller | None = None
-        """The caller that has the records of the last poll, if there were any and the consumer has a group."""
+        """The thread or task that received the last poll's records. None if there were none, or the consumer has no
+        group.
+
+        Closing commits only if this poller has finished with them.
+        """
         self._find_poller: Callable[[], Poller | None] = current_poller if config.group_id else lambda: None
         self.lifeline: Lifeline | None = None
-        """Holds the application's listeners once it calls `close`, in case closing is postponed."""
+        """Keeps the application's rebalance listeners alive after it calls `close`, in case closing has to be
+        postponed.
+        """
         self._closer: int | None = None
         self._is_close_deferred = False
         self._is_woken = False
@@ -139,10 +162,11 @@ class ConsumerEngine:
     # -- steps -----------------------------------------------------------------------------------------------
 
     def run_step(self, step: Callable[..., ResultT], *arguments: Any) -> ResultT:
-        """Run a step on behalf of a public method.
+        """Call `step(*arguments)`, which changes the consumer's state, after checking that the consumer is open and not
+        in use.
 
-        `in_step` is still set on return, and the calling method must clear it as its last action. If the call
-        is interrupted before that, the flag stays set to show that the application never received the result.
+        `in_step` is still set on return, and the calling method must clear it as its last action. If the call is
+        interrupted before that, the flag stays set to show that the application never received the result.
         """
         if not is_current[0]:
             forks.notice()
@@ -190,14 +214,18 @@ class ConsumerEngine:
             self._check_closing(self.runtime.caller())
 
     def check_usable(self) -> None:
-        """Raise ClosedError if the consumer is closed, or IllegalStateError if a step was interrupted."""
+        """Raise ClosedError if the consumer is closed, or IllegalStateError if an interrupt has left it in an unknown
+        state.
+        """
         if self.is_closed or self.cluster.closed or not is_current[0]:
             self.check_open()
         if self.in_step and self.caller is None:
             raise _interrupted()
 
     def call_listener(self, listener: Listener | None, partitions: Sequence[TopicPartition]) -> None:
-        """Call a rebalance listener outside the step, so that it can use the consumer and raise safely."""
+        """Call an application's rebalance listener, with `in_step` cleared so that it may use the consumer or raise an
+        error.
+        """
         if listener is not None:
             before = self.caller, self.in_step
             self.in_step = False
@@ -207,7 +235,10 @@ class ConsumerEngine:
     # -- reading ---------------------------------------------------------------------------------------------
 
     def poll(self, timeout_ms: int, count_max: int, fields: Fields | None = None) -> list[Any]:
-        """Return the next records or columns, waiting for the first. Runs as a step."""
+        """Return up to `count_max` records, or columns if `fields` is given, waiting up to the timeout for the first.
+
+        Call this through `run_step`.
+        """
         if self.last_polled is not None:
             self._warn_of_unread(is_closing=False)
         now_ms = self.clock.monotonic_ms()
@@ -241,7 +272,10 @@ class ConsumerEngine:
             raise
 
     def _warn_of_unread(self, *, is_closing: bool) -> None:
-        """Warn if records of the last poll that no loop has reached are skipped or, on closing, committed."""
+        """Warn if the application left its loop over the last poll's list early, so that it never saw some records.
+
+        The next poll skips such records, and closing the consumer may commit them.
+        """
         polled, self.last_polled = self.last_polled, None
         count = 0
         for record in [] if polled is None else polled.take_unread():
@@ -266,7 +300,10 @@ class ConsumerEngine:
         return iterate_records_fast(self._partitions(lifeline), self.clock.monotonic_ns)
 
     def _partitions(self, lifeline: Lifeline | None) -> Iterator[tuple[AssignedPartition, Sized, int]]:
-        """Yield the next partition whenever `iterate_records` has emptied a buffer or other work is due."""
+        """Yield the partition from which `iterate_records` should deliver records next, each time that it asks for one.
+
+        Between two items, this generator fetches, auto-commits and takes part in rebalances.
+        """
         while True:
             assigned = self.run_step(self._next_partition)
             self.in_step = False
@@ -291,10 +328,12 @@ class ConsumerEngine:
             for deserializer in (self.deserialize_key, self.deserialize_value)
             if deserializer and hasattr(deserializer, "may_block")
         ]
-        """Tests for records whose deserializers may have to look up a schema."""
+        """Functions that tell whether deserializing a record may block, because it needs to look up a schema."""
 
     def use_formats(self, key: object = None, value: object = None) -> None:
-        """Apply the deserializers of declared topics, where the consumer's options have none."""
+        """Set the key and value deserializers of declared topics. Deserializers in the consumer's options take
+        precedence.
+        """
         self._set_deserializers(self.config.key_deserializer or key, self.config.value_deserializer or value)
         if self.deserialize_key is not None or self.deserialize_value is not None:
             self.collect_fast = None  # it returns records as bytes
@@ -321,7 +360,10 @@ class ConsumerEngine:
             raise
 
     def _next_partition(self) -> AssignedPartition | None:
-        """Wait for a partition with decoded records and return it, or None at the end. Runs as a step."""
+        """Wait until a partition has fetched records and return it. Return None once `stop_at_end` ends the iteration.
+
+        Call this through `run_step`.
+        """
         self.is_waiting = self.is_drained = False
         self.poller = None
         try:
@@ -382,7 +424,9 @@ class ConsumerEngine:
         return None
 
     def _collect(self, count_max: int) -> list[Record]:
-        """Collect decoded records, fetching more until there are `count_max` or none are left."""
+        """Return up to `count_max` records, from the partitions' buffers and then from further fetches, without
+        waiting.
+        """
         filled = self.filled
         is_first = True
         if self.collect_fast is not None:
@@ -423,7 +467,7 @@ class ConsumerEngine:
             return records
 
     def _collect_columns(self, count_max: int, fields: Fields) -> list[Columns]:
-        """Collect records like `_collect`, but as one `Columns` per partition."""
+        """Return up to `count_max` available records as one `Columns` object per partition, without waiting."""
         from streamlog.columns import joined
 
         parts: dict[AssignedPartition, list[Columns]] = {}
@@ -461,12 +505,12 @@ class ConsumerEngine:
         return len(columns)
 
     def seek(self, assigned: AssignedPartition, offset: int) -> None:
-        """Seek on behalf of the application."""
+        """Move a partition's position for the application, remembering the old one in case its transaction aborts."""
         self.commits.before_seek(assigned)
         self.backend.seek(assigned, offset)
 
     def put_back(self, polled: list[Any]) -> None:
-        """Rewind to before the most recently polled records or columns, which the application never got."""
+        """Undo a poll whose result never reached the application, so that the same records are delivered again."""
         parts: dict[TopicPartition, list[Any]] = {}
         for record in polled:
             parts.setdefault(TopicPartition(record.topic, record.partition), []).append(record)
@@ -484,7 +528,9 @@ class ConsumerEngine:
         self.is_waiting, self.poller = True, None
 
     def _rewind(self, assigned: AssignedPartition, offset: int) -> None:
-        """Seek back to records that cannot be returned to the buffer, so that they are fetched again."""
+        """Seek back to `offset` to fetch undelivered records again, without forgetting that earlier ones are
+        uncommitted.
+        """
         uncommitted_from = assigned.uncommitted_from
         reset_position = assigned.reset_position
         self.backend.seek(assigned, offset)
@@ -494,7 +540,9 @@ class ConsumerEngine:
 
     @property
     def at_end(self) -> bool:
-        """The value of `Consumer.at_end`."""
+        """Whether a consumer with `stop_at_end` has read each of its partitions to the end offset noted
+        at assignment.
+        """
         if not self.config.stop_at_end or not self.assignment.is_known:
             return False
         membership = self.membership
@@ -510,14 +558,18 @@ class ConsumerEngine:
         self.backend.wake()
 
     def note_alive(self) -> None:
-        """Implement `Consumer.note_alive`."""
+        """Record that the application is still working, which restarts the `max_poll_interval_ms` timer as a poll
+        would.
+        """
         membership = self.membership
         if membership is not None:
             membership.last_poll_ms = self.clock.monotonic_ms()
         self.backend.note_alive()
 
     def wait_with(self, waiter: Waiter, for_commits: Waiter) -> None:
-        """Use these waiters, which belong to an event loop, for all future waits."""
+        """Make the consumer wait on these asyncio waiters from now on: one for records and group changes, one for
+        commits.
+        """
         self.backend.wait_with(waiter)
         if self.membership is not None:
             self.membership.wake_with(waiter)
@@ -529,7 +581,7 @@ class ConsumerEngine:
     def close(
         self, *, exit_exception: BaseException | None = None, commit: bool = True, is_explicit: bool = True
     ) -> None:
-        """Implement `Consumer.close`.
+        """Close the consumer: commit its positions if that is safe, leave its group and release its partitions.
 
         `exit_exception` is the exception that ended the `with` block, which determines whether offsets are
         committed. `is_explicit` is False if the consumer is closed together with its cluster.

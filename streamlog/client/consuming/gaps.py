@@ -33,7 +33,10 @@ class Gaps:
         self.total = self._taken = 0
         self.are_expected = False
         self._reported: dict[tuple[TopicPartition, str], int] = {}
-        """The end of the last gap, by partition and topic ID. Until a commit, a rebalance finds it again."""
+        """For each partition and topic ID, the offset up to which missed records were reported.
+
+        This prevents a second report, because a rebalance finds the same gap again until an offset is committed.
+        """
         self._topics_read: set[str] = set()
 
     def take_count(self) -> int:
@@ -42,7 +45,10 @@ class Gaps:
         return count
 
     def before_joining(self) -> None:
-        """Note which topics the group has read before. Later, a new group's other members may have committed."""
+        """Record the topics for which the group has committed offsets, before this consumer joins it.
+
+        Checking later would be wrong: other members of a new group may have committed by then.
+        """
         try:
             committed = self._cluster.coordinator.committed(str(self._config.group_id), None)
         except StreamlogError:
@@ -50,15 +56,18 @@ class Gaps:
         self._topics_read = {tp.topic for tp in committed}
 
     def on_start(self, assigned: AssignedPartition, offset: int) -> None:
-        """Check a partition that starts at `offset` because it has no committed offset.
+        """Report missed records if a partition without a committed offset starts at an `offset` above 0.
 
-        If the group has read the topic before, the partition was empty then, or was added later.
+        This applies only if the group has read the topic before. The partition was then empty or did not exist yet,
+        so the group should have received all its records.
         """
         if assigned.tp.topic in self._topics_read and self._config.auto_offset_reset == "earliest":
             self._report(assigned, 0, offset, offset)
 
     def on_reset(self, assigned: AssignedPartition, log_start_offset: int, offset: int | None) -> None:
-        """Report that a position outside the log is about to be reset to `offset`, if that is known yet."""
+        """Warn that a partition's position is outside its log, and will be reset. `offset` is the new position, if
+        known.
+        """
         if assigned.position < log_start_offset:
             self._report(assigned, assigned.position, log_start_offset, offset or log_start_offset)
         else:

@@ -81,14 +81,16 @@ def checked_count(argument: str, count: object) -> int:
 
 
 class OffsetLookup:
-    """Offset lookups that follow one consumer's configuration."""
+    """Finds committed, first and last offsets and starting positions, using one consumer's isolation level and reset
+    policy.
+    """
 
     def __init__(self, backend: Backend, config: ConsumerConfig, gaps: Gaps | None = None) -> None:
         self._gaps = gaps
         self._backend = backend
         self._config = config
         self.may_find_none = config.auto_offset_reset.startswith(BY_DURATION)
-        """Whether a reset may find no offset. This happens with `by_duration` if all records are too old."""
+        """Whether `auto_offset_reset` may select no offset at all, as `by_duration` does if all records are too old."""
 
     def beginning_offset(self, partition: PartitionLog) -> int:
         return view_of(partition).log_start_offset
@@ -148,9 +150,10 @@ class OffsetLookup:
         assigned.committed_position = offset
 
     def resolve(self, assigned: AssignedPartition) -> bool:
-        """Set a partition's initial position. Return False if `by_duration` has not found one yet.
+        """Set a partition's position, if it has none, from its committed offset or else from `auto_offset_reset`.
 
-        Raises NoOffsetForPartitionError.
+        Return False if the policy is `by_duration` and no record is recent enough yet. Raises
+        NoOffsetForPartitionError.
         """
         if assigned.position != UNKNOWN_OFFSET:
             return True

@@ -15,7 +15,7 @@ ItemT = TypeVar("ItemT")
 
 
 class PolledList(list[ItemT]):
-    """A list that keeps the iterators that were created for it."""
+    """The list that `poll` returns. It remembers its iterators, to detect a loop that ended before the last record."""
 
     _iterators: tuple[Iterator[ItemT], ...] = ()
     _is_sliced = False
@@ -35,7 +35,10 @@ class PolledList(list[ItemT]):
         return list, (list(self),)
 
     def take_unread(self) -> list[ItemT]:
-        """Return the items that no loop has reached. There are none if the list was used in another way."""
+        """Return the items at the end that no loop over this list reached, and forget the loops.
+
+        Return an empty list if the list was never iterated or was sliced, because its use is then unknown.
+        """
         iterators, self._iterators = self._iterators, ()
         if not iterators or self._is_sliced:
             return []

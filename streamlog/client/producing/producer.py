@@ -522,9 +522,9 @@ def is_internal(producer: object) -> bool:
 def place_alone(
     producer: Producer, record: Record, partition: int | None, timestamp: int | datetime | None
 ) -> tuple[TopicBuffer, int, int]:
-    """Check a serialized record as `send` does, for a caller that sends it in a batch of its own.
+    """Validate and partition a serialized record as `send` does, but without adding it to a batch.
 
-    Return the topic's buffer, the partition and the timestamp.
+    The caller sends the record itself. Return the topic's buffer, the partition number and the timestamp.
     """
     topic = record.topic
     key = record.key
@@ -544,9 +544,9 @@ def place_alone(
 
 
 def closes_later(producers: Iterable[Producer], close: Callable[[], None]) -> bool:
-    """Defer `close` if a signal handler or finalizer has interrupted one of the producers.
+    """Postpone `close` if it is called by a signal handler or finalizer that has interrupted one of the producers.
 
-    Return whether it was deferred. If so, it runs when the interrupted operation ends.
+    Return whether it was postponed. If so, it runs when the interrupted operation ends.
     """
     return any(producer._backend.after_own_step(close) for producer in producers)
 
@@ -574,4 +574,4 @@ if speedups is not None:
         Producer, TopicBuffer, ProducerBatch, Gate, SendFuture, SystemClock.wall_ns
     )
 _send: Final[Callable[..., SendFuture]] = Producer.send
-"""The method as it is without tracing, which must see each record once."""
+"""`Producer.send` as it is before tracing wraps it. Internal calls use this, so that no record is traced twice."""

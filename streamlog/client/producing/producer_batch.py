@@ -72,9 +72,9 @@ class ProducerBatch(msgspec.Struct, eq=False):
     timestamps: list[int] = []
     headers: dict[int, Headers] | None = None
     has_headers: bool = False
-    """Set before a record with headers is appended."""
+    """Whether any record in the batch has headers. It is set before such a record is appended."""
     size_bytes: int = 0
-    """The estimated size, updated without the lock."""
+    """The batch's estimated size. `send` updates it without a lock, so concurrent updates can be lost."""
     is_sent: bool = False
     # The request and the index of this batch's entry in it. If the batch was split, `entry` is the index of
     # the first part and `starts` holds the index of each part's first record.
@@ -99,7 +99,9 @@ class ProducerBatch(msgspec.Struct, eq=False):
         return len(self.values) + len(self.tail)
 
     def keys_from(self, start: int) -> list[bytes | None]:
-        """Return the keys of the records from an index on. This needs no lock."""
+        """Return the keys of the batch's records from index `start` onward. The caller need not hold the producer's
+        lock.
+        """
         while True:
             taken = len(self.keys)
             tail = self.tail[max(0, start - taken) :]
@@ -109,7 +111,7 @@ class ProducerBatch(msgspec.Struct, eq=False):
     # -- batching: requires the producer's lock, except for the append in `Producer.send` ------------------
 
     def put(self, key: bytes | None, value: bytes | None, headers: Headers, timestamp: int) -> SendFuture:
-        """Append one record."""
+        """Append one record to the batch, and return its future."""
         if headers:
             self.has_headers = True
         future = SendFuture(self, len(self.tail), key, value, timestamp, headers)
@@ -117,7 +119,10 @@ class ProducerBatch(msgspec.Struct, eq=False):
         return future
 
     def take(self) -> None:
-        """Move the records from the tail into the columns and set the final index of their futures."""
+        """Move the records that `send` has appended to `tail` into the lists of keys, values and timestamps.
+
+        This also gives each record's future its final index in the batch.
+        """
         tail = self.tail
         first = len(self.values)
         count = len(tail)
@@ -333,7 +338,7 @@ class ProducerBatch(msgspec.Struct, eq=False):
 def _columns_of(
     futures: list[SendFuture], first: int
 ) -> tuple[list[bytes | None], list[bytes | None], list[int]]:
-    """Return the futures' records as columns, and renumber the futures starting at `first`.
+    """Return the keys, values and timestamps of the futures' records, and renumber the futures starting at `first`.
 
     A future's initial index may be wrong, because another thread may have appended after it was computed.
     """

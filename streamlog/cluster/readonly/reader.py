@@ -79,7 +79,9 @@ ATTEMPTS_MAX: Final = 20
 RELEASE_MS: Final = 2000
 WATERMARK_GRACE_MS: Final = 2000
 OWNER_POLL_MS: Final = 50
-"""How often a waiting reader checks whether an owner with an unsaved high watermark is still alive."""
+"""How often a waiting reader checks whether the owner has died, while the owner's stored high watermark
+lags its log.
+"""
 
 ResultT = TypeVar("ResultT")
 
@@ -108,7 +110,7 @@ class ClusterReader:
         self.runtime: Runtime = ThreadedRuntime() if runtime is None else runtime
         self.given_config = config
         self.unstored_options: Mapping[str, str] = {}
-        """The values that this reader was given in place of the directory's remembered options."""
+        """Options passed to this reader that override, for it alone, the values stored in the directory."""
         self._effective: tuple[int, ClusterConfig, ClusterConfig] = -1, config, config
         self.closed = False
         self._process = os.getpid()
@@ -132,9 +134,14 @@ class ClusterReader:
         self._stores: Stores | None = None
         self._marked: dict[int, tuple[ReplicaState, ReplicaState]] = {}
         self._has_unsaved_watermark = False
-        """Whether the owner has acknowledged more than its stored high watermark, or soon will."""
+        """Whether a log was seen to extend past its stored high watermark while the owner was alive.
+
+        The owner should store a higher one soon. If it dies first, this reader must compute it from the replicas.
+        """
         self._topic_views: tuple[object, dict[str, tuple[str, Sequence[ReplicaState]]]] = None, {}
-        """The marks of the stores, and the results of `topic_views` that hold until they change."""
+        """The cache of `topic_views`: the stores' commit counters, and the results that are valid until
+        those change.
+        """
         self._has_died = False
         self._owner_check_ms = 0
 
@@ -162,7 +169,7 @@ class ClusterReader:
     # -- environments ----------------------------------------------------------------------------------------
 
     def open(self) -> None:
-        """Open the environments, unless they are open. The caller holds `opening_lock`."""
+        """Open the directory's LMDB stores, unless they are already open. The caller holds `opening_lock`."""
         self._stores = self._stores or self._find_stores()
 
     def _find_stores(self) -> Stores:
@@ -210,7 +217,9 @@ class ClusterReader:
         raise AssertionError("the last attempt returns or raises")
 
     def detect_overwriting(self) -> None:
-        """Mark the directory as overwritten if an older copy has been written into the open stores' files."""
+        """Mark the directory as overwritten if its open LMDB files have gone back in time, as when a backup is copied
+        over them.
+        """
         stores = self._stores
         with suppress(ClosedError):  # the next read reopens the stores
             if stores is not None and stores.has_lost_commits():
@@ -289,14 +298,18 @@ class ClusterReader:
         return None if owner is None else owner.incarnation
 
     def _owned_here(self) -> str | None:
-        """Return the owner's incarnation if this process is the owner, or else None."""
+        """Return the owner's incarnation (the ID of its current opening) if this process owns the directory, or else
+        None.
+        """
         stores = self._stores
         return None if stores is None or stores.metadata.closing else stores.incarnation
 
     # -- metadata --------------------------------------------------------------------------------------------
 
     def image(self) -> ClusterImage:
-        """Return the current cluster image from the metadata log."""
+        """Return the cluster's current metadata, such as its topics and brokers, after reading any new metadata
+        records.
+        """
         return self.with_stores(self._refresh)
 
     def _refresh(self, stores: Stores) -> ClusterImage:
@@ -356,7 +369,9 @@ class ClusterReader:
         return self.partition_in(self.topic(topic), number)
 
     def partition_in(self, image: TopicImage, number: int) -> ReaderPartition:
-        """Return a partition of a topic that has just been looked up."""
+        """Return the cached object for partition `number` of the topic that `image` describes, creating it if
+        necessary.
+        """
         log_id = image.partition(number).log_id
         partition = self._partitions.get(log_id)
         if partition is None:
@@ -368,7 +383,7 @@ class ClusterReader:
         return ReaderPartition(self, topic, number, config, self.topic_meters(topic.name))
 
     def drop_partition(self, partition: Partition) -> None:
-        """Make the next lookup create a new object for a partition."""
+        """Remove a partition's object from the cache, so that the next lookup creates a new one. No data is deleted."""
         if self._partitions.get(partition.log_id) is partition:
             self._partitions.pop(partition.log_id, None)
 
@@ -422,7 +437,11 @@ class ClusterReader:
     # -- views -----------------------------------------------------------------------------------------------
 
     def open_view(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
-        """Return a view and its snapshot. Raises NotLeaderOrFollowerError for a deleted topic."""
+        """Return a partition's current offsets (its view) and the LMDB snapshot that they describe, which the caller
+        closes.
+
+        Raises NotLeaderOrFollowerError if the topic was deleted.
+        """
 
         def read(stores: Stores) -> tuple[ReplicaState | None, Snapshot]:
             while True:
@@ -451,7 +470,7 @@ class ClusterReader:
         return view, snapshot
 
     def views(self, partitions: Sequence[Any]) -> list[ReplicaState | None]:
-        """Return the views of several partitions, with None for those whose topic was deleted."""
+        """Return the current offsets (views) of several partitions, with None for those whose topic was deleted."""
 
         def read(stores: Stores) -> list[ReplicaState | None]:
             snapshots: dict[int, Snapshot] = {}
@@ -495,7 +514,12 @@ class ClusterReader:
         return image.topic_id, self._settled_views(name, [view.log_end_offset for view in views])
 
     def _settled_views(self, name: str, ends: list[int]) -> list[ReplicaState]:
-        """Return a topic's views. If read-only, give the owner time to store high watermarks that reach `ends`."""
+        """Return the offsets of a topic's partitions, once their high watermarks have reached `ends` if that can be
+        expected.
+
+        The owner stores high watermarks with a delay. A read-only cluster therefore waits for a limited time, as
+        long as the owner is alive.
+        """
         clock = self.runtime.clock
         interval_ms = self.config.replica_high_watermark_checkpoint_interval_ms
         deadline_ms = clock.monotonic_ms() + interval_ms + WATERMARK_GRACE_MS
@@ -508,14 +532,18 @@ class ClusterReader:
             self.runtime.waiter().wait(POLL_MS_MAX)
 
     def _leader_id(self, stores: Stores, image: ClusterImage, partition: Partition) -> int:
-        """Return the broker whose store to read. For a deleted topic, return the last one used."""
+        """Return the ID of the broker from whose store to read a partition. For a deleted topic, return the last one
+        used.
+        """
         topic = image.topics.get(partition.topic)
         if topic is not None and topic.topic_id == partition.topic_id:
             partition.leader_id = self._good_replica(stores, partition, topic.partitions[partition.number])
         return partition.leader_id
 
     def _good_replica(self, stores: Stores, partition: Partition, image: PartitionImage) -> int:
-        """Return the leader, or another in-sync replica if the leader's store cannot be trusted."""
+        """Return the broker ID of the partition's leader, or of another in-sync replica if the leader's store is faulty
+        or stale.
+        """
         leader_id = broker_of(image)
         audit = stores.audit(self.directory)
         if not audit.faults and not audit.lagging:
@@ -530,7 +558,9 @@ class ClusterReader:
         return leader_id if leader_id in good else good[0]
 
     def owner_here(self) -> BrokerCluster:
-        """Return the cluster whose stores are borrowed. Raises ClosedError."""
+        """Return the cluster that owns the directory in this process, whose open stores this reader uses. Raises
+        ClosedError.
+        """
         with self._opening_lock:
             owner = self._find_owner()
         if owner is None:
@@ -560,7 +590,11 @@ class ClusterReader:
         image: PartitionImage,
         state: ReplicaState,
     ) -> ReplicaState:
-        """Return the state with its high watermark recovered, if the owner was killed before storing it."""
+        """Return `state` with a high watermark computed from the replicas' logs, if the owner died before storing its
+        own.
+
+        While the owner is alive, return `state` unchanged.
+        """
         stored, marked = self._marked.get(image.log_id, (None, state))
         if stored != state:
             if self.owner_incarnation() is not None:
@@ -618,7 +652,9 @@ class ClusterReader:
         return nullcontext()
 
     def after_own_turn(self, call: Callable[[], None]) -> bool:
-        """Return False, because a reader never runs turns."""
+        """Return False, which means that `call` was not postponed. A reader has no broker that a signal could
+        interrupt.
+        """
         return False
 
     # -- operations that require ownership -------------------------------------------------------------------

@@ -15,13 +15,17 @@ Ticket = tuple[int, int]
 
 
 class _Claim(NamedTuple):
+    """A caller's temporary right to update a key before any caller with a later ticket."""
+
     ticket: Ticket
     duration_ms: int
     until_ms: int
 
 
 class KeyClaims:
-    """The claims at one leader."""
+    """The keys that callers have reserved at one leader, so that an update that keeps conflicting
+    eventually succeeds.
+    """
 
     def __init__(self) -> None:
         self._claims: dict[Hashable, _Claim] = {}
@@ -41,7 +45,7 @@ class KeyClaims:
         return claim.ticket < ticket
 
     def claim(self, key: Hashable, ticket: Ticket, duration_ms: int, now_ms: int) -> None:
-        """Claim a key for a caller that need not wait."""
+        """Reserve a key for a caller during `duration_ms`. Call this only if `must_wait` has returned False for it."""
         self._claims = {other: claim for other, claim in self._claims.items() if now_ms < claim.until_ms}
         self._claims[key] = _Claim(ticket, duration_ms, now_ms + duration_ms)
 

@@ -70,7 +70,9 @@ class EpochHistory:
         return UNDEFINED
 
     def is_in(self, epoch: int, log_end_offset: int) -> bool:
-        """Return whether a write in `epoch` at the log end belongs to the latest entry of the history."""
+        """Return whether `epoch` is the log's latest leader epoch and already has records, so an append adds no new
+        entry.
+        """
         return epoch == self.latest_epoch and self.latest_start_offset < log_end_offset
 
     def end_of(self, epoch: int, log_end_offset: int) -> EpochEnd:
@@ -94,7 +96,9 @@ class EpochHistory:
     # -- commands --------------------------------------------------------------------------------------------
 
     def entered(self, epoch: int, start_offset: int) -> EpochHistory:
-        """Add an epoch that starts at `start_offset`, unless it is not newer than the latest one."""
+        """Return the history with a new leader epoch that starts at `start_offset`. An epoch that is not newer is
+        ignored.
+        """
         if epoch <= self.latest_epoch:
             return self
         # Entries that start at or after `start_offset` have no records left in the log.
@@ -108,7 +112,9 @@ class EpochHistory:
         return EpochHistory(tuple(entry for entry in self.entries if entry.start_offset < log_end_offset))
 
     def head_deleted(self, log_start_offset: int) -> EpochHistory:
-        """Drop the epochs that end at or before `log_start_offset`, and start the next one at that offset."""
+        """Return the history after the records before `log_start_offset` are deleted, without the epochs that end by
+        then.
+        """
         if len(self.entries) < 2 or self.entries[1].start_offset > log_start_offset:
             return self
         gone = [entry for entry in self.entries if entry.start_offset <= log_start_offset]

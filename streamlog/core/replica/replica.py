@@ -62,7 +62,9 @@ class ReplicaState(msgspec.Struct, frozen=True, gc=False):
 
 
 def appended(state: ReplicaState, record_offsets: int, stored_bytes: int, max_timestamp: int) -> ReplicaState:
-    """Return the state after a partition's only replica appends `record_offsets` records."""
+    """Return the state after appending `record_offsets` records without followers, so the high
+    watermark advances too.
+    """
     end = state.log_end_offset + record_offsets
     return ReplicaState(
         state.log_start_offset,
