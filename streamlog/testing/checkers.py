@@ -24,6 +24,7 @@ import msgspec
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
     from streamlog.broker.partitions.partition import Partition
+    from streamlog.config import ClusterConfig
     from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.record import Record
@@ -32,6 +33,7 @@ LogKey = tuple[str, int]
 """(topic id, partition number). A recreated topic has a different id."""
 
 UNCLEAN: Final = "unclean.leader.election.enable"
+MIN_ISR: Final = "min.insync.replicas"
 
 
 class InvariantViolatedError(AssertionError):
@@ -124,6 +126,9 @@ class Checker:
 
     def fail(self, message: str) -> None:
         raise InvariantViolatedError(type(self).__name__, message)
+
+    def on_config(self, config: ClusterConfig) -> None:
+        """Note the cluster's current options, before the controller's changes are checked."""
 
     def on_image(
         self, topic: TopicImage, number: int, before: PartitionImage | None, after: PartitionImage
@@ -218,15 +223,46 @@ class IsrHoldsCommitted(Checker):
     """Every replica that the controller lists in the ISR has all committed records."""
 
     def on_committed(self, committed: CommittedLog, image: PartitionImage | None) -> None:
-        if committed.is_exempt or image is None:
+        if image is not None:
+            _check_complete(self, committed, "ISR", image.isr)
+
+
+class ElrHoldsCommitted(Checker):
+    """Every eligible leader replica (KIP-966) that is running has all committed records."""
+
+    def on_committed(self, committed: CommittedLog, image: PartitionImage | None) -> None:
+        if image is not None:
+            _check_complete(self, committed, "ELR", image.elr)
+
+
+class ElrKeepsLeavers(Checker):
+    """With eligible leader replicas, a replica that leaves an ISR becomes eligible if that ISR is then too small.
+
+    With `CommittedNeverLost`, this shows that committed records survive a power loss of the last in-sync replica.
+    """
+
+    def __init__(self) -> None:
+        self._default_min_isr: int | None = None  # None if eligible leader replicas are disabled
+        self.elections = 0
+
+    def on_config(self, config: ClusterConfig) -> None:
+        self._default_min_isr = config.min_insync_replicas if config.eligible_leader_replicas else None
+
+    def on_image(
+        self, topic: TopicImage, number: int, before: PartitionImage | None, after: PartitionImage
+    ) -> None:
+        where = f"{topic.name}-{number}: {before} => {after}"
+        if self._default_min_isr is None:
+            if after.elr or not after.isr:
+                self.fail(f"{where}, although the option is off")
             return
-        for broker_id in image.isr:
-            replica = committed.replicas.get(broker_id)
-            if replica is not None and replica.state.log_end_offset < committed.end_offset:
-                self.fail(
-                    f"{committed.name}: broker {broker_id} is in the ISR {list(image.isr)}, but its log ends at "
-                    f"{replica.state.log_end_offset}, below the committed end offset {committed.end_offset}"
-                )
+        if before is None or topic.config.get(UNCLEAN) == "true":
+            return
+        self.elections += after.leader in before.elr
+        min_isr = min(int(topic.config.get(MIN_ISR, self._default_min_isr)), len(after.replicas))
+        leavers = set(before.isr).intersection(after.replicas).difference(after.isr)
+        if len(after.isr) < min_isr and not leavers.issubset(after.elr):
+            self.fail(f"{where}: the brokers {sorted(leavers)} should be eligible")
 
 
 class OneLeaderPerEpoch(Checker):
@@ -272,7 +308,7 @@ class LeaderInIsr(Checker):
 class ImageInvariants(Checker):
     """The partition epoch increases with every change, and the leader epoch with every new leader.
 
-    The ISR is a non-empty subset of the replicas.
+    The ISR and the ELR are disjoint subsets of the replicas.
     """
 
     def __init__(self) -> None:
@@ -282,7 +318,7 @@ class ImageInvariants(Checker):
         self, topic: TopicImage, number: int, before: PartitionImage | None, after: PartitionImage
     ) -> None:
         where = f"{topic.name}-{number}: {before} => {after}"
-        if not after.isr or not set(after.isr) <= set(after.replicas):
+        if set(after.isr) & set(after.elr) or not set(after.electable) <= set(after.replicas):
             self.fail(where)
         if before is None:
             return
@@ -394,6 +430,21 @@ class EachOnceInOrder(Checker):
                     f"record {other_number} of the same producer is at offset {other_offset}"
                 )
         found.insert(at, entry)
+
+
+def _check_complete(
+    checker: Checker, committed: CommittedLog, name: str, broker_ids: tuple[int, ...]
+) -> None:
+    """Fail if a running member of the ISR or ELR, as `name` specifies, lacks committed records."""
+    if committed.is_exempt:
+        return
+    for broker_id in broker_ids:
+        replica = committed.replicas.get(broker_id)
+        if replica is not None and replica.state.log_end_offset < committed.end_offset:
+            checker.fail(
+                f"{committed.name}: broker {broker_id} is in the {name} {list(broker_ids)}, but its log ends at "
+                f"{replica.state.log_end_offset}, below the committed end offset {committed.end_offset}"
+            )
 
 
 def _compare(checker: Checker, change: ReplicaChange, batches: list[CommittedBatch]) -> None:

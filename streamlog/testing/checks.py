@@ -31,6 +31,8 @@ from streamlog.testing.checkers import (
     CommittedLog,
     CommittedNeverLost,
     EachOnceInOrder,
+    ElrHoldsCommitted,
+    ElrKeepsLeavers,
     EpochsMatchLog,
     HighWatermarkMonotonic,
     ImageInvariants,
@@ -67,6 +69,8 @@ CHECKERS: Final = (
     CommittedNeverLost,
     LogsIdentical,
     IsrHoldsCommitted,
+    ElrHoldsCommitted,
+    ElrKeepsLeavers,
     OneLeaderPerEpoch,
     LeaderInIsr,
     ImageInvariants,
@@ -216,6 +220,8 @@ class Checks:
 
     def _check_image(self, affected: dict[CommittedLog, None]) -> None:
         topics = self._backend.metadata.image.topics
+        for checker in self.checkers:
+            checker.on_config(self._backend.config)
         for name, topic in list(topics.items()):
             before = self._topics.get(name)
             if before is topic:

@@ -148,6 +148,22 @@ def trust_progress_from_before_a_restart() -> list[Patch]:
     ]
 
 
+def elr_keeps_crashed_brokers() -> list[Patch]:
+    """Treat every restart as clean, so that a broker that has lost records stays eligible."""
+    register = broker_states.register
+    return [(broker_states, "register", lambda *arguments, has_crashed=False: register(*arguments))]
+
+
+def elr_stays_empty() -> list[Patch]:
+    """Make no follower eligible, so that a crashed leader returns as the last known leader."""
+    return [(partition_changes, "remaining_elr", lambda *_: ())]
+
+
+def elr_outlives_the_small_isr() -> list[Patch]:
+    """Keep replicas eligible while the ISR is large enough to commit records without them."""
+    return [(partition_changes, "remaining_elr", lambda partition, _: partition.elr)]
+
+
 def reuse_a_partially_deleted_log() -> list[Patch]:
     """Reuse a partially deleted log when a broker that crashed while deleting it gets the replica back."""
     return [(log, "is_doomed", lambda *_: False)]
@@ -192,6 +208,9 @@ MUTATIONS: tuple[Callable[[], list[Patch]], ...] = (
     read_past_the_high_watermark,
     elect_without_a_new_epoch,
     trust_progress_from_before_a_restart,
+    elr_keeps_crashed_brokers,
+    elr_stays_empty,
+    elr_outlives_the_small_isr,
     reuse_a_partially_deleted_log,
     retries_are_new_batches,
     remember_the_last_sequence_only,

@@ -2,13 +2,16 @@
 
     crash, crash that loses unsynced data, stop --> start
     outage (all brokers crash together)         --> start one by one
+    last replica (its followers stop, then it   --> it starts first, and they follow
+      crashes and loses unsynced data)
     pause                                       --> resume
     network partition, drop, delay              --> heal
     full disk, slow disk                        --> back to normal
     clock jump                                  (never undone)
 
-A crash is allowed to lose unsynced data only if each ISR that contains the broker has another member.
-Otherwise, losing committed records would be expected behavior.
+A crash is allowed to lose unsynced data only if each ISR that contains the broker has another member, or
+the partition has an eligible leader replica that has not crashed. In the second case, no broker crashes until
+the partition has a leader again. Otherwise, losing committed records would be expected behavior.
 """
 
 from __future__ import annotations
@@ -22,12 +25,16 @@ from streamlog.client.services.internals import end_faults
 from streamlog.errors import StreamlogError
 
 if TYPE_CHECKING:
+    from streamlog.core.cluster.cluster_image import ClusterImage
     from streamlog.testing.fuzz.workload import Workload
 
 KINDS: Final = (
     "crash", "lose unsynced", "stop", "pause", "partition", "drop", "delay", "full disk", "slow disk", "clock jump",
     "outage",
 )  # fmt: skip
+LAST_REPLICA: Final = "last replica"
+"""The additional kind of fault in runs with eligible leader replicas."""
+CRASHES: Final = ("crash", "lose unsynced", "outage", LAST_REPLICA)
 ACTIVE_FAULTS_MAX: Final = 3
 
 
@@ -40,13 +47,19 @@ class Adversary:
         self._workload = workload
         self._cluster: Any = workload.cluster
         self._active: list[tuple[str, Callable[[], object]]] = []
+        has_elr = brokers_of(self._cluster).config.eligible_leader_replicas
+        self._kinds = (*KINDS, LAST_REPLICA, LAST_REPLICA) if has_elr else KINDS
+        self._at_risk: list[tuple[str, int]] = []
+        """The partitions whose last in-sync replica has lost data, until they have a new leader."""
+        self.is_losing_data = False
+        """Set during such a crash, when the administrator must not clear an ELR or reassign its members."""
 
     def act(self) -> None:
         """Start a new fault or end an active one."""
         if len(self._active) >= ACTIVE_FAULTS_MAX or (self._active and self.rng.random() < 0.45):
             self._end(self.rng.randrange(len(self._active)))
             return
-        kind = self.rng.choice(KINDS)
+        kind = self.rng.choice(self._kinds)
         if f"fault-{self.faults}" in self._workload.without:
             self.faults += 1
         elif self._inject(kind):
@@ -80,8 +93,10 @@ class Adversary:
             return True
         if kind in ("partition", "drop", "delay"):
             return self._inject_network_fault(kind)
-        if not up:
+        if not up or (kind in CRASHES and self._is_at_risk()):
             return False
+        if kind == LAST_REPLICA:
+            return self._crash_last_replica()
         if kind == "outage":
             self._note("all brokers crash simultaneously")
             for broker in up:
@@ -93,7 +108,7 @@ class Adversary:
         deleting = [broker for broker in up if broker.id in busy]
         broker = rng.choice(deleting if deleting and rng.random() < 0.7 else up)
         name = f"{kind} of broker {broker.id}"
-        if kind == "lose unsynced" and not self._others_in_sync(broker.id):
+        if kind == "lose unsynced" and not self._may_lose_data(broker.id):
             return False
         self._note(name)
         match kind:
@@ -101,7 +116,7 @@ class Adversary:
                 broker.crash()
                 self._active.append((name, broker.start))
             case "lose unsynced":
-                broker.crash(lose_unsynced=True)
+                self._lose_data(broker)
                 self._active.append((name, broker.start))
             case "stop":
                 broker.stop()
@@ -117,11 +132,53 @@ class Adversary:
                 self._active.append((name, lambda: broker.slow_disk(0)))
         return True
 
-    def _others_in_sync(self, broker_id: int) -> bool:
-        image = brokers_of(self._cluster).metadata.image
-        return all(
-            len(partition.isr) > 1 for _, _, partition in image.partitions() if broker_id in partition.isr
-        )
+    def _crash_last_replica(self) -> bool:
+        """Stop a partition's followers, then make its leader lose its unsynced data and start it first."""
+        brokers = self._cluster.brokers
+        partition = self.rng.choice(self._image().topic("orders").partitions)
+        if partition.leader < 0:
+            return False
+        self._note(f"the followers of broker {partition.leader} stop")
+        for broker_id in partition.replicas:
+            if broker_id != partition.leader and brokers[broker_id].state == "running":
+                brokers[broker_id].stop()
+                self._active.append((f"stop of broker {broker_id}", brokers[broker_id].start))
+        self._workload.simulation.sleep(self.rng.choice((0, 0.05, 1.0)))
+        leader = brokers[partition.leader]
+        if leader.state == "running" and self._may_lose_data(leader.id):
+            self._note(f"lose unsynced of broker {leader.id}")
+            self._lose_data(leader)
+            self._active.append((f"lose unsynced of broker {leader.id}", leader.start))
+            self._end(len(self._active) - 1)
+        return True
+
+    def _may_lose_data(self, broker_id: int) -> bool:
+        alone = self._only_in_sync(broker_id)
+        if alone and self._workload.is_administering:
+            return False
+        crashed = brokers_of(self._cluster).peers.crashed if alone else set()
+        return not any(crashed.issuperset(self._image().partition(*key).elr) for key in alone)
+
+    def _lose_data(self, broker: Any) -> None:
+        self._at_risk = self._only_in_sync(broker.id)
+        self._workload.counts["losses of the last in-sync replica"] += bool(self._at_risk)
+        self.is_losing_data = bool(self._at_risk)
+        broker.crash(lose_unsynced=True)
+        self.is_losing_data = False
+
+    def _only_in_sync(self, broker_id: int) -> list[tuple[str, int]]:
+        """Return the partitions whose ISR has no member but this broker."""
+        partitions = self._image().partitions()
+        return [
+            (topic.name, number) for topic, number, partition in partitions if partition.isr == (broker_id,)
+        ]
+
+    def _is_at_risk(self) -> bool:
+        self._at_risk = [key for key in self._at_risk if self._image().partition(*key).leader < 0]
+        return bool(self._at_risk)
+
+    def _image(self) -> ClusterImage:
+        return brokers_of(self._cluster).metadata.image
 
     def _inject_network_fault(self, kind: str) -> bool:
         rng, network = self.rng, self._cluster.network

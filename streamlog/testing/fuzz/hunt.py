@@ -53,6 +53,8 @@ EXPECTED: Final = (
     "workers that left early",
     *EVENTS,
     *KINDS,
+    "losses of the last in-sync replica",
+    "elections from the ELR",
 )
 SEEDS_PER_CHUNK: Final = 5
 """The number of seeds that a worker process takes at a time."""

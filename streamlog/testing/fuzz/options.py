@@ -45,7 +45,7 @@ def draw(seed: int) -> Options:
     factor = rng.randint(min(2, brokers), min(3, brokers))
     lag_ms = rng.choice((500, 1_000, 2_000, 5_000, 10_000))
     broker_session_ms = rng.choice((1_500, 3_000, 6_000, 9_000))
-    return Options(
+    options = Options(
         brokers,
         factor,
         rng.randint(1, factor),
@@ -76,6 +76,18 @@ def draw(seed: int) -> Options:
         rng.random() < 0.4,
         seed % 3 == 1,
         seed % 10 == 9,
+    )
+    return _with_elr(options) if seed % 8 >= 5 else options
+
+
+def _with_elr(options: Options) -> Options:
+    """Enable eligible leader replicas, with the options under which they prevent a loss of records."""
+    min_isr = min(2, options.replication_factor)
+    return msgspec.structs.replace(
+        options,
+        min_insync_replicas=max(min_isr, options.min_insync_replicas),
+        cluster={**options.cluster, "eligible_leader_replicas": True, "min_insync_replicas": min_isr},
+        sync="off",
     )
 
 

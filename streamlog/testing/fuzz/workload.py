@@ -22,7 +22,7 @@ import msgspec
 import streamlog
 from streamlog.client.services.internals import internal_producer
 from streamlog.errors import StreamlogError
-from streamlog.testing.checkers import ImageInvariants
+from streamlog.testing.checkers import ElrKeepsLeavers, ImageInvariants
 from streamlog.testing.checks import Checks
 from streamlog.testing.fuzz.consumer_group import SimulatedMember
 from streamlog.testing.fuzz.counters import Counters
@@ -76,6 +76,8 @@ class Workload:
         self.operations = 0
         self.is_finished = False
         """Set when the cluster has converged, to stop the remaining clients."""
+        self.is_administering = False
+        """Set while a request of the administrator is in progress."""
         self.acked: dict[tuple[str, int], dict[int, bytes]] = defaultdict(dict)
         self.seen: dict[tuple[str, int], set[int]] = defaultdict(set)
         self.cluster: Any = None
@@ -131,6 +133,7 @@ class Workload:
         self.counts.update(
             {
                 "elections": image.elections,
+                "elections from the ELR": self.checks[ElrKeepsLeavers].elections,
                 "ISR shrinks": image.isr_shrinks,
                 "ISR expands": image.isr_expands,
                 "truncations": sum(b.replication.truncations for b in self.checks.brokers if b.replication),
@@ -341,8 +344,10 @@ class Workload:
         )  # fmt: skip
         while not self.faults_ended:
             self.simulation.sleep(rng.uniform(0.5, 5.0))
-            if not self.faults_ended:
+            if not self.faults_ended and not self.adversary.is_losing_data:
+                self.is_administering = True
                 rng.choice(actions)(rng)
+                self.is_administering = False
 
     def _create(self, rng: random.Random) -> None:
         name = f"made-{self.operations}"
