@@ -9,7 +9,7 @@ A mutation is a list of (owner, attribute, replacement). Only an InvariantViolat
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
@@ -233,7 +233,7 @@ def mutated(mutation: Callable[[], list[Patch]]) -> Iterator[None]:
             each.stop()
 
 
-def search(mutation: Callable[[], list[Patch]], seeds: range) -> tuple[int, str, int]:
+def search(mutation: Callable[[], list[Patch]], seeds: Iterable[int]) -> tuple[int, str, int]:
     """Return the first seed that a checker fails, the checker, and the number of earlier other failures.
 
     The seed is -1 if no checker detects the mutation.

@@ -16,6 +16,7 @@ import pytest
 
 from streamlog.testing.fuzz import hunt
 from streamlog.testing.fuzz.hunt import parse_seeds
+from streamlog.testing.fuzz.options import draw
 from streamlog.testing.fuzz.workload import FAULTS_MIN, OPERATIONS_MIN, SECONDS_MIN, Workload
 from tests.sim.seeds import cached_run, outcome_of
 from tests.support.processes import said_by
@@ -29,6 +30,12 @@ def test_seed_runs_enough_operations_and_faults(seed: int) -> None:
     assert outcome.operations >= OPERATIONS_MIN and outcome.virtual_seconds >= SECONDS_MIN
     assert sum(outcome.counts[kind] for kind in hunt.KINDS) >= FAULTS_MIN
     assert outcome.counts["elections"]
+
+
+def test_committed_records_survive_power_losses_of_the_last_in_sync_replica() -> None:
+    """Run the seeds with eligible leader replicas until one has had such a loss. Each run checks itself."""
+    seeds = [seed for seed in range(40) if draw(seed).cluster.get("eligible_leader_replicas")]
+    assert any(outcome_of(seed).counts["losses of the last in-sync replica"] for seed in seeds)
 
 
 @pytest.mark.parametrize("seed", [8])

@@ -1,4 +1,4 @@
-"""Checkers detect deliberate bugs: three by default, and all of them in `make long` and `make mutations`."""
+"""Checkers detect deliberate bugs: four by default, and all of them in `make long` and `make mutations`."""
 
 from __future__ import annotations
 
@@ -8,10 +8,12 @@ from typing import Any
 import pytest
 
 from streamlog.core.replica import leadership
+from streamlog.testing.fuzz.options import draw
 from tests.sim.mutations import (
     MUTATIONS,
     SEEDS_MAX,
     acknowledge_before_the_commit,
+    elr_keeps_crashed_brokers,
     high_watermark_ignores_the_slowest,
     mutated,
     search,
@@ -33,6 +35,12 @@ def test_mutation_is_detected_within_a_few_seeds(
 ) -> None:
     seed, checker, _ = search(mutation, range(seeds))
     assert seed >= 0 and checker in checkers
+
+
+def test_crashed_broker_that_stays_eligible_is_detected() -> None:
+    seeds = [seed for seed in range(40) if draw(seed).cluster.get("eligible_leader_replicas")]
+    _, checker, _ = search(elr_keeps_crashed_brokers, seeds)
+    assert checker in {"ElrHoldsCommitted", "IsrHoldsCommitted", "CommittedNeverLost"}
 
 
 def test_mutation_is_undone_on_exit() -> None:

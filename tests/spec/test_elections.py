@@ -1,6 +1,6 @@
 """Kafka's leader election rules, with one test per rule.
 
-streamlog has no eligible leader replicas (KIP-966), so the rules for them are not tested.
+The rules for eligible leader replicas (KIP-966) are in `test_eligible_leader_replicas.py`.
 """
 
 from __future__ import annotations

@@ -232,24 +232,19 @@ def _compare_replicas(
         }
         high_watermark = max((mark for _, mark in positions.values()), default=0)
         truncated = {broker_id for broker_id, (end, _) in positions.items() if end < high_watermark}
-        leader = partition.leader
+        leader, epoch = partition.leader, partition.leader_epoch
+        if not partition.isr and partition.last_known_leader not in durable:
+            leader, epoch = partition.last_known_leader, epoch - 1  # losing the leader began a new epoch
         # A leader that does not sync every commit may lose records in a power loss and still lead, as the
         # last in-sync replica. An out-of-sync replica with more records therefore proves the leader stale
         # only if the leader syncs every commit.
-        witnesses = partition.replicas if leader in durable else partition.isr
+        witnesses = partition.replicas if leader in durable else partition.electable
         if leader in positions and any(
-            _epoch_from(stores[broker_id], partition.log_id, positions[leader][0]) == partition.leader_epoch
+            _has_batch_of_epoch(stores[broker_id], partition.log_id, positions[leader][0], epoch)
             for broker_id in witnesses
             if broker_id != leader and broker_id in stores
         ):
             truncated.add(leader)
-        last_leader = leader if partition.isr else partition.last_known_leader
-        if (
-            last_leader in positions
-            and last_leader not in durable
-            and _has_lost_records_of_elr(stores, partition, last_leader)
-        ):
-            truncated.add(last_leader)
         if not truncated:
             continue
         # The high watermark on disk can be behind what was acknowledged, so only the longest logs are safe.
@@ -280,28 +275,10 @@ def _position(store: Snapshot, log_id: int) -> tuple[int, int] | None:
     return end_offset, checkpoint.high_watermark
 
 
-def _has_lost_records_of_elr(stores: Mapping[int, Snapshot], partition: PartitionImage, leader: int) -> bool:
-    """Return whether a power loss has taken records from the last leader that an eligible replica still has.
-
-    Records of an epoch before the one that the leader's store has reached do not count. They were never
-    committed, and the eligible replica would have truncated them.
-    """
-    if not partition.elr:
-        return False
-    checkpoint = log.load_checkpoint(stores[leader], partition.log_id)
-    end_offset, epoch = (0, 0) if checkpoint is None else (checkpoint.log_end_offset, checkpoint.leader_epoch)
-    epochs = [
-        _epoch_from(stores[broker_id], partition.log_id, end_offset)
-        for broker_id in partition.elr
-        if broker_id in stores
-    ]
-    return any(found is not None and found >= epoch for found in epochs)
-
-
-def _epoch_from(store: Snapshot, log_id: int, offset: int) -> int | None:
-    """Return the leader epoch of a replica's first batch at or after `offset`, or None if there is none."""
+def _has_batch_of_epoch(store: Snapshot, log_id: int, offset: int, leader_epoch: int) -> bool:
+    """Return whether a replica has a batch at or after `offset` that the leader of this epoch wrote."""
     try:
         first = next(log.iterate_headers(store, log_id, offset), None)
     except (CorruptRecordError, CorruptStoreError):
-        return None
-    return None if first is None else first.header.leader_epoch
+        return False
+    return first is not None and first.header.leader_epoch == leader_epoch

@@ -39,6 +39,26 @@ def test_replicas_cannot_be_moved_to_another_log_directory(client: WireClient) -
     ]
 
 
+def test_describe_topic_partitions_reports_eligible_leader_replicas() -> None:
+    with streamlog.open(":memory:", brokers=3, sync="off", eligible_leader_replicas=True) as cluster:
+        first, second = cluster.create_topic("t", 1, 2, {"min.insync.replicas": 2})[0].replicas
+        (spare,) = {0, 1, 2} - {first, second}
+        seen = []
+        with cluster.listen() as listener, WireClient(listener.bootstrap_servers.split(",")[spare]) as client:
+            for broker_id in (second, first):
+                cluster.brokers[broker_id].stop()
+                response = client.call(
+                    "DescribeTopicPartitions",
+                    0,
+                    topics=[{"name": "t"}],
+                    response_partition_limit=2,
+                    cursor=None,
+                )
+                (part,) = response["topics"][0]["partitions"]
+                seen.append((part["isr_nodes"], part["eligible_leader_replicas"], part["last_known_elr"]))
+        assert seen == [([first], [second], []), ([], [first, second], [first])]
+
+
 def test_describe_topic_partitions_is_paginated(cluster: streamlog.Cluster, client: WireClient) -> None:
     cluster.create_topic("second", partitions=3)
     seen: list[tuple[str, int]] = []
