@@ -685,6 +685,34 @@ def elections_table() -> Iterator[str]:
         yield f"| {' | '.join(map(str, cells))} |"
 
 
+def elr_table() -> Iterator[str]:
+    """Tabulate a history in which an eligible leader replica is elected instead of a leader that crashed."""
+    from streamlog.core.cluster.broker_states import fence, register, unfence
+    from streamlog.core.cluster.partition_changes import ElectionRules
+
+    rules = ElectionRules(min_isr=lambda topic: 2)
+    cluster = first_partition()
+    yield "| Event | Leader | ISR | ELR | Last known leader |"
+    yield "|---|---|---|---|---|"
+    for broker, event in (
+        (2, "stops"),
+        (1, "stops"),
+        (0, "crashes"),
+        (0, "starts"),
+        (2, "starts"),
+        (1, "starts"),
+    ):
+        if event == "starts":
+            cluster = cluster.then(register(cluster.image, broker, "next", rules, has_crashed=broker == 0))
+            cluster = cluster.then(unfence(cluster.image, [broker], rules))
+        else:
+            cluster = cluster.then(fence(cluster.image, [broker], rules))
+        partition = cluster.image.partition("t", 0)
+        columns = ([partition.leader], partition.isr, partition.elr, [partition.last_known_leader])
+        cells = [" ".join(str(member) for member in column if member >= 0) or "none" for column in columns]
+        yield f"| broker {broker} {event} | {' | '.join(cells)} |"
+
+
 def checkers_table() -> Iterator[str]:
     """Tabulate the invariants that the simulation's checkers verify."""
     from streamlog.testing.checks import CHECKERS
@@ -927,6 +955,7 @@ PARTS: dict[str, dict[str, Callable[[], Iterator[str]]]] = {
     "internals/replication.md": {
         "brokers": brokers_diagram,
         "elections": elections_table,
+        "elr": elr_table,
         "partitions": partitions_diagram,
         "events": partition_events_table,
     },
