@@ -124,6 +124,11 @@ class Log(msgspec.Struct, omit_defaults=True, rename=lambda name: name.removepre
         """An identity that a log keeps when it grows, moves or is adopted by another connector."""
         return os.path.basename(self.name or self.path), *self.written[:1]
 
+    def has_all_of(self, file: ListedFile) -> bool:
+        """Return whether an export that holds this log was read to its end, and has not changed since."""
+        is_unchanged = (self.last_mark.position, *self.written[1:]) == (file.size, file.modified_ns)
+        return is_unchanged and not self.is_unfinished
+
     def set_head(self, content: bytes) -> None:
         """Set `head` and `line_sums` from the log's first bytes, if there are any."""
         size = min(len(content), HEAD_BYTES)

@@ -199,9 +199,10 @@ class Listing:
             directories[:] = [name for name in directories if name[0] not in self._hidden]
             paths = (joined(directory, name) for name in directories)
             self.linked_directories += filter(os.path.islink, paths)
+            prefix = joined(directory, "")
             for name in sorted(names):
                 if name[0] not in self._hidden:
-                    self._add(joined(directory, name))
+                    self._add(prefix + name)
 
     def _check_parents(self, pattern: str) -> None:
         """Find the directories that a pattern needs but may not search, which `glob` omits silently."""

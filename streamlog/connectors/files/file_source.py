@@ -303,6 +303,10 @@ class FileSource(Source):
                 position or {}, listing, self._options.parsing, self.has_generated_name
             )
         self._logs = Logs(position or {})
+        if self._repeated_keys is not None:
+            others = self.earlier_reads.logs_of_others if self.earlier_reads else []
+            logs = [*others, *self._logs.by_number.values()]
+            self._repeated_keys.note_paths(log.link or log.name for log in logs if log.last_mark.position)
         self._last_rows = LastRows(self._clock)
         self._excluded.has_found = any(log.last_mark.position for log in self._logs.by_number.values())
         self._done = {}
@@ -569,6 +573,10 @@ class FileSource(Source):
         log = self._logs[number]
         if not log.last_mark.position:
             self._start_file(path)
+        elif options.holds_table(path) and log.has_all_of(file):  # an inbox may keep years of exports
+            self._reports.clear_file(path)
+            self._done[path] = file
+            return
         refine = partial(self._refined, path, log)
         if options.format == "parquet":
             yield from self._read_rows(file, number, parquet_segments(file, self._logs, number, refine))

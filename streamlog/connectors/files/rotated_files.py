@@ -332,18 +332,19 @@ class RotatedFiles:
 
 def _read(path: str, modified_ns: int | None) -> _Directory:
     directory = _Directory(modified_ns, {}, [], {}, {})
+    prefix = joined(path, "")
     with os.scandir(path or os.curdir) as entries:
         for entry in sorted(entries, key=lambda entry: entry.name):
             if entry.name[0] == ".":
                 continue
             if entry.is_dir(follow_symlinks=False):
-                directory.subdirectories.append(joined(path, entry.name))
+                directory.subdirectories.append(prefix + entry.name)
             elif entry.is_file(follow_symlinks=False):
                 directory.inodes[entry.name] = entry.inode()
                 for name in names_before_rotation(entry.name):
-                    directory.rotated.setdefault(name, []).append(joined(path, entry.name))
+                    directory.rotated.setdefault(name, []).append(prefix + entry.name)
                 for name in stems_in(entry.name) if any(map(str.isdecimal, entry.name)) else ():
-                    directory.named.setdefault(name, []).append(joined(path, entry.name))
+                    directory.named.setdefault(name, []).append(prefix + entry.name)
     return directory
 
 
