@@ -164,6 +164,7 @@ class LetterTopic:
         """Notice if the topic was deleted, recreated or given other limits."""
         cluster, now_ms = self._cluster, runtime_of(self._cluster).clock.monotonic_ms()
         is_due = self._next_check_ms is None or now_ms >= self._next_check_ms
+        # On Kafka these lookups are requests, but without them a letter to a deleted topic would end the run.
         if (
             self.topic not in backend_of(cluster).topics
             or cluster.topic(self.topic).topic_id != self._topic_id

@@ -61,7 +61,7 @@ class OffsetHistory:
                 raise NoOffsetForPartitionError(
                     f"{problem}, so records would be processed again; choose where to resume with "
                     f"group.reset_offsets({{({topic!r}, {number}): {offset}}}) or `streamlog groups "
-                    "reset-offsets`, or start again with group.reset_offsets('earliest')",
+                    "reset-offsets`, or start again with group.reset_offsets('earliest') or group.delete()",
                     topic=topic,
                     partition=number,
                 )
