@@ -28,6 +28,7 @@ from streamlog.backends import connecting
 from streamlog.client.arrow.sql_results import ColumnType
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.rows import Rows
+from streamlog.client.services.internals import AsyncCluster, blocking_of
 from streamlog.sql.functions.timestamps import EPOCH
 from streamlog.sql.functions.types import (
     DIGITS_MAX,
@@ -153,7 +154,7 @@ def TimeFromTicks(ticks: float) -> time:
     return TimestampFromTicks(ticks).time()
 
 
-def connect(cluster_or_path: Cluster | str | os.PathLike[str], **options: Any) -> Connection:
+def connect(cluster_or_path: Cluster | AsyncCluster | str | os.PathLike[str], **options: Any) -> Connection:
     """Create a connection.
 
     Args:
@@ -165,12 +166,12 @@ def connect(cluster_or_path: Cluster | str | os.PathLike[str], **options: Any) -
         OperationalError: The cluster cannot be opened.
         ProgrammingError: Options are given with an open cluster.
     """
-    if not isinstance(cluster_or_path, Cluster):
+    if not isinstance(cluster_or_path, (Cluster, AsyncCluster)):
         with _translated():
             return Connection(connecting.connect(os.fspath(cluster_or_path), **options), closes_cluster=True)
     if options:
         raise ProgrammingError(f"the cluster is already open, so it takes no options: {', '.join(options)}")
-    return Connection(cluster_or_path, closes_cluster=False)
+    return Connection(blocking_of(cluster_or_path), closes_cluster=False)
 
 
 @contextmanager

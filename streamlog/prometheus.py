@@ -5,8 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final
 
-from streamlog.aio.cluster import blocking_of
-from streamlog.client.services.internals import backend_of, is_remote
+from streamlog.client.services.internals import backend_of, blocking_of, is_remote
 from streamlog.metrics import Metrics, full_name
 from streamlog.runtime.http_server import require
 

@@ -238,6 +238,16 @@ def privacy(path: str, tree: ast.Module, source: str) -> Iterator[str]:
             yield f"{path}:{line}: {name} is private to {', '.join(sorted(homes))}: ask for it by a public name"
 
 
+def client_points_one_way(path: str, tree: ast.Module, source: str) -> Iterator[str]:
+    if place_of(path) != "client" or allowed_in(
+        path, ["client/cluster/", ACCESSORS, "client/services/moving.py"]
+    ):
+        return
+    for target, line, _, _ in imports(path, tree):
+        if target.startswith(("streamlog.client.cluster.cluster.", "streamlog.client.services.internals")):
+            yield f"{path}:{line}: Cluster is built on this module: import from cluster_core or cluster_clients"
+
+
 def mirrored(path: str, tree: ast.Module, source: str) -> Iterator[str]:
     folder = Path(path).parent
     if not any((ROOT / "tests" / folder).glob("test_*.py")):
@@ -245,7 +255,7 @@ def mirrored(path: str, tree: ast.Module, source: str) -> Iterator[str]:
 
 
 RULES: list[Rule] = [
-    banned_imports, banned_calls, no_leftovers, sizes, documented, privacy, mirrored
+    banned_imports, banned_calls, no_leftovers, sizes, documented, privacy, client_points_one_way, mirrored
 ]  # fmt: skip
 FILES = sorted((ROOT / "streamlog").rglob("*.py"))
 
@@ -375,6 +385,8 @@ BAD = [
     (documented, "broker/broker.py", "x = 1"),
     (documented, "broker/broker.py", '"""Short."""'),
     (privacy, "core/group/group_machine.py", "def f(cluster):\n    cluster._backend.close()"),
+    (client_points_one_way, "client/topics/topic.py", "from streamlog.client.cluster.cluster import Cluster"),
+    (client_points_one_way, "client/serde.py", "from streamlog.client.services.internals import backend_of"),
     (mirrored, "no_such_folder/module.py", DOC),
 ]
 GOOD = [

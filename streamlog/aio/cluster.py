@@ -1014,11 +1014,6 @@ class Partition(PartitionInfo):
         return await self._workers.call(self._blocking.delete_records, before_offset)
 
 
-def blocking_of(cluster: Cluster | BlockingCluster) -> BlockingCluster:
-    """Return the blocking form of a cluster of either API."""
-    return cluster._blocking if isinstance(cluster, Cluster) else cluster
-
-
 async def with_blocking(cluster: Cluster, work: Callable[[BlockingCluster], Any]) -> Any:
     """Call `work` with the blocking cluster in a worker thread and return its result."""
     return await cluster._workers.submit(lambda: work(cluster._blocking), waits=True)

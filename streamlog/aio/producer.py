@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, overload
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, cast, overload
 
 from streamlog.aio.deferred import (
     PORTION_BYTES_MAX,
@@ -93,8 +93,7 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
             on_close: Called with the producer once it is closed.
             on_failure: Called with the producer when a record fails before it reaches `blocking`.
         """
-        backend: Any = backend_of(blocking)
-        self._backend: LoopBackend = backend
+        self._backend = cast("LoopBackend", backend_of(blocking))
         self._workers = workers
         self._blocking = mark_internal(blocking)
         self._serializer = record_serializer_of(blocking)

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
     from pathlib import Path
 
+    from streamlog.aio.cluster import Cluster as AsyncCluster
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.report import Report
 
@@ -86,9 +87,10 @@ class Handler(Pipeline):
 
         return watched
 
-    def _run(self, cluster: Any, handler: Callable[[Any], Any]) -> Any:
+    def _run(self, cluster: Cluster | AsyncCluster, handler: Callable[[Any], Any]) -> Any:
         """Run the handler on a blocking cluster, or return the coroutine that does so on an asyncio one."""
-        group = self._group = cluster.consumer_group("benchmark", [self.handles.get(self.topic, self.topic)])
+        group: Any = cluster.consumer_group("benchmark", [self.handles.get(self.topic, self.topic)])
+        self._group = group
         if self.output is None:
             return getattr(group, self.method)(handler, **self._options)
         return cluster.process(group, handler, self.handles.get(self.output, self.output), **self._options)
@@ -145,7 +147,7 @@ class JobHandler(Handler):
 
     offsets_topic = SHARE_STATE_TOPIC
 
-    def _run(self, cluster: Any, handler: Callable[[Any], Any]) -> Any:
+    def _run(self, cluster: Cluster | AsyncCluster, handler: Callable[[Any], Any]) -> Any:
         of_run = signature(ShareGroup.run).parameters
         options = {name: value for name, value in self._options.items() if name not in of_run}
         group = self._group = cluster.share_group(

@@ -51,7 +51,7 @@ class OutsideWrites:
         self._watch(backend_of(cluster))
 
     def _watch(self, backend: Backend) -> None:
-        if backend.closed or backend in self._watched or getattr(backend.directory, "in_memory", False):
+        if backend.closed or backend in self._watched or backend.directory.in_memory:
             return
         location = backend.directory.location
         if TRIAL_PREFIX not in location and opening_hooks.runtime_for(location) is None:

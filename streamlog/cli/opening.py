@@ -134,7 +134,7 @@ def made(path: str, open_it: Callable[[], Any]) -> Iterator[Any]:
 
 
 @contextmanager
-def topic_to_write(cluster: Any, arguments: argparse.Namespace, *, create: bool) -> Iterator[Topic]:
+def topic_to_write(cluster: Cluster, arguments: argparse.Namespace, *, create: bool) -> Iterator[Topic]:
     """Yield the topic to write to.
 
     If the command fails, delete a newly created topic that is still empty, unless another process may be
@@ -159,7 +159,7 @@ def topic_to_write(cluster: Any, arguments: argparse.Namespace, *, create: bool)
         raise
 
 
-def _is_only_writer(cluster: Any) -> bool:
+def _is_only_writer(cluster: Cluster) -> bool:
     """Return whether no other process has the cluster open for writing. On Kafka, that is never certain."""
     if not cluster.is_owner:
         return False
@@ -249,7 +249,7 @@ def reject_internal(name: str) -> None:
         )
 
 
-def topic_of(cluster: Any, name: str, directory: str, *, suggest_create: bool = True) -> Topic:
+def topic_of(cluster: Cluster, name: str, directory: str, *, suggest_create: bool = True) -> Topic:
     """Return a topic, or raise a CommandError that suggests existing topics.
 
     With `suggest_create`, the error also shows how to create the topic.

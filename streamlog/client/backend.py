@@ -20,7 +20,7 @@ mypy checks each implementation against these protocols wherever it is passed as
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, TypeAlias
 
 if TYPE_CHECKING:
@@ -30,11 +30,13 @@ if TYPE_CHECKING:
     from streamlog.broker.coordinators.member_heartbeats import Heartbeats
     from streamlog.broker.partitions.partition import Partition
     from streamlog.broker.partitions.reading import LogReader, PartitionLog
+    from streamlog.broker.requests.api import Produced
     from streamlog.broker.turns.pending import Pending
     from streamlog.broker.turns.watching import Watcher
     from streamlog.config import ClusterConfig, TopicConfig
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.core.replica.replica import ReplicaState
+    from streamlog.format.batch import Batch
     from streamlog.metrics import MetricsRegistry
     from streamlog.record import OffsetAndMetadata, OffsetAndTimestamp, TopicPartition
     from streamlog.runtime import Runtime
@@ -277,6 +279,55 @@ class ReadOnlyBackend(LogBackend, Protocol):
         """
 
 
+class ReaderBackend(ReadOnlyBackend, Protocol):
+    """A backend of the kind "reader"."""
+
+    def check_current(self) -> None:
+        """Raise StaleDirectoryError if the directory was deleted, moved, replaced or overwritten."""
+
+    def owner_incarnation(self) -> str | None:
+        """Return the live owner's incarnation, "" if it is unknown, or None if there is no owner."""
+
+
+class SharedBackend(WritableBackend, Protocol):
+    """A backend of the kind "shared", which forwards its calls to this process's guest."""
+
+    @property
+    def local(self) -> WritableBackend | None:
+        """The brokers, while this process is the owner."""
+
+    def connect(self) -> GuestBackend:
+        """Return the guest. A forked child gets a new one."""
+
+
+class GuestBackend(WritableBackend, Protocol):
+    """The connection of one process to the owner of a shared directory."""
+
+    def may_send_alone(self, key: tuple[str, int]) -> bool:
+        """Return whether `send_alone` can be used for a topic and partition."""
+
+    def send_alone(self, topic: str, number: int, batch: Batch, timeout_ms: int) -> Produced:
+        """Send a batch once, without the dispatcher, and wait for the result."""
+
+
+class RemoteBackend(Backend, Protocol):
+    """A backend of the kind "kafka"."""
+
+    @property
+    def version(self) -> int:
+        """The number of topic changes made through this connection."""
+
+    @property
+    def own_commits(self) -> CommittedRows: ...
+
+
+class CommittedRows(Protocol):
+    """The rows of tables that the transactions of one connection have committed."""
+
+    def take_rows(self, topic: str) -> Iterable[tuple[str, int, int, bytes]]:
+        """Yield and remove the topic, partition, offset and key of each row of a table."""
+
+
 class Directory(Protocol):
     """The location of a cluster."""
 
@@ -287,10 +338,6 @@ class Directory(Protocol):
     @property
     def in_memory(self) -> bool:
         """Whether the cluster is temporary and does not outlive this process."""
-
-    @property
-    def read_only(self) -> bool:
-        """Whether the cluster is read-only, in which case another process may own it."""
 
 
 class Leader(Protocol):

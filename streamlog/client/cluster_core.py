@@ -86,6 +86,10 @@ class ClusterCore:
         return self
 
 
+class AsyncCore:
+    """The base class of an asyncio cluster, for the modules below `Cluster` that accept one."""
+
+
 def schemas_implementation() -> Any:
     """Import the schema registries by name, because they belong to a higher layer."""
     from importlib import import_module

@@ -62,7 +62,7 @@ from streamlog.values.text_classes import text_class_name
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
-    from streamlog.client.cluster_core import ClusterCore
+    from streamlog.client.cluster_core import AsyncCore, ClusterCore
     from streamlog.client.schema_registry import References
 
 T = TypeVar("T", default=Any)
@@ -178,7 +178,7 @@ class SchemaSerde(Serde[T], frozen=True, kw_only=True):
     model: Any = None
     """The schema and the conversion of values, or None to use the registered schemas as they are."""
 
-    def bind(self, cluster: ClusterCore, topic: str, *, key: bool = False) -> BoundSerde[T]:
+    def bind(self, cluster: ClusterCore | AsyncCore, topic: str, *, key: bool = False) -> BoundSerde[T]:
         """Return a serde for one topic, to convert values without a producer or consumer.
 
         Args:

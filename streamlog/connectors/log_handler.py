@@ -31,7 +31,9 @@ from streamlog import pitfalls
 from streamlog.client.cluster.worker_exit import worker_exit
 from streamlog.client.handles import Handle, name_of
 from streamlog.client.services.internals import (
+    AsyncCluster,
     before_closing,
+    blocking_of,
     internal_producer,
     is_remote,
     is_shared,
@@ -74,12 +76,13 @@ class LogHandler(logging.Handler):
 
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: Cluster | AsyncCluster,
         topic: str | Handle,
         level: int | str = logging.NOTSET,
         buffer_memory: int = 1 << 25,
     ) -> None:
         super().__init__(level)
+        cluster = blocking_of(cluster)
         topic = name_of(topic)
         if topic not in cluster.topics:
             cluster.create_topic(topic, exist_ok=True)

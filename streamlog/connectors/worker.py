@@ -26,7 +26,7 @@ from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.groups.consumer_group import check_letters_unread
 from streamlog.client.handles import Handle, TopicList, listed, name_of
 from streamlog.client.services.flow_registry import publish
-from streamlog.client.services.internals import is_shared, runtime_of
+from streamlog.client.services.internals import AsyncCluster, blocking_of, is_shared, runtime_of
 from streamlog.client.services.letters import make_topic
 from streamlog.config.durations import Seconds, duration_ms
 from streamlog.connectors.files.earlier_reads import EarlierReads
@@ -97,14 +97,14 @@ class Worker:
         cluster: A cluster returned by `streamlog.open` or `streamlog.connect`.
 
     Raises:
-        ConfigError: `cluster` is not a synchronous cluster.
+        ConfigError: `cluster` is not an open cluster.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster | AsyncCluster) -> None:
+        cluster = blocking_of(cluster)
         if not isinstance(cluster, Cluster):
             raise ConfigError(
-                f"Worker({cluster!r:.80}): expected a cluster from streamlog.open or streamlog.connect. If you use "
-                "streamlog.aio, open the same directory again with streamlog.open",
+                f"Worker({cluster!r:.80}): expected a cluster from streamlog.open or streamlog.connect",
                 option="cluster",
             )
         self._cluster = cluster

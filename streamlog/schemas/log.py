@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from streamlog import errors
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
-from streamlog.client.services.internals import backend_of, internal_producer
+from streamlog.client.services.internals import backend_of, internal_producer, is_remote
 from streamlog.client.services.schema_presence import TOPIC
 from streamlog.errors.schemas import SchemaRegistryError, SchemaRegistryUnavailableError
 from streamlog.record import TopicPartition
@@ -54,7 +54,7 @@ class SchemaLog:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster, self._backend = cluster, backend_of(cluster)
-        self.is_on_kafka = self._backend.directory.location.startswith("kafka://")
+        self.is_on_kafka = is_remote(cluster)
         self._reset()
 
     def _reset(self) -> None:

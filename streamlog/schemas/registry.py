@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from operator import attrgetter
-from typing import Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -22,6 +22,9 @@ from streamlog.schemas.formats.parsed import Dependencies, Parsed
 from streamlog.schemas.formats.parsing import parse
 from streamlog.values.branches import with_tags
 from streamlog.values.shapes import Misfit, TypeShape, decode_exactly, to_json
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
 
 T = TypeVar("T")
 _headers: Final = attrgetter("headers")
@@ -146,7 +149,7 @@ class Registry(SchemaRegistry):
         return encode
 
 
-def registry_of(cluster: Any) -> Registry:
+def registry_of(cluster: Cluster) -> Registry:
     """Return a cluster's registry."""
     return cast(Registry, cluster.schemas)
 

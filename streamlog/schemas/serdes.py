@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from warnings import warn
 
+from streamlog.client.services.internals import AsyncCluster, blocking_of
 from streamlog.errors import AuthorizationError, DeserializationError, SerializationError
 from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError, is_denied, is_fault_of_record
 from streamlog.schemas import frames
@@ -18,6 +19,7 @@ from streamlog.schemas.tables import topic_messages
 from streamlog.values.shapes import ANY, TypeShape
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.schema_registry import RegisteredSchema
     from streamlog.client.serde import SchemaSerde
 
@@ -27,7 +29,10 @@ __all__ = ["Bound", "model_of"]
 class Bound:
     """The implementation of `serde.BoundSerde`. Any thread may use it."""
 
-    def __init__(self, serde: SchemaSerde[Any], cluster: Any, topic: str, is_key: bool) -> None:
+    def __init__(
+        self, serde: SchemaSerde[Any], cluster: Cluster | AsyncCluster, topic: str, is_key: bool
+    ) -> None:
+        cluster = blocking_of(cluster)
         self._serde, self._registry = serde, registry_of(cluster).for_subject(serde.subject)
         self._cluster, self._topic, self._is_key = cluster, topic, is_key
         self._model: Model | None = serde.model

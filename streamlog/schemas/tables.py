@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from functools import cached_property, partial, reduce
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
@@ -32,6 +32,9 @@ from streamlog.values.shapes import (
 )
 from streamlog.values.spellings import NOT_HELD, first_held, respelling
 from streamlog.values.versions import linked_versions, may_lose_data
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
 
 _SAMPLE_RECORDS: Final = 1_000
 
@@ -127,7 +130,7 @@ class TopicSchema:
         return self._widened(shape, keeps_names=True)
 
 
-def topic_messages(cluster: Any, registry: Registry, schema: Any, topic: str, is_key: bool) -> list[str]:
+def topic_messages(cluster: Cluster, registry: Registry, schema: Any, topic: str, is_key: bool) -> list[str]:
     """Return the names of a schema's Protobuf messages that are among the first records of a topic."""
     if schema.type != "PROTOBUF" or topic not in cluster.topics:
         return []

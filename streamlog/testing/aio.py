@@ -19,7 +19,7 @@ from streamlog.client.cluster.cluster import Cluster as BlockingCluster
 from streamlog.client.groups.worker import current_worker
 from streamlog.client.handles import Handle
 from streamlog.client.queues.share_group import ShareGroup as BlockingQueue
-from streamlog.client.services.internals import AsyncCluster, blocking_of
+from streamlog.client.services.internals import blocking_of
 from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
 from streamlog.record import Record
@@ -106,7 +106,7 @@ async def wait_until(
         AssertionError: The timeout expired. The message shows the last result, and each group's lag.
     """
     __tracebackhide__ = True
-    blocking = blocking_of(cluster) if isinstance(cluster, AsyncCluster) else cluster
+    blocking = blocking_of(cluster)
     conditions.check_arguments(predicate, blocking)
     loop = asyncio.get_running_loop()
     timeout_ms = milliseconds("wait_until", timeout, 0)

@@ -58,6 +58,7 @@ from streamlog.testing.transaction_checkers import (
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
     from streamlog.broker.partitions.partition import Partition
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.record import Record
@@ -93,7 +94,7 @@ class Checks:
     """The set of checkers for one cluster, registered as a check of its simulation."""
 
     def __init__(
-        self, simulation: Simulation, cluster: Any, checkers: Iterable[type[Checker]] = CHECKERS
+        self, simulation: Simulation, cluster: Cluster, checkers: Iterable[type[Checker]] = CHECKERS
     ) -> None:
         """Start checking `cluster`, as returned by `streamlog.open`."""
         self.checkers: list[Checker] = [kind() for kind in checkers]

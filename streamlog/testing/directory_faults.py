@@ -21,10 +21,11 @@ class DirectoryFaults(Faults):
         self._runtime, self._others = runtime, others
         super().__init__(cast(Any, runtime))
 
-    def _attach(self, target: DirectoryRuntime) -> None:
+    def _attach(self, cluster: object) -> None:
+        target = self._runtime
         target.on_start, target.on_open = self._install_in_brokers, self._install
-        for cluster in [*self._others, *target.clusters]:
-            self._install(cluster)
+        for opened in [*self._others, *target.clusters]:
+            self._install(opened)
 
     def judge(self, api: str, topics: frozenset[str]) -> tuple[Fault | None, int]:
         """Exempt descriptions. An application declares its topics as it starts, which would use the faults up."""

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, cast
 
-from streamlog.client.services.internals import backend_of, is_remote, is_shared, runtime_of
-from streamlog.cluster.cluster import BrokerCluster
+from streamlog.backends.local.kinds import is_broker_cluster, shared_directory_of
+from streamlog.client.services.internals import backend_of, is_reader, runtime_of
 from streamlog.cluster.replica_logs import Copying, copies_in_progress
 from streamlog.errors import ClosedError, InvalidRequestError, StreamlogTimeoutError
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.cluster.readonly.reader import ClusterReader
 
 POLL_MS: Final = 2
 WAIT_MS_MAX: Final = 10_000
@@ -21,18 +22,18 @@ OWNER_WAIT_MS: Final = 2_000
 
 def unreplicated(cluster: Cluster, topics: Iterable[str]) -> list[Copying]:
     """Return the partitions that healthy followers are still copying. Kafka does not report them."""
-    backend: Any = backend_of(cluster)
-    if isinstance(backend, BrokerCluster):
+    backend = backend_of(cluster)
+    if is_broker_cluster(backend):
         return copies_in_progress(backend, topics)
     # The owner may be unreachable, stopped, or of a release that lacks this call. Reading still works then.
     with suppress(ClosedError, StreamlogTimeoutError, InvalidRequestError):
-        if is_shared(cluster) and backend.has_replicas:
-            found: list[Copying] = backend.call(
+        if (shared := shared_directory_of(cluster)) is not None and shared.has_replicas:
+            found: list[Copying] = shared.connect().call(
                 "copies_in_progress", list(topics), returns=list[Copying], timeout_ms=OWNER_WAIT_MS
             )
             return found
-        if not (is_shared(cluster) or is_remote(cluster)):
-            return copies_in_progress(backend.owner_here(), topics)
+        if is_reader(cluster):
+            return copies_in_progress(cast("ClusterReader", backend).owner_here(), topics)
     return []
 
 

@@ -30,12 +30,13 @@ from weakref import WeakSet
 import msgspec
 
 from streamlog.backends.local.admin import brokers_of
+from streamlog.backends.local.kinds import shared_directory_of
 from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.requests import api
 from streamlog.broker.turns.pending import Pending
 from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.handles import Handle, name_of
-from streamlog.client.services.internals import backend_of, is_shared
+from streamlog.client.services.internals import backend_of, blocking_of
 from streamlog.config.durations import Duration, in_unit_of
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.core.share.share_events import ShareFetch
@@ -64,6 +65,7 @@ if TYPE_CHECKING:
     from streamlog.aio.cluster import Cluster as AsyncCluster
     from streamlog.broker.partitions.partition import Partition
     from streamlog.broker.turns.turn import RequestHandler
+    from streamlog.client.backend import Backend
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.groups.consumer_group import GroupMember
     from streamlog.cluster.cluster import BrokerCluster
@@ -150,17 +152,15 @@ class Faults:
         self._readers: WeakSet[Any] = WeakSet()
         self._attach(cluster)
 
-    def _attach(self, target: Any) -> None:
-        from streamlog.aio.cluster import blocking_of
-
-        self._cluster: Cluster = blocking_of(target)
+    def _attach(self, cluster: Cluster | AsyncCluster) -> None:
+        self._cluster: Cluster = blocking_of(cluster)
         brokers_of(self._cluster).check_usable()
         self._install(self._cluster)
 
     def _install(self, cluster: Cluster) -> None:
-        backend: Any = backend_of(cluster)
+        shared = shared_directory_of(cluster)
         # The consumers of a shared directory read through its guest, even in the owner.
-        self._wrap_reads(backend.connect() if is_shared(cluster) else backend)
+        self._wrap_reads(backend_of(cluster) if shared is None else shared.connect())
         with suppress(UnsupportedOperationError):  # it is read-only, or another process runs the brokers
             self._install_in_brokers(brokers_of(cluster))
 
@@ -385,12 +385,12 @@ class Faults:
 
     # -- in-process clients ----------------------------------------------------------------------------------
 
-    def _wrap_reads(self, backend: Any) -> None:
+    def _wrap_reads(self, backend: Backend) -> None:
         if backend not in self._readers:
             self._readers.add(backend)
             self._waiter = backend.runtime.waiter
             leader_of = backend.leader_of
-            backend.leader_of = lambda partition: FaultyLeader(leader_of(partition), self)
+            backend.leader_of = lambda partition: FaultyLeader(leader_of(partition), self)  # type: ignore[method-assign]
 
     def _wrap_brokers(self, backend: BrokerCluster) -> None:
         handlers: list[RequestHandler] = [backend.metadata, *backend.brokers]

@@ -12,6 +12,7 @@ from werkzeug.exceptions import Conflict
 import streamlog
 from streamlog import Cluster, pitfalls
 from streamlog.backends.local.opening import discard_if_unused
+from streamlog.client.services.internals import is_reader, is_remote
 from streamlog.client.services.staleness import check_directory, topic_ids
 from streamlog.errors import StaleDirectoryError
 from streamlog.runtime import ThreadedRuntime
@@ -53,8 +54,8 @@ class Site:
         """
         self.cluster, self.location = cluster, location
         self.allow_changes, self.allow_faults = allow_changes, allow_faults
-        self._is_reader = hasattr(type(cluster), "owner")  # only a cluster with mode="r" has this attribute
-        self.is_kafka = location.startswith("kafka://")
+        self._is_reader = is_reader(cluster)
+        self.is_kafka = is_remote(cluster)
         # Not the cluster's runtime: that may have a manual clock and a seed, and tokens must be unpredictable.
         self.runtime = ThreadedRuntime()
         self.token, self.form_token = self.new_id(128), self.new_id(128)

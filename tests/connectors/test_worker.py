@@ -444,7 +444,7 @@ def test_newer_worker_fences_the_older(cluster) -> None:
 
 def test_invalid_arguments_raise_immediately(cluster) -> None:
     with connectors.Worker(cluster) as worker:
-        with pytest.raises(ConfigError, match="open the same directory again"):
+        with pytest.raises(ConfigError, match="expected a cluster"):
             connectors.Worker(object())
         with pytest.raises(ConfigError, match="did you mean 'errors_tolerance'"):
             worker.source("s", numbers, to="t", error_tolerance="all")

@@ -4,7 +4,6 @@ Functions that move no records have their axis here: a handle must give the same
 """
 
 import inspect
-import pkgutil
 import re
 
 import pytest
@@ -15,7 +14,7 @@ from tests.laws.classes import dataclass
 from tests.laws.routes import READERS, ROUTES
 from tests.laws.scenes import in_asyncio
 from tests.laws.writers import WRITERS
-from tests.promises.interface import MADE_BY_CALLS, MODULES, exported
+from tests.promises.interface import public_functions
 
 # The arguments of each method, given a topic.
 ARGUMENTS = {
@@ -94,21 +93,6 @@ EXEMPT = {
 TOPIC_PARAMETER = re.compile(
     r"^(topics?|dead_letters)\b|^\*?partitions: .*Any|\b(Handle|Topic|Topics|TopicList|TopicPartition|Partitions?Like)\b"
 )
-
-
-def public_functions():
-    """Yield each public function and method with its name, which omits `streamlog.`."""
-    for module_name in MODULES:
-        module = pkgutil.resolve_name(module_name)
-        for name in exported(module):
-            member = getattr(module, name)
-            path = f"{module_name}.{name}".removeprefix("streamlog.")
-            if inspect.isfunction(member):
-                yield path, member
-            elif inspect.isclass(member) and not issubclass(member, BaseException):
-                for method, function in inspect.getmembers(member, inspect.isfunction):
-                    if not method.startswith("_") or (method == "__init__" and name not in MADE_BY_CALLS):
-                        yield f"{path}.{method}", function
 
 
 def takes_topic(path, function):

@@ -126,6 +126,21 @@ def exported(module: Any) -> list[str]:
     return sorted(name for name in public if name not in INSIDE)
 
 
+def public_functions():
+    """Yield each public function and method with its name, which omits `streamlog.`."""
+    for module_name in MODULES:
+        module = pkgutil.resolve_name(module_name)
+        for name in exported(module):
+            member = getattr(module, name)
+            path = f"{module_name}.{name}".removeprefix("streamlog.")
+            if inspect.isfunction(member):
+                yield path, member
+            elif inspect.isclass(member) and not issubclass(member, BaseException):
+                for method, function in inspect.getmembers(member, inspect.isfunction):
+                    if not method.startswith("_") or (method == "__init__" and name not in MADE_BY_CALLS):
+                        yield f"{path}.{method}", function
+
+
 def called(kind: type) -> str:
     return ("aio " if kind.__module__.startswith("streamlog.aio") else "") + kind.__name__
 

@@ -197,6 +197,7 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.client.declarations.holds"] = ["describe_holds"]  # shared with the topics command
     public["streamlog.client.services.internals"] = ["component_of", "runtime_of"]  # to cache descriptions
     public["streamlog.client.services.internals"] += ["internal_producer"]  # its sends are not traced
+    public["streamlog.client.services.internals"] += ["is_reader", "is_remote"]
     public["streamlog.client.events.reading"] = ["has_key_index", "records_between"]
     public["streamlog.client.services.staleness"] = staleness.__all__  # these accept every kind of cluster
     public["streamlog.client.cluster.queue_reports"] = ["QueueReport", "queue_reports"]

@@ -132,8 +132,6 @@ class Address(msgspec.Struct, frozen=True):
 
     location: str
     in_memory: bool = False
-    read_only: bool = True
-    """Always true, because streamlog writes no files of its own on the brokers."""
 
 
 class Connection:

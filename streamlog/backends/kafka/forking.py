@@ -26,6 +26,8 @@ _watched: Final[weakref.WeakSet[OpenCluster]] = weakref.WeakSet()
 class CurrentConnection:
     """The backend of a Kafka cluster. It has the attributes of this process's connection."""
 
+    kind: Final = "kafka"  # not forwarded, because the fork hooks read it
+
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 

@@ -9,9 +9,9 @@ from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.backends.local.kinds import is_broker_cluster
+from streamlog.backends.local.kinds import is_broker_cluster, shared_directory_of
 from streamlog.client.cluster.brokers import BrokerHandle, Brokers
-from streamlog.client.services.internals import backend_of, is_shared
+from streamlog.client.services.internals import backend_of
 from streamlog.client.services.topic_options import checked_assignment, different_options
 from streamlog.cluster.dynamic_config import alter_config
 from streamlog.errors import UnsupportedOperationError
@@ -36,13 +36,12 @@ LISTENER: Final = "streamlog.wire.server.listener"
 
 def brokers_of(cluster: Cluster) -> BrokerCluster:
     """Return a cluster's brokers. Raises UnsupportedOperationError if this process does not run them."""
-    backend: Any = backend_of(cluster)
-    if is_shared(cluster) and backend.is_owner:
-        backend = backend.local
+    shared = shared_directory_of(cluster)
+    backend = shared.local if shared is not None and shared.is_owner else backend_of(cluster)
     if not is_broker_cluster(backend):
         raise UnsupportedOperationError(
             f"this operation requires brokers that run in this process, but those of "
-            f'{backend.directory.location} do not; use streamlog.open(path) with mode="rw"'
+            f'{backend_of(cluster).directory.location} do not; use streamlog.open(path) with mode="rw"'
         )
     return backend
 

@@ -1,16 +1,25 @@
-"""The test for the kind of a local backend."""
+"""The classes of local backends, found by their kind, so that a process without brokers need not import them."""
 
 from __future__ import annotations
 
-import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
+
+from streamlog.client.services.internals import backend_of, is_shared
 
 if TYPE_CHECKING:
     from typing_extensions import TypeIs
 
+    from streamlog.backends.local.shared import SharedDirectory
+    from streamlog.client.backend import Backend
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.cluster.cluster import BrokerCluster
 
 
-def is_broker_cluster(backend: object) -> TypeIs[BrokerCluster]:
-    """Return whether a backend runs brokers, without importing them into a process that has none."""
-    return isinstance(backend, getattr(sys.modules.get("streamlog.cluster.cluster"), "BrokerCluster", ()))
+def is_broker_cluster(backend: Backend | None) -> TypeIs[BrokerCluster]:
+    """Return whether a backend runs brokers."""
+    return backend is not None and backend.kind == "exclusive"
+
+
+def shared_directory_of(cluster: Cluster) -> SharedDirectory | None:
+    """Return the backend of a cluster that was opened with `shared=True`, and None for any other."""
+    return cast("SharedDirectory", backend_of(cluster)) if is_shared(cluster) else None

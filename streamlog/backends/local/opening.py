@@ -13,12 +13,12 @@ import msgspec
 from streamlog import pitfalls
 from streamlog.backends.local.admin import LocalAdmin
 from streamlog.backends.local.clients import LocalClients
-from streamlog.backends.local.kinds import is_broker_cluster
+from streamlog.backends.local.kinds import is_broker_cluster, shared_directory_of
 from streamlog.backends.local.opening_hooks import announced, runtime_for
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.registry import MEMORY, OpenCluster, identity, registry
 from streamlog.client.cluster.worker_exit import worker_exit
-from streamlog.client.services.internals import backend_of, is_shared, stop_queries, unsent_records
+from streamlog.client.services.internals import backend_of, stop_queries, unsent_records
 from streamlog.cluster.dynamic_config import check_second_opening
 from streamlog.cluster.marked_directory import keep_own_factor
 from streamlog.config import ClusterConfig
@@ -281,8 +281,8 @@ def can_open_later(path: str) -> bool:
 
 def discard_if_unused(cluster: Cluster) -> None:
     """Make closing delete the cluster if this opening created it, and nothing is stored in it or uses it."""
-    backend: Any = backend_of(cluster)
-    local = backend.local if is_shared(cluster) else backend
+    shared = shared_directory_of(cluster)
+    local = backend_of(cluster) if shared is None else shared.local
     if is_broker_cluster(local):
         image = local.metadata.image
         kept = ("topics", "acls", "client_quotas", "scram_credentials")

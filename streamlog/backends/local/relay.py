@@ -13,8 +13,8 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.backends.local.kinds import is_broker_cluster
-from streamlog.client.services.internals import backend_of, is_shared
+from streamlog.backends.local.kinds import is_broker_cluster, shared_directory_of
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import StorageError, StreamlogTimeoutError
 from streamlog.runtime import WARNING, Logger, ThreadedRuntime, new_process_lock
 from streamlog.runtime.hooks import forks
@@ -50,12 +50,12 @@ def answering(cluster: Cluster, handler: Handler) -> Callable[[], None]:
     The handler runs in a separate thread. It returns None for requests that are not addressed to it. Nothing
     is registered for a cluster that is in memory, read-only or remote.
     """
-    backend: Any = backend_of(cluster)
-    if is_shared(cluster):
-        remove: Callable[[], None] = backend.add_handler(handler)
-        return remove
-    is_reachable = is_broker_cluster(backend) and not backend.directory.in_memory
-    if not is_reachable or not isinstance(backend.runtime, ThreadedRuntime):
+    if (shared := shared_directory_of(cluster)) is not None:
+        return shared.add_handler(handler)
+    backend = backend_of(cluster)
+    if not is_broker_cluster(backend):
+        return _nothing
+    if backend.directory.in_memory or not isinstance(backend.runtime, ThreadedRuntime):
         return _nothing
     with _lock:
         try:

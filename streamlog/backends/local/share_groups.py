@@ -56,7 +56,7 @@ class LocalShareGroups:
             return []
         if is_broker_cluster(backend):
             return group_names(backend)
-        if backend.directory.read_only:
+        if backend.kind == "reader":
             return [name for name, view in stored_share_groups(backend).items() if view.exists]
         names: list[str] = cast("Guest", backend).call("share_groups", returns=list[str])
         return names
@@ -65,7 +65,7 @@ class LocalShareGroups:
         backend = self._backend
         if SHARE_STATE_TOPIC not in backend.topics:
             return _UNUSED
-        if backend.directory.read_only:
+        if backend.kind == "reader":
             return stored_share_groups(cast("ClusterReader", backend)).get(group_id, _UNUSED)
         view: events.ShareGroupView = call(self._brokers, group_id, events.DescribeShareGroup(with_spans))
         return view

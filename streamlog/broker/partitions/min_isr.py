@@ -4,18 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Protocol
 
 from streamlog import pitfalls
+from streamlog.config import ClusterConfig
+from streamlog.core.cluster.cluster_image import TopicImage
 from streamlog.errors import StreamlogError
 from streamlog.errors.wording import plural
 
 
-def check_min_isr(backend: Any, topic: str, given: Mapping[str, object]) -> None:
+class Metadata(Protocol):
+    """The part of a client's backend, or of a cluster's brokers, that the check reads."""
+
+    @property
+    def config(self) -> ClusterConfig: ...
+
+    def topic(self, name: str) -> TopicImage: ...
+
+
+def check_min_isr(backend: Metadata, topic: str, given: Mapping[str, object]) -> None:
     """Warn if a topic has fewer replicas than its `min.insync.replicas`.
 
-    `backend` is a `Backend`, which belongs to a higher layer. `given` has the options that were just set, since the
-    images of a Kafka cluster have none.
+    `given` has the options that were just set, since the images of a Kafka cluster have none.
     """
     with suppress(StreamlogError):  # another process may have deleted the topic
         image = backend.topic(topic)

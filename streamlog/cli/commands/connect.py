@@ -32,6 +32,7 @@ from streamlog.errors.wording import closest, plural
 from streamlog.runtime.hooks.garbage_collection import rare_collections
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.connectors import Worker
     from streamlog.connectors.settings.endpoints import Step
 
@@ -296,7 +297,7 @@ def _copy(
         return interrupts.exit_code
 
 
-def _reject_running(cluster: Any, steps: list[Step]) -> None:
+def _reject_running(cluster: Cluster, steps: list[Step]) -> None:
     """Fail if another process runs one of the connectors, as when two runs of a cron job overlap."""
     from streamlog.connectors.running.standby import runner_of
 
@@ -328,7 +329,7 @@ def _report_skipped(ends: list[Any], is_fatal: bool) -> None:
         raise CommandError(f"the copy is incomplete: {items} skipped")
 
 
-def _wait(cluster: Any, worker: Worker, interrupts: Interrupts, terminal: Terminal) -> None:
+def _wait(cluster: Cluster, worker: Worker, interrupts: Interrupts, terminal: Terminal) -> None:
     done = 0
     names = {name for status in worker.status() for name in status.topics}
     topics = FollowedTopics(cluster, names)

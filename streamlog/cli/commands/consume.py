@@ -10,7 +10,7 @@ from __future__ import annotations
 import argparse
 import os
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import asdict, replace
 
@@ -44,6 +44,9 @@ from streamlog.errors.wording import plural
 from streamlog.files.json_records import DecodedRecord
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime.clock import SystemClock
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
 
 DESCRIPTION: Final = """\
 Reads to the end of each partition and exits. Use --follow to keep waiting for new records.
@@ -187,7 +190,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     return interrupts.exit_code
 
 
-def _decoder(cluster: Any, topics: list[str]) -> Callable[[list[Record]], list[Record]]:
+def _decoder(cluster: Cluster, topics: list[str]) -> Callable[[list[Record]], list[Record]]:
     """Return the function that converts registered data, and the binary formats of declared topics, to JSON."""
     from streamlog.client.declarations.descriptions import (
         declaration_of,  # too slow to import for every command
@@ -204,7 +207,7 @@ def _decoder(cluster: Any, topics: list[str]) -> Callable[[list[Record]], list[R
     return lambda records: _decoded(cluster, list(map(as_text, records)) if declared else records)
 
 
-def _decoded(cluster: Any, records: list[Record]) -> list[Record]:
+def _decoded(cluster: Cluster, records: list[Record]) -> list[Record]:
     """Replace the keys and values that have a registered schema with their JSON."""
     try:
         if not may_have_schemas(cluster):
@@ -273,7 +276,7 @@ def _output(arguments: argparse.Namespace, terminal: Terminal) -> Output:
     )
 
 
-def _partitions(cluster: Any, arguments: argparse.Namespace) -> list[TopicPartition]:
+def _partitions(cluster: Cluster, arguments: argparse.Namespace) -> list[TopicPartition]:
     return [
         TopicPartition(name, number)
         for name in dict.fromkeys(arguments.topics)
@@ -281,7 +284,7 @@ def _partitions(cluster: Any, arguments: argparse.Namespace) -> list[TopicPartit
     ]
 
 
-def _ends(cluster: Any, arguments: argparse.Namespace) -> dict[TopicPartition, int]:
+def _ends(cluster: Cluster, arguments: argparse.Namespace) -> dict[TopicPartition, int]:
     """Return the end offset that --to selects for each partition, or an empty dict without --to."""
     end: Start | None = arguments.end
     if end is None:
@@ -295,7 +298,7 @@ def _ends(cluster: Any, arguments: argparse.Namespace) -> dict[TopicPartition, i
     return {tp: ends[tp] if at is None else min(at.offset, ends[tp]) for tp, at in found.items()}
 
 
-def _group_consumer(cluster: Any, arguments: argparse.Namespace) -> tuple[Any, int | None]:
+def _group_consumer(cluster: Cluster, arguments: argparse.Namespace) -> tuple[Any, int | None]:
     """Return a consumer that can join the group, and the group's lag (None with --follow)."""
     reset = "latest" if arguments.start is not None and arguments.start.kind == "latest" else "earliest"
     shared = {
@@ -305,12 +308,12 @@ def _group_consumer(cluster: Any, arguments: argparse.Namespace) -> tuple[Any, i
     }
     group = cluster.consumer_group(arguments.group, arguments.topics, **shared)
     total = None if arguments.follow else sum(group.lag().values())
-    options = {"stop_at_end": not arguments.follow, "max_poll_records": POLL_RECORDS_MAX}
+    options: dict[str, Any] = {"stop_at_end": not arguments.follow, "max_poll_records": POLL_RECORDS_MAX}
     return cluster.consumer(group_id=arguments.group, **shared, **options), total
 
 
 def _assigned_consumer(
-    cluster: Any, arguments: argparse.Namespace, to: dict[TopicPartition, int], terminal: Terminal
+    cluster: Cluster, arguments: argparse.Namespace, to: dict[TopicPartition, int], terminal: Terminal
 ) -> tuple[Any, int | None]:
     """Return a consumer positioned at --from, and the number of offsets to read (None with --follow).
 
@@ -338,7 +341,7 @@ def _assigned_consumer(
 
 
 def _nth_last(
-    cluster: Any, arguments: argparse.Namespace, tp: TopicPartition, begin: int, end: int, count: int
+    cluster: Cluster, arguments: argparse.Namespace, tp: TopicPartition, begin: int, end: int, count: int
 ) -> int:
     """Return the offset at which the last `count` records begin.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from streamlog.cli.arguments import (
     Commands,
@@ -22,6 +22,9 @@ from streamlog.client.services.internals import backend_of
 from streamlog.core.group.lag import partition_lag
 from streamlog.errors.wording import closest, plural
 from streamlog.record import TopicPartition
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
 
 TO_HELP = "earliest, latest, an OFFSET, @MS (ms since the epoch), or a time such as 2024-05-01T12:00:00"
 
@@ -139,7 +142,7 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
     return 0
 
 
-def _require_group(cluster: Any, name: str, directory: str) -> str:
+def _require_group(cluster: Cluster, name: str, directory: str) -> str:
     return require_listed("consumer group", name, cluster.groups, directory)
 
 
@@ -158,7 +161,7 @@ def require_listed(kind: str, name: str, names: list[str], directory: str) -> st
     raise CommandError(f"no {kind} {name!r} in {directory}; {hint}")
 
 
-def _description(cluster: Any, name: str) -> dict[str, Any]:
+def _description(cluster: Cluster, name: str) -> dict[str, Any]:
     group = cluster.consumer_group(name)
     members = group.members()
     owners = {tp: member.member_id for member in members for tp in member.assignment}

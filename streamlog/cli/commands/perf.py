@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import argparse
 import random
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.cli.arguments import (
     Commands,
@@ -41,6 +41,9 @@ from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import SystemClock
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
 
 MEGABYTE: Final = 1 << 20
 REPORT_MS: Final = 5000
@@ -464,7 +467,7 @@ class EndToEnd:
     """One run of `perf e2e`, which sends each record after another thread has received the previous one."""
 
     def __init__(
-        self, cluster: Any, arguments: argparse.Namespace, terminal: Terminal, interrupts: Interrupts
+        self, cluster: Cluster, arguments: argparse.Namespace, terminal: Terminal, interrupts: Interrupts
     ) -> None:
         self._cluster = cluster
         self._arguments = arguments

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import argparse
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from streamlog.cli.arguments import (
     Commands,
@@ -40,6 +40,7 @@ from streamlog.errors.wording import plural
 from streamlog.files.binary_files import implied_format
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.files.csv_options import CsvOptions
 
 DESCRIPTION: Final = """\
@@ -179,7 +180,7 @@ class _Report:
             self._terminal.note(f"streamlog: {name}: {conversion} (use --raw to read files unchanged)")
 
 
-def _check_topic(cluster: Any, topic: Topic, arguments: argparse.Namespace) -> None:
+def _check_topic(cluster: Cluster, topic: Topic, arguments: argparse.Namespace) -> None:
     if arguments.create:  # an existing topic must match the requested settings
         cluster.create_topic(
             topic.name,

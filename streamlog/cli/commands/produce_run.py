@@ -38,6 +38,7 @@ from streamlog.record import Record
 from streamlog.runtime.clock import SystemClock
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.files.csv_options import CsvOptions
 
 GROUP_RECORDS_MAX: Final = 4096
@@ -59,7 +60,7 @@ class Production:
 
     def __init__(
         self,
-        cluster: Any,
+        cluster: Cluster,
         topic: Topic,
         arguments: argparse.Namespace,
         maker: RecordMaker,

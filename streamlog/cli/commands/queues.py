@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 from itertools import islice
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import asdict
 
@@ -17,6 +17,9 @@ from streamlog.client.cluster.queue_reports import COUNTS, QueueReport, queue_re
 from streamlog.client.services.queue_names import queue_names
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import plural
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
 
 FIGURES: Final = (
     "Waiting jobs could start now, and running ones are held by a consumer. Delayed jobs are scheduled for\n"
@@ -257,13 +260,13 @@ def run_delete(arguments: argparse.Namespace, terminal: Terminal) -> int:
     return 0
 
 
-def _names(cluster: Any, arguments: argparse.Namespace) -> list[str]:
+def _names(cluster: Cluster, arguments: argparse.Namespace) -> list[str]:
     known = queue_names(cluster, 1000 * arguments.timeout)
     wanted = dict.fromkeys(getattr(arguments, "queues", ()))
     return [require_listed("job queue", name, known, arguments.dir) for name in wanted] or known
 
 
-def _reports(cluster: Any, arguments: argparse.Namespace, terminal: Terminal) -> list[QueueReport]:
+def _reports(cluster: Cluster, arguments: argparse.Namespace, terminal: Terminal) -> list[QueueReport]:
     names = _names(cluster, arguments)
     if not names and not terminal.json:
         terminal.note(
@@ -272,7 +275,7 @@ def _reports(cluster: Any, arguments: argparse.Namespace, terminal: Terminal) ->
     return queue_reports(cluster, names, 1000 * arguments.timeout)
 
 
-def _details(cluster: Any, name: str) -> dict[str, Any]:
+def _details(cluster: Cluster, name: str) -> dict[str, Any]:
     group = cluster.share_group(name)
     partitions = [{**tp._asdict(), "start": offset} for tp, offset in sorted(group.offsets().items())]
     return {"config": group.config.dotted(), "partitions": partitions}

@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import argparse
 from contextlib import nullcontext
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
+from streamlog.backends.local.kinds import shared_directory_of
 from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_config, add_sync, whole
 from streamlog.cli.commands.ui import add_permissions
 from streamlog.cli.failures import Terminated, UsageError
 from streamlog.cli.interrupts import wait_for_signal
 from streamlog.cli.opening import writing
 from streamlog.cli.terminal import Terminal
-from streamlog.client.services.internals import backend_of, is_shared
 from streamlog.config.cluster_config import ClusterConfig
 from streamlog.errors.wording import plural
 from streamlog.runtime import ThreadWaiter
 from streamlog.storage.guests import live_guests
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
 
 PORT_DEFAULT = 9092
 REGISTRY_PORT_DEFAULT = 8081
@@ -194,8 +197,8 @@ def _serve(arguments: argparse.Namespace, terminal: Terminal, options: dict[str,
                 terminal.line(f"web console at {console.url}")
         try:
             terminal.flush()
-            backend: Any = backend_of(cluster)
-            wait_for_signal(backend.restart_request if is_shared(cluster) else None)
+            shared = shared_directory_of(cluster)
+            wait_for_signal(None if shared is None else shared.restart_request)
         except (KeyboardInterrupt, Terminated):
             return False  # the normal way to stop the server
         # Keep the free ports that were chosen. Those of several brokers are not consecutive, so they cannot be given.
@@ -207,14 +210,14 @@ def _serve(arguments: argparse.Namespace, terminal: Terminal, options: dict[str,
     return True
 
 
-def _console(cluster: Any, arguments: argparse.Namespace) -> Any:
+def _console(cluster: Cluster, arguments: argparse.Namespace) -> Any:
     """Return a context manager for the web console, which yields None without --ui."""
     if not arguments.ui:
         return nullcontext()
     return cluster.ui(arguments.ui_port or 0, arguments.allow_changes, arguments.allow_faults)
 
 
-def _registry(cluster: Any, arguments: argparse.Namespace, users: object) -> Any:
+def _registry(cluster: Cluster, arguments: argparse.Namespace, users: dict[str, str] | None) -> Any:
     """Return a context manager for the schema registry's server, which yields None without --schema-registry."""
     if arguments.schema_registry is None:
         return nullcontext()

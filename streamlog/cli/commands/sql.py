@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from itertools import pairwise
 from math import isfinite
 from pathlib import Path
-from typing import Any, Final, TextIO
+from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from streamlog.cli.arguments import Commands, add_command, add_kafka_config
 from streamlog.cli.commands.sql_output import write, write_warnings
@@ -20,6 +20,9 @@ from streamlog.cli.opening import is_url, reading, writing
 from streamlog.cli.terminal import Terminal
 from streamlog.client.rows import Rows
 from streamlog.errors import StreamlogError
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
 
 COMPLETION_SOURCES_MAX: Final = 8
 WRITING: Final = ("CREATE", "ALTER", "DROP", "INSERT", "PAUSE", "RESUME", "TERMINATE")
@@ -77,7 +80,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     return _keep_running(arguments, terminal) if arguments.keeps_running else 0
 
 
-def _run_script(cluster: Any, text: str, values: list[Any], format: str, terminal: Terminal) -> Rows:
+def _run_script(cluster: Cluster, text: str, values: list[Any], format: str, terminal: Terminal) -> Rows:
     """Run statements, print the table of each query, and return what remains to be printed of the last result."""
     from streamlog.sql.session import script_results
 
@@ -100,7 +103,7 @@ def _run_script(cluster: Any, text: str, values: list[Any], format: str, termina
     return last
 
 
-def _write(cluster: Any, rows: Any, format: str, terminal: Terminal) -> None:
+def _write(cluster: Cluster, rows: Any, format: str, terminal: Terminal) -> None:
     with nullcontext() if rows.is_finite else watching_directory(cluster, rows.close):
         write(rows, format, terminal)
 
@@ -157,7 +160,7 @@ def _prompt(arguments: argparse.Namespace, format: str, terminal: Terminal) -> i
     return 0
 
 
-def names_for(line: str, cluster: Any) -> list[str]:
+def names_for(line: str, cluster: Cluster) -> list[str]:
     """Return the names for tab completion: topics, streams, tables and columns.
 
     Columns come from the sources that the line mentions, or from the first few sources if it mentions none.

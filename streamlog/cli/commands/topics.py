@@ -190,7 +190,7 @@ def _record_counts(topic: Topic, arguments: argparse.Namespace) -> dict[int, int
     return record_counts(topic)
 
 
-def _summary(cluster: Any, topic: Topic, arguments: argparse.Namespace) -> dict[str, Any]:
+def _summary(cluster: Cluster, topic: Topic, arguments: argparse.Namespace) -> dict[str, Any]:
     try:
         policy = topic.config["cleanup.policy"]
     except TopicAuthorizationError:

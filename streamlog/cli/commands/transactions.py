@@ -14,6 +14,7 @@ from streamlog.errors.wording import closest, plural
 from streamlog.runtime.clock import SystemClock
 
 if TYPE_CHECKING:
+    from streamlog.backends.local.reader_cluster import ReaderCluster
     from streamlog.core.transaction.transaction import TransactionState
 
 LIST: Final = """\
@@ -121,7 +122,7 @@ def _is_open(document: dict[str, Any]) -> bool:
     return document["state"] in ("Ongoing", "PrepareCommit", "PrepareAbort")
 
 
-def _note_abandoned(cluster: Any, found: list[dict[str, Any]], terminal: Terminal) -> None:
+def _note_abandoned(cluster: ReaderCluster, found: list[dict[str, Any]], terminal: Terminal) -> None:
     count = sum(map(_is_open, found))
     if count and cluster.owner is None:
         terminal.note(

@@ -13,7 +13,7 @@ import os
 import sys
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -23,6 +23,9 @@ from streamlog.client.services.internals import internal_producer
 from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import ThreadedRuntime, thread_pool
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
 
 TOPIC: Final = "logs"
 GROUP: Final = "archive"
@@ -80,7 +83,7 @@ def report(text: str, **facts: Any) -> None:
 class Application:
     """The demo application, which owns the directory."""
 
-    def __init__(self, task: Task, cluster: Any, threads: Executor) -> None:
+    def __init__(self, task: Task, cluster: Cluster, threads: Executor) -> None:
         self._task, self._cluster, self._threads = task, cluster, threads
         self._lines, _ = read_input(task.files, task.key_regex)
         self._runtime = ThreadedRuntime()

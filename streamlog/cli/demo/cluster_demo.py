@@ -14,7 +14,7 @@ import argparse
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Executor
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import streamlog
 from streamlog.backends.local.admin import brokers_of
@@ -29,6 +29,9 @@ from streamlog.cluster.replica_logs import checksums, replica_logs
 from streamlog.errors import PreferredLeaderNotAvailableError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.runtime import thread_pool
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
 
 DESCRIPTION: Final = """\
 Three brokers run in this process. Producers write to a topic with three replicas (acks=all) and a consumer
@@ -111,7 +114,7 @@ class Demo:
     """One run of the demo: generates traffic, injects faults and reports the results."""
 
     def __init__(
-        self, cluster: Any, narrate: Callable[[str], None], interrupts: Interrupts, hold_ms: int
+        self, cluster: Cluster, narrate: Callable[[str], None], interrupts: Interrupts, hold_ms: int
     ) -> None:
         self._cluster, self._print, self._interrupts, self._hold_ms = cluster, narrate, interrupts, hold_ms
         self._brokers = brokers_of(cluster)

@@ -19,6 +19,7 @@ from streamlog.files.json_records import BadLine
 from streamlog.record import Headers
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.values.descriptions import Encoding
 
 TYPES: Final = ("AVRO", "PROTOBUF", "JSON")
@@ -88,7 +89,7 @@ def _type_of(path: str, text: str) -> str:
 
 
 def _declared_encoder(
-    cluster: Any, arguments: argparse.Namespace, encoding: Encoding, is_key: bool
+    cluster: Cluster, arguments: argparse.Namespace, encoding: Encoding, is_key: bool
 ) -> Encode | None:
     """Return the conversion to a declaration. Unlike a source, the command writes rows that do not fit."""
     from streamlog.client.declarations.descriptions import declarations_of
@@ -126,7 +127,7 @@ def _declared_encoder(
     return convert
 
 
-def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode | None:
+def encoder(cluster: Cluster, arguments: argparse.Namespace, is_key: bool) -> Encode | None:
     """Return the function that converts a key or value, as an option or a declaration asks. It raises BadLine."""
     from streamlog.files.declared_input import typed_cells
 
@@ -140,10 +141,13 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
         if encoding is None or encoding.format != "schema":
             return None if encoding is None else _declared_encoder(cluster, arguments, encoding, is_key)
     subject = f"{arguments.topic}-{'key' if is_key else 'value'}"
-    version = "latest"
+    from streamlog.schemas.registry import registry_of
+
+    registry = registry_of(cluster)
+    version: Any = "latest"
     if given and (Path(given).is_file() or given.endswith((".avsc", ".json"))):
         try:
-            version = cluster.schemas.register(subject, *read_schema(given, None)).version
+            version = registry.register(subject, *read_schema(given, None)).version
         except InvalidSchemaError as error:
             raise CommandError(
                 f"{given}: {error}. If it is an input file, put it before the option"
@@ -151,8 +155,8 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
     elif given:
         subject = given
     message = None if is_key else arguments.message
-    encode = cluster.schemas.json_encoder(subject, version, message=message)
-    shape = cluster.schemas.writer(cluster.schemas.get(subject, version), message).codec.shape
+    encode = registry.json_encoder(subject, version, message=message)
+    shape = registry.writer(registry.get(subject, version), message).codec.shape
 
     def convert(data: bytes, row_headers: Headers) -> bytes:
         if is_key and shape.kind in ("string", "uuid") and not data.startswith(b'"'):

@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.backend import ProducerBackend
     from streamlog.client.producing.producer import Producer
-    from streamlog.config import ProducerConfig
 
 
 def continue_in_child(opened: OpenCluster) -> None:
@@ -42,7 +41,7 @@ class InheritedProducer:
 
     def __init__(self, cluster: Cluster, producers: list[Producer]) -> None:
         """Install the backend in the cluster's and the application's object for one producer."""
-        self.given_config: ProducerConfig = cast("Any", producers[0]._backend).given_config
+        self.given_config = producers[0]._backend.given_config
         self.config = self.given_config
         self.topics: dict[str, Any] = {}
         self._cluster = cluster

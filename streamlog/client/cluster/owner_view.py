@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.client.cluster_core import backend_of, is_shared
+from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.errors import StorageError, StreamlogTimeoutError, UnsupportedOperationError
 from streamlog.metrics import Metrics
 from streamlog.runtime.activity import Event
@@ -64,7 +64,7 @@ def answer(cluster: Cluster, request: dict[str, Any]) -> Any:
 def _ask_owner(cluster: Cluster, subject: str, **arguments: object) -> Any:
     directory = backend_of(cluster).directory
     reason = "a Kafka broker does not report them to clients"
-    if directory.read_only or is_shared(cluster):
+    if not is_remote(cluster):
         relay = import_module(RELAY)
         reason = "no process has the directory open with shared=True"
         try:

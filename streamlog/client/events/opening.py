@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog import pitfalls
-from streamlog.client.cluster_core import backend_of, is_remote
+from streamlog.client.cluster_core import backend_of, is_reader, is_remote
 from streamlog.client.declarations.declared_reading import bound_formats
 from streamlog.client.declarations.descriptions import describe, description_of
 from streamlog.client.declarations.existing_topics import check_declaration
@@ -58,7 +58,7 @@ def open_event_store(
     declared = {**overrides, **_declaration(overrides)}
     if (contradiction := TopicConfig.inherited(backend.config).contradiction(declared)) is not None:
         raise contradiction
-    if validate_topic_name(name) not in backend.topics and not backend.directory.read_only:
+    if validate_topic_name(name) not in backend.topics and not is_reader(cluster):
         with suppress(TopicAlreadyExistsError):
             cluster.create_topic(name, partitions, replication_factor, declared)
     check_declaration(cluster, name, partitions, replication_factor, overrides)
@@ -66,7 +66,7 @@ def open_event_store(
     if is_converted:
         backend.check_may_write(f"turning topic {name!r} into an event store")
         backend.alter_topic(name, {**_declaration(backend.topic(name).config)})
-    if not backend.directory.read_only:
+    if not is_reader(cluster):
         # Bytes can hold any format, so a tool that opens the store with them contradicts no other program.
         encodings = encoding_of(formats.key), encoding_of(formats.value)
         keys, values = (None if encoding.format == "bytes" else encoding for encoding in encodings)

@@ -9,7 +9,7 @@ waits until the key's records that were already in the log are below it.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from streamlog.broker.partitions.reading import corrupt_at
 from streamlog.client.cluster_core import backend_of, is_remote
@@ -21,7 +21,7 @@ from streamlog.storage.log import indexed_end
 
 if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
-    from streamlog.client.backend import LogBackend
+    from streamlog.client.backend import LogBackend, ReaderBackend
     from streamlog.client.cluster_core import ClusterCore
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.record import Record
@@ -79,7 +79,7 @@ def read_key(
 
 def _may_lag(backend: LogBackend, partition: Partition, view: ReplicaState) -> bool:
     """Return whether acknowledged records may be above a view's high watermark."""
-    if backend.directory.read_only or not partition.is_hosted:
+    if backend.kind == "reader" or not partition.is_hosted:
         return True
     leadership = partition.leadership
     if leadership is None:
@@ -87,9 +87,9 @@ def _may_lag(backend: LogBackend, partition: Partition, view: ReplicaState) -> b
     return not is_readable(leadership, view)
 
 
-def _has_owner(backend: Any) -> bool:
+def _has_owner(backend: LogBackend) -> bool:
     """Return whether the high watermark can advance. If it cannot, a read-only cluster computes it."""
-    return not backend.directory.read_only or backend.owner_incarnation() is not None
+    return backend.kind != "reader" or cast("ReaderBackend", backend).owner_incarnation() is not None
 
 
 def has_key_index(cluster: ClusterCore, topic: str) -> bool:

@@ -44,6 +44,10 @@ class ProducerBackend(Protocol):
     def config(self) -> ProducerConfig: ...
 
     @property
+    def given_config(self) -> ProducerConfig:
+        """The options as the caller gave them, from which a forked child creates its own backend."""
+
+    @property
     def transactions(self) -> TransactionBackend | None:
         """The transaction backend, or None if the producer has no `transactional_id`."""
 

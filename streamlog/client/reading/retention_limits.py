@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from streamlog.client.cluster_core import backend_of, is_remote, runtime_of
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
+    from streamlog.client.backend import RemoteBackend
     from streamlog.client.services.cluster_clients import ClusterClients
 
 ASSUMED_TOMBSTONE_RETENTION_MS: Final = 600_000
@@ -32,7 +33,7 @@ class RetentionLimits:
     def __init__(self, cluster: ClusterClients, topic: str) -> None:
         self._cluster = cluster
         self._topic = topic
-        self._backend: Any = backend_of(cluster)
+        self._backend = backend_of(cluster)
         self._clock = runtime_of(cluster).clock
         self._is_remote = is_remote(cluster)
         self._views: object = None
@@ -41,7 +42,10 @@ class RetentionLimits:
 
     def current(self) -> Limits:
         """Return the limits. Raises UnknownTopicOrPartitionError."""
-        version = self._backend.version if self._is_remote else self._backend.topic(self._topic).config
+        backend = self._backend
+        version = (
+            cast("RemoteBackend", backend).version if self._is_remote else backend.topic(self._topic).config
+        )
         now_ms = self._clock.monotonic_ms()
         cached = self._cached
         if cached is None or cached[0] != version or now_ms >= cached[1]:

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.broker.partitions.reading import settled_view_of
-from streamlog.client.cluster_core import backend_of, check_open, component_of, is_remote
+from streamlog.client.cluster_core import backend_of, check_open, component_of, is_embedded, is_remote
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.handles import Handle
 from streamlog.client.retrying import retried
@@ -248,7 +248,7 @@ class Schedule:
     @retried
     def _read(self, read: Callable[[Index], ResultT], empty: EmptyT) -> ResultT | EmptyT:
         """Query an index that has every earlier change. A read-only cluster cannot wait for a transaction."""
-        return self._query(read, empty, self._deadline_ms(), sees_all=not self._backend.directory.read_only)
+        return self._query(read, empty, self._deadline_ms(), sees_all=is_embedded(self._cluster))
 
     def _wake(self) -> None:
         if (mover := self._mover) is not None:

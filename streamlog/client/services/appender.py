@@ -11,7 +11,7 @@ for another to follow. The identity advances only after a success, so every atte
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from streamlog.broker.requests.api import Produce, Produced, Retrying
 from streamlog.broker.requests.producer_identity import ProducerIdentity
@@ -30,6 +30,7 @@ from streamlog.errors import (
 from streamlog.errors.kept_errors import indefinite_copy
 
 if TYPE_CHECKING:
+    from streamlog.client.backend import SharedBackend, WritableBackend
     from streamlog.client.cluster_core import ClusterCore
     from streamlog.format.batch import Batch
 
@@ -42,8 +43,8 @@ class Appender:
     """The sender of a cluster's single batches. Thread-safe."""
 
     def __init__(self, cluster: ClusterCore) -> None:
-        self._backend: Any = backend_of(cluster)  # a `WritableBackend`, which belongs to a higher layer
-        self._is_shared = is_shared(cluster)
+        self._backend = cast("WritableBackend", backend_of(cluster))
+        self._shared = cast("SharedBackend", self._backend) if is_shared(cluster) else None
         self._clock = self._backend.runtime.clock
         self._idle: list[ProducerIdentity] = []
 
@@ -77,16 +78,17 @@ class Appender:
         return produced
 
     def _send(self, topic: str, number: int, batch: Batch, timeout_ms: int) -> Produced:
-        backend = self._backend.connect() if self._is_shared else self._backend
+        guest = None if self._shared is None else self._shared.connect()
+        backend = self._backend if guest is None else guest
         put = backend.put_produce  # first: if it is a dispatcher's, `is_replicated` is already true
         identity = retrying = failure = None
         if backend.is_replicated:
             identity = self._borrow_identity()
             key = (topic, number)
-            if self._is_shared and backend.may_send_alone(key):
+            if guest is not None and guest.may_send_alone(key):
                 begun_ms = self._clock.monotonic_ms()
                 stamped = identity.stamped(key, batch, None)
-                produced: Produced = backend.send_alone(topic, number, stamped, timeout_ms)
+                produced = guest.send_alone(topic, number, stamped, timeout_ms)
                 failure = produced.error
                 if failure is None:
                     identity.written(key, stamped)

@@ -6,9 +6,10 @@ This module names `Cluster`, so the modules below that class import their access
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from streamlog.client.cluster_core import (
+    AsyncCore,
     backend_of,
     before_closing,
     check_open,
@@ -73,17 +74,19 @@ __all__ = [
     "use_registry_of",
 ]
 
+T = TypeVar("T")
 
-class AsyncCluster:
+
+class AsyncCluster(AsyncCore):
     """The base class of `streamlog.aio.Cluster`, for the packages that cannot import it."""
 
     def __init__(self, blocking: Cluster) -> None:
         self._blocking = blocking
 
 
-def blocking_of(cluster: AsyncCluster) -> Cluster:
-    """Return the blocking cluster that an asyncio cluster wraps."""
-    return cluster._blocking
+def blocking_of(cluster: AsyncCluster | T) -> Cluster | T:
+    """Return the blocking cluster that an asyncio cluster wraps, and anything else unchanged."""
+    return cluster._blocking if isinstance(cluster, AsyncCluster) else cluster
 
 
 def producers_of(cluster: Cluster) -> list[Producer]:

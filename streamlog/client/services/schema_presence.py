@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster_core import backend_of
+from streamlog.client.cluster_core import backend_of, is_remote
 
 if TYPE_CHECKING:
     from streamlog.client.cluster_core import ClusterCore
@@ -19,9 +19,4 @@ def has_remote_registry(cluster: ClusterCore) -> bool:
 
 def may_have_schemas(cluster: ClusterCore) -> bool:
     """Return false if no record can have a registered schema. This sends no request and imports nothing."""
-    backend = backend_of(cluster)
-    return (
-        cluster._has_remote_schemas
-        or backend.directory.location.startswith("kafka://")
-        or TOPIC in backend.topics
-    )
+    return cluster._has_remote_schemas or is_remote(cluster) or TOPIC in backend_of(cluster).topics

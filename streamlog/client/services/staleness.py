@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, cast
 
-from streamlog.client.cluster_core import backend_of, is_remote
+from streamlog.client.cluster_core import backend_of, is_reader, is_remote
 from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
@@ -15,6 +15,7 @@ from streamlog.runtime.clock import SystemClock
 from streamlog.storage.directory import ClusterDirectory
 
 if TYPE_CHECKING:
+    from streamlog.client.backend import ReaderBackend
     from streamlog.client.services.cluster_clients import ClusterClients
 
 __all__ = [
@@ -95,9 +96,9 @@ def check_directory(cluster: ClusterClients) -> None:
 
     A read-only cluster does this by itself. A writable one keeps using the files that it has open.
     """
-    backend: Any = backend_of(cluster)
-    if hasattr(type(backend), "check_current"):  # a read-only cluster also notices overwritten files
-        backend.check_current()
+    backend = backend_of(cluster)
+    if is_reader(cluster):  # a read-only cluster also notices overwritten files
+        cast("ReaderBackend", backend).check_current()
     elif isinstance(backend.directory, ClusterDirectory):
         backend.directory.check_in_place(str(cluster.path))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of
@@ -13,6 +13,7 @@ from streamlog.errors import StreamlogError
 from streamlog.record import Record
 
 if TYPE_CHECKING:
+    from streamlog.client.backend import RemoteBackend
     from streamlog.client.reading.record_decoder import Spelling
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.core.replica.replica import ReplicaState
@@ -43,7 +44,7 @@ class HiddenWrites:
 
     def note_commits(self) -> None:
         """Remember the transactions that have committed. A lookup calls this before it gets the offsets."""
-        connection: Any = backend_of(self._cluster)
+        connection = cast("RemoteBackend", backend_of(self._cluster))
         for _, partition, offset, key in connection.own_commits.take_rows(self._topic):
             self._writes[partition, offset] = key
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.client import serde
 from streamlog.client.cluster_core import backend_of, check_open, component_of, is_remote, is_shared
@@ -32,6 +32,7 @@ from streamlog.record import Record, RecordMetadata
 if TYPE_CHECKING:
     from datetime import datetime
 
+    from streamlog.client.backend import SharedBackend
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.client.topics.table_rows import TableRows
     from streamlog.record import HeadersLike
@@ -48,7 +49,7 @@ class _Writer:
 
     def __init__(self, cluster: ClusterClients) -> None:
         self._cluster = cluster
-        self._shared: Any = backend_of(cluster) if is_shared(cluster) else None
+        self._shared = cast("SharedBackend", backend_of(cluster)) if is_shared(cluster) else None
         self._created: list[Producer] = []
 
     def close(self) -> None:

@@ -18,6 +18,7 @@ import msgspec
 
 from streamlog.backends.connecting import check_location
 from streamlog.backends.remote import KAFKA
+from streamlog.client.services.internals import AsyncCluster, blocking_of
 from streamlog.connectors.mirror.mirror_positions import Positions
 from streamlog.connectors.mirror.mirror_topics import Wanted, describe_topics, select_topics
 from streamlog.connectors.running.connector import Connector
@@ -32,7 +33,9 @@ STEP_SECONDS = 0.25
 OPTIONS = ("errors_retry_timeout", "errors_retry_delay_max_ms")
 
 
-def mirror(source: Cluster | str, topics: Wanted = None, *, groups: Wanted = None) -> MirrorSource:
+def mirror(
+    source: Cluster | AsyncCluster | str, topics: Wanted = None, *, groups: Wanted = None
+) -> MirrorSource:
     """Create a source that copies topics from another cluster exactly once. See `streamlog.mirror`.
 
     Args:
@@ -50,13 +53,13 @@ def mirror(source: Cluster | str, topics: Wanted = None, *, groups: Wanted = Non
     """
     if isinstance(source, str) and not source.startswith(KAFKA):
         check_location(source)
-    return MirrorSource(source, topics, groups)
+    return MirrorSource(blocking_of(source), topics, groups)
 
 
 class MirrorSource(msgspec.Struct, frozen=True):
     """The cluster, topics and consumer groups to mirror."""
 
-    source: Any
+    source: Cluster | str
     topics: Any
     groups: Any
 

@@ -29,8 +29,14 @@ from streamlog.backends.remote import KAFKA
 from streamlog.client.declarations.descriptions import copy_description, description_keys
 from streamlog.client.producing.expiry import retention_ms_of
 from streamlog.client.producing.producer import backend_of
+from streamlog.client.services.internals import (
+    AsyncCluster,
+    blocking_of,
+    images_of,
+    internal_producer,
+    runtime_of,
+)
 from streamlog.client.services.internals import backend_of as cluster_backend_of
-from streamlog.client.services.internals import images_of, internal_producer, runtime_of
 from streamlog.connectors.mirror.mirror_copies import Copies, encode_runs
 from streamlog.connectors.mirror.mirror_groups import GroupOffsets
 from streamlog.connectors.mirror.mirror_keyless import BlockedPartitions, cause_of
@@ -608,8 +614,8 @@ def _close(client: Any) -> None:
 
 
 def mirror(
-    source: Cluster | str,
-    target: Cluster | str,
+    source: Cluster | AsyncCluster | str,
+    target: Cluster | AsyncCluster | str,
     topics: Wanted = None,
     *,
     groups: Wanted = None,
@@ -655,8 +661,8 @@ def mirror(
         )
         run = stack.enter_context(
             Mirror(
-                opened_source,
-                opened_target,
+                blocking_of(opened_source),
+                blocking_of(opened_target),
                 topics,
                 groups=groups,
                 follow=follow,

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from streamlog.client.handles import Handle, name_of
+from streamlog.client.services.internals import AsyncCluster, blocking_of
 from streamlog.client.services.letters import DeadLetters, make_topic
 
 if TYPE_CHECKING:
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from streamlog.record import Record
 
 
-def dead_letters(cluster: Cluster, topic: str | Handle) -> Callable[[Record, Exception], None]:
+def dead_letters(cluster: Cluster | AsyncCluster, topic: str | Handle) -> Callable[[Record, Exception], None]:
     """Create an error handler that sends failed records to a dead-letter topic so processing can continue.
 
     Each dead letter is written before the offset of the failed record is committed.
@@ -33,6 +34,7 @@ def dead_letters(cluster: Cluster, topic: str | Handle) -> Callable[[Record, Exc
     Returns:
         A function to pass as `on_error` to `group.run` or `cluster.process`.
     """
+    cluster = blocking_of(cluster)
     topic = name_of(topic)
     make_topic(cluster, topic)
     return DeadLetters(cluster, topic).write

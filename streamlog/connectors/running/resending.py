@@ -35,7 +35,14 @@ from streamlog.client.handles import Handle, name_of
 from streamlog.client.queues.share_group import DEFAULTS as QUEUE_DEFAULTS
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics, readable_config
 from streamlog.client.services.flow_registry import components
-from streamlog.client.services.internals import admin_of, internal_producer, is_remote, runtime_of
+from streamlog.client.services.internals import (
+    AsyncCluster,
+    admin_of,
+    blocking_of,
+    internal_producer,
+    is_remote,
+    runtime_of,
+)
 from streamlog.client.services.letters import (
     ERROR_HEADER,
     ORIGINAL_DELETED,
@@ -92,7 +99,7 @@ class Resent(msgspec.Struct, frozen=True):
 
 
 def resend(
-    cluster: Cluster,
+    cluster: Cluster | AsyncCluster,
     topic: str | Handle,
     to: str | Handle | None = None,
     *,
@@ -129,6 +136,7 @@ def resend(
             `offsets`. In the second case nothing is sent.
         UnknownTopicOrPartitionError: The dead-letter topic does not exist.
     """
+    cluster = blocking_of(cluster)
     topic, to = name_of(topic), name_of(to)
     cluster.topic(topic)  # raises if the topic does not exist
     selected = (
@@ -167,7 +175,7 @@ def _complete(run: _Run, cluster: Cluster, topic: str, selected: list[Record] | 
         runtime.waiter().wait(1 + runtime.random.randrange(RETRY_MS_MAX))
 
 
-def resent_filter(cluster: Cluster, topic: str | Handle) -> Callable[[int, int], bool]:
+def resent_filter(cluster: Cluster | AsyncCluster, topic: str | Handle) -> Callable[[int, int], bool]:
     """Take a snapshot of which dead letters have been resent or skipped. This needs no write access.
 
     Args:
@@ -181,10 +189,10 @@ def resent_filter(cluster: Cluster, topic: str | Handle) -> Callable[[int, int],
     Raises:
         UnknownTopicOrPartitionError: The dead-letter topic does not exist.
     """
-    return _ResendOffsets(cluster, name_of(topic)).is_resent
+    return _ResendOffsets(blocking_of(cluster), name_of(topic)).is_resent
 
 
-def pending_letters(cluster: Cluster, topic: str | Handle) -> Iterator[Record]:
+def pending_letters(cluster: Cluster | AsyncCluster, topic: str | Handle) -> Iterator[Record]:
     """Iterate over the dead letters that `resend` would send. This needs no write access.
 
     Args:
@@ -197,6 +205,7 @@ def pending_letters(cluster: Cluster, topic: str | Handle) -> Iterator[Record]:
     Raises:
         UnknownTopicOrPartitionError: The dead-letter topic does not exist.
     """
+    cluster = blocking_of(cluster)
     topic = name_of(topic)
     progress = _ResendOffsets(cluster, topic)
     with _reader(cluster, topic) as consumer:

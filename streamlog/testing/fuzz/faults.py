@@ -45,7 +45,7 @@ class Adversary:
         self.rng = random.Random(f"adversary {workload.seed}")
         self.faults = 0
         self._workload = workload
-        self._cluster: Any = workload.cluster
+        self._cluster = workload.cluster
         self._active: list[tuple[str, Callable[[], object]]] = []
         has_elr = brokers_of(self._cluster).config.eligible_leader_replicas
         self._kinds = (*KINDS, LAST_REPLICA, LAST_REPLICA) if has_elr else KINDS

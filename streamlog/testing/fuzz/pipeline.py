@@ -53,9 +53,9 @@ class Pipeline:
     def __init__(self, workload: Workload) -> None:
         rng = random.Random(f"pipeline {workload.seed}")
         self._workload = workload
-        self._cluster: Any = workload.cluster
+        self._cluster = workload.cluster
         self._simulation = workload.simulation
-        self._options = {
+        self._options: dict[str, Any] = {
             "enable_auto_commit": False,
             "auto_offset_reset": "earliest",
             "session_timeout_ms": workload.options.session_timeout_ms,
@@ -208,7 +208,11 @@ class Pipeline:
 
     def read_all(self) -> list[Any]:
         """Read and check all committed copies."""
-        options = {"isolation_level": "read_committed", "stop_at_end": True, "default_api_timeout_ms": 5_000}
+        options: dict[str, Any] = {
+            "isolation_level": "read_committed",
+            "stop_at_end": True,
+            "default_api_timeout_ms": 5_000,
+        }
         with self._cluster.consumer(**options) as consumer:
             consumer.assign([(COPIES, number) for number in range(self._partitions)])
             return self._read_to_end(consumer)

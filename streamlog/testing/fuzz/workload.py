@@ -35,6 +35,7 @@ from streamlog.testing.simulation import Simulation
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.record import Record
 
 SECONDS_MIN: Final = 60.0
@@ -80,7 +81,8 @@ class Workload:
         """Set while a request of the administrator is in progress."""
         self.acked: dict[tuple[str, int], dict[int, bytes]] = defaultdict(dict)
         self.seen: dict[tuple[str, int], set[int]] = defaultdict(set)
-        self.cluster: Any = None
+        self.cluster: Cluster
+        """The cluster, once the run has opened it."""
         self._members: list[SimulatedMember] = []
         self._queue: JobQueue | None = None
         self._counters: Counters | None = None

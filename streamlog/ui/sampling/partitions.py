@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 from collections import Counter
 from collections.abc import Hashable, Iterable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
 from streamlog.client.recording import total_of
+from streamlog.client.services.internals import is_reader
 from streamlog.client.services.staleness import topic_ids
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Runtime
@@ -17,6 +18,7 @@ from streamlog.ui.sampling.probe import Budget, Probe
 
 if TYPE_CHECKING:
     from streamlog import Cluster
+    from streamlog.backends.local.reader_cluster import ReaderCluster
     from streamlog.client.cluster.partition_states import PartitionState
 
 OPTIONS_MS: Final = 60_000
@@ -190,9 +192,9 @@ class PartitionsProbe(Probe[ClusterSample]):
             return "Kafka client", False
         if self.cluster.is_owner:
             return f"Owner, pid {os.getpid()}", False
-        if not hasattr(self.cluster, "owner"):
+        if not is_reader(self.cluster):
             return "Shared with its owner", False
-        owner = self.cluster.owner
+        owner = cast("ReaderCluster", self.cluster).owner
         if owner is None:
             return "No program has it open", True
         return "Open in another process" if owner.pid is None else f"Open in process {owner.pid}", False

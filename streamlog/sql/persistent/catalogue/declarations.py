@@ -100,7 +100,7 @@ class Declaration(msgspec.Struct, frozen=True):
     """See `CatalogueEntry.versions`."""
     target_class: TargetClass | None = None
     """See `CatalogueEntry.target_class`."""
-    cluster: Any = None
+    cluster: Cluster | None = None
     """The cluster whose registry the formats use; see `bound`."""
 
     def bound(self, cluster: Cluster) -> Declaration:
@@ -132,6 +132,7 @@ class Declaration(msgspec.Struct, frozen=True):
         from streamlog.sql.persistent.catalogue.schema_encoding import SchemaRows
 
         columns = {name: self.types[name] for name in self.value_names}
+        assert self.cluster is not None
         return SchemaRows(
             self.cluster, self.topic, self.value_format, columns, self.is_wrapped, self.versions.get("value")
         )
@@ -185,10 +186,12 @@ class Declaration(msgspec.Struct, frozen=True):
         elif self.value_format == "KAFKA":
             values = PlainValues(self.columns)
         elif self.value_format in SCHEMA_TYPES:
+            from streamlog.schemas.registry import registry_of
             from streamlog.sql.formats.schema_values import SchemaValues
 
+            assert self.cluster is not None
             values = SchemaValues(
-                self.cluster.schemas,
+                registry_of(self.cluster),
                 self.topic,
                 self.columns,
                 is_wrapped=self.is_wrapped,

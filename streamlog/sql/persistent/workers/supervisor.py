@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from streamlog.backends.local.reader_cluster import ReaderCluster
-from streamlog.client.services.internals import backend_of, is_shared, runtime_of
+from streamlog.client.services.internals import backend_of, is_reader, is_shared, runtime_of
 from streamlog.errors import ClosedError, SqlError, StreamlogError
 from streamlog.runtime import ERROR, WARNING, Logger, new_lock
 from streamlog.runtime.hooks.signals import stopped_by_signals
@@ -121,7 +120,7 @@ class Workers:
         """
         self._cluster, self._catalogue, self._statuses = cluster, catalogue, statuses
         self._build_worker, self._group = build_worker, group
-        self._is_reader = isinstance(cluster, ReaderCluster)
+        self._is_reader = is_reader(cluster)
         self.is_remote = bool(backend_of(cluster).own_name)
         self._workers: dict[str, QueryWorker] = {}
         """The latest worker of each query, by uppercase name. It may have exited."""
