@@ -61,7 +61,9 @@ def _renew(environments: Sequence[Environment], snapshots: list[Snapshot]) -> bo
     for index, environment in enumerate(environments):
         other = environment.snapshot()
         if other.transaction.id() != snapshots[index].transaction.id():
-            snapshots[index], other = other, snapshots[index]
+            outdated = snapshots[index]
+            snapshots[index] = other
+            other = outdated
             has_moved = True
         other.close()
     return has_moved
@@ -98,7 +100,9 @@ def copy_into(
 
 
 def _put_all(snapshot: Snapshot, copy: Environment) -> None:
-    transaction, written_bytes, corrupt = copy.write(), 0, 0
+    transaction = copy.write()
+    written_bytes = 0
+    corrupt = 0
     for key, value in snapshot.cursor():
         corrupt += is_corrupt_batch(key, value)
         if not transaction.transaction.put(key, value, append=True):  # appending in key order fills the pages
@@ -110,7 +114,8 @@ def _put_all(snapshot: Snapshot, copy: Environment) -> None:
         written_bytes += len(value)
         if written_bytes >= COMMIT_EVERY_BYTES:
             transaction.commit()
-            transaction, written_bytes = copy.write(), 0
+            transaction = copy.write()
+            written_bytes = 0
     transaction.commit()
     if corrupt:
         message = "%s has %s, and so has its copy; run `streamlog verify`, and keep your earlier backups"

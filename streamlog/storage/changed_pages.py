@@ -39,7 +39,8 @@ def changed_pages(descriptor: int, old_meta: bytes, new_meta: bytes, extents_max
     Returns None if a tree has lost or gained more than `extents_max` extents, or if the result does not agree
     with the page counts that LMDB keeps in the meta pages.
     """
-    old, new = META.unpack(old_meta), META.unpack(new_meta)
+    old = META.unpack(old_meta)
+    new = META.unpack(new_meta)
     if new[1] != _DATA_VERSION or sys.byteorder != "little":
         return None
     reader = _TreeReader(descriptor, page_bytes_of(new_meta), extents_max)
@@ -52,7 +53,9 @@ def changed_pages(descriptor: int, old_meta: bytes, new_meta: bytes, extents_max
 
 class _TreeReader:
     def __init__(self, descriptor: int, page_bytes: int, extents_max: int) -> None:
-        self._descriptor, self._page_bytes, self._extents_max = descriptor, page_bytes, extents_max
+        self._descriptor = descriptor
+        self._page_bytes = page_bytes
+        self._extents_max = extents_max
 
     def compare(self, old_tree: tuple[int, ...], new_tree: tuple[int, ...]) -> Extents:
         """Return the extents that only the new tree has, working down from the roots one level at a time."""
@@ -67,7 +70,9 @@ class _TreeReader:
         for height in range(max(old_depth, new_depth), lowest - 1, -1):
             old = {old_root} if height == old_depth > 0 else self._children(old, height + 1)
             new = {new_root} if height == new_depth > 0 else self._children(new, height + 1)
-            old, new = old - new, new - old
+            unchanged = old & new
+            old = old - unchanged
+            new = new - unchanged
             if max(len(removed) + len(old), len(added) + len(new)) > self._extents_max:
                 raise _UnusableError
             removed |= self._extents(old, height)

@@ -177,7 +177,8 @@ def first_dirty_offset(
 
 def sample_end_offset(reader: Reader, log_id: int, first_dirty: int) -> int | None:
     """Return the end of as many dirty batches as a short run examines, or None if it can examine all."""
-    size_bytes = records = 0
+    size_bytes = 0
+    records = 0
     for count, stored in enumerate(iterate_headers(reader, log_id, first_dirty)):
         if count >= SAMPLE_BATCHES_MAX or records >= SAMPLE_RECORDS_MAX or size_bytes >= SAMPLE_BYTES_MAX:
             return stored.header.base_offset
@@ -252,7 +253,8 @@ def measure_dirty(
     `size_bytes` is the size of the whole log. `give_way` is called periodically to let other threads run.
     `sample` has the offset at which to stop reading and the log's end. The size between them is estimated.
     """
-    dirty_bytes = head_bytes = 0
+    dirty_bytes = 0
+    head_bytes = 0
     earliest = -1
     for count, stored in enumerate(iterate_headers(reader, log_id, first_dirty), 1):
         if not count % YIELD_EVERY_HEADERS:
@@ -376,7 +378,8 @@ class Compaction:
 
         The pass ends early if `must_pause` returns true after a slice. Its `checkpoint` then has the position.
         """
-        end_offset = self.cleaned_end_offset = self._collect_latest()
+        end_offset = self._collect_latest()
+        self.cleaned_end_offset = end_offset
         if end_offset == self.work.end_offset < self.work.held_end_offset:
             end_offset = self._collect_erased()
             # The held range never counts as dirty, so nothing else would find its next tombstones.

@@ -49,7 +49,15 @@ def read_columns(
     fields: Fields = frozenset(),
 ) -> FoundColumns:
     """Read like `records.read_records`, but return columns, and stop after `EXPANDED_BYTES_MAX`."""
-    reading = _ColumnReading(log_id, topic, partition, start_offset, end_offset, bytes_max, check_crcs)
+    reading = _ColumnReading(
+        log_id=log_id,
+        topic=topic,
+        partition=partition,
+        start_offset=start_offset,
+        end_offset=end_offset,
+        bytes_max=bytes_max,
+        check_crcs=check_crcs,
+    )
     reading.fields = fields
     reading.parts = []
     reading.read(snapshot, aborted)
@@ -98,13 +106,13 @@ class _ColumnReading(Reading):
             else list(map(first.__add__, deltas))
         )
         columns = Columns(
-            self.topic,
-            self.partition,
-            offsets,
-            timestamps if "timestamp" in fields else None,
-            keys if "key" in fields else None,
-            values if wants_values(fields) else None,
-            headers if "headers" in fields or (COPY_HEADERS in fields and any(headers)) else None,
+            topic=self.topic,
+            partition=self.partition,
+            offsets=offsets,
+            timestamps=timestamps if "timestamp" in fields else None,
+            keys=keys if "key" in fields else None,
+            values=values if wants_values(fields) else None,
+            headers=headers if "headers" in fields or (COPY_HEADERS in fields and any(headers)) else None,
         )
         if first < self.start_offset:
             columns = columns.between(bisect_left(offsets, self.start_offset), len(offsets))
@@ -122,7 +130,17 @@ class _ColumnReading(Reading):
         if found:
             span = range(found[0], found[-1] + 1)
             offsets = span if len(span) == len(found) else found
-            self.parts.append(Columns(self.topic, self.partition, offsets, timestamps, keys, values, headers))
+            self.parts.append(
+                Columns(
+                    topic=self.topic,
+                    partition=self.partition,
+                    offsets=offsets,
+                    timestamps=timestamps,
+                    keys=keys,
+                    values=values,
+                    headers=headers,
+                )
+            )
         return is_finished
 
     def add_run(self, values: list[memoryview], sizes: list[int]) -> bool:
@@ -134,13 +152,13 @@ class _ColumnReading(Reading):
         wants_headers = "headers" in fields or (COPY_HEADERS in fields and run.headers)
         self.parts.append(
             Columns(
-                self.topic,
-                self.partition,
-                range(self.next_offset, self.next_offset + count),
-                list(run.timestamps) if "timestamp" in fields else None,
-                list(run.keys or [None] * count) if "key" in fields else None,
-                list(run.values or [None] * count) if wants_values(fields) else None,
-                list(run.headers or [()] * count) if wants_headers else None,
+                topic=self.topic,
+                partition=self.partition,
+                offsets=range(self.next_offset, self.next_offset + count),
+                timestamps=list(run.timestamps) if "timestamp" in fields else None,
+                keys=list(run.keys or [None] * count) if "key" in fields else None,
+                values=list(run.values or [None] * count) if wants_values(fields) else None,
+                headers=list(run.headers or [()] * count) if wants_headers else None,
             )
         )
         return True

@@ -102,8 +102,10 @@ class ClusterDirectory:
 
     def __init__(self, location: str, store_format: StoreFormat, descriptor: int, in_memory: bool) -> None:
         """Do not call this directly; use `open` or `memory_directory`."""
-        self.location = self.given_location = location
-        """The path with symbolic links resolved, so that it stays the same directory, and the path as given."""
+        self.location = location
+        """The directory's path with symbolic links resolved, so that it keeps naming the same directory."""
+        self.given_location = location
+        """The path as the application passed it."""
         self._stores_lock = FileLock(os.path.join(location, METADATA, DATA_FILE), creates=False)
         self.format = store_format
         self.read_only = descriptor < 0
@@ -175,7 +177,8 @@ class ClusterDirectory:
             if isinstance(error, OSError) and not isinstance(error, StorageError):
                 raise failed(f"write {FORMAT_FILE} in {location}", location, error) from error
             raise
-        opened._is_new, opened.is_shared = is_new, shared
+        opened._is_new = is_new
+        opened.is_shared = shared
         return opened._entered(path)
 
     def _entered(self, path: AnyPath) -> ClusterDirectory:
@@ -195,7 +198,8 @@ class ClusterDirectory:
         presence = enter(self.location, read_only=self.read_only)
         self._presence = weakref.finalize(self, presence.end)
         self._presence.atexit = False  # exit hooks may still have to close the stores
-        self.replayed, self._format_file = presence.replayed, os.fstat(presence.descriptor)
+        self._format_file = os.fstat(presence.descriptor)
+        self.replayed = presence.replayed
         self._metadata_file = _status(self._stores_lock.path)
         leave()
 
@@ -330,7 +334,8 @@ class ClusterDirectory:
 
     def close(self) -> None:
         """Release the lock, and remove an in-memory directory. Idempotent; a no-op in a forked child."""
-        is_unused, self._is_unused = self._is_unused, None
+        is_unused = self._is_unused
+        self._is_unused = None
         try:
             if (
                 is_unused is not None
@@ -383,7 +388,8 @@ def _make_directory(path: str) -> None:
 
 def _check_not_nested(path: str) -> None:
     """Reject a cluster nested in another, since it would be backed up and deleted with the outer one."""
-    inner, outer = path, os.path.dirname(path)
+    inner = path
+    outer = os.path.dirname(path)
     while outer != inner:
         if os.path.exists(os.path.join(outer, FORMAT_FILE)) and os.path.isdir(os.path.join(outer, METADATA)):
             raise NotAStreamlogDirectoryError(
@@ -391,7 +397,8 @@ def _check_not_nested(path: str) -> None:
                 "directory outside it",
                 path=path,
             )
-        inner, outer = outer, os.path.dirname(outer)
+        inner = outer
+        outer = os.path.dirname(outer)
 
 
 def _status(file: str) -> os.stat_result | None:

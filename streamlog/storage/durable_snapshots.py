@@ -23,7 +23,8 @@ class DurableSnapshots:
 
     def __init__(self, engine: Any, location: str) -> None:
         directory, self._name = os.path.split(location)
-        self._engine, self._journal = engine, os.path.join(directory, JOURNAL_FILE)
+        self._engine = engine
+        self._journal = os.path.join(directory, JOURNAL_FILE)
         self._checked = -1
 
     def begin(self, *arguments: object) -> Any:

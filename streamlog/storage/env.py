@@ -140,7 +140,9 @@ class Environment:
         self.sync_mode: Sync = sync
         self.read_only = read_only
         self.disk_bytes_max = disk_bytes_max
-        self.closing = self.closed = self._forked = False
+        self.closing = False
+        self.closed = False
+        self._forked = False
         self._engine = engine
         self._claim: LockFileClaim | WriterClaim | None = None
         self.journal: Journal | None = None
@@ -247,10 +249,19 @@ class Environment:
                 # writes continue from the newer one. Taking the write lock repairs this.
                 engine.begin(write=True).abort()
             engine.reader_check()
-            environment = cls(path, engine, sync, read_only, disk_bytes_max, bytes_max, is_new)
+            environment = cls(
+                location=path,
+                engine=engine,
+                sync=sync,
+                read_only=read_only,
+                disk_bytes_max=disk_bytes_max,
+                bytes_max=bytes_max,
+                has_new_name=is_new,
+            )
             if is_new and sync != "off":
                 environment.sync()
-            environment.journal, environment._claim = journal, claim
+            environment.journal = journal
+            environment._claim = claim
             if journal is not None and is_journaled:
                 environment.journaled = journal.attach(engine, os.path.join(path, DATA_FILE))
             return environment
@@ -403,7 +414,8 @@ class Environment:
         forks.notice()
         if self._forked:
             return True
-        self._begin = self._begin_write = self._refuse
+        self._begin = self._refuse
+        self._begin_write = self._refuse
         if self.closed:
             return True
         left_open = self.newest_write
@@ -462,7 +474,8 @@ class Environment:
         """In a child that was forked while the environment was idle, close its copy so that it can reopen."""
         self._gate = None
         self._engine.close()
-        self.closing = self.closed = True
+        self.closing = True
+        self.closed = True
         inherited.discard(os.path.realpath(self.location))
 
     def _begin_after_pause(self, *arguments: Any) -> Any:
@@ -533,7 +546,8 @@ class Environment:
         except BaseException:
             self._close_token.append(None)  # interrupted, so let the next call finish the work
             raise
-        self.closed, self._claim = True, None
+        self.closed = True
+        self._claim = None
         if platform.IS_WINDOWS and not (self.read_only or self._is_temporary):
             map_size.trim(self.location)
 
@@ -652,10 +666,12 @@ def _mark_forked() -> None:
     """
     environments = list(_environments.values())
     for environment in environments:
-        environment._forked, environment._claim = True, None
+        environment._forked = True
+        environment._claim = None
         if environment.journaled is not None:
             environment.journaled.pins.clear()
-        environment._begin = environment._begin_write = environment._refuse
+        environment._begin = environment._refuse
+        environment._begin_write = environment._refuse
     inherited.update(
         [os.path.realpath(environment.location) for environment in environments if not environment.closed]
     )

@@ -132,7 +132,8 @@ class WriteTransaction(msgspec.Struct, gc=False, eq=False):
         If this raises, nothing was stored, unless the error came from a sync that follows the commit.
         """
         environment = self.environment
-        journal, store = environment.journal, environment.journaled
+        journal = environment.journal
+        store = environment.journaled
         try:
             if journal is not None and store is not None and self.changes:
                 journal.commit(store, self.transaction, self.changes, self.may_defer_sync)

@@ -62,7 +62,8 @@ def write_again(file: str) -> None:
 
 
 def _rewrite(descriptor: int) -> None:
-    position, end = 0, used_bytes(descriptor)
+    position = 0
+    end = used_bytes(descriptor)
     while position < end and (block := platform.pread(descriptor, _BLOCK_BYTES, position)):
         position += platform.pwrite(descriptor, block, position)
     filesystem.sync_data(descriptor)

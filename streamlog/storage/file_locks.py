@@ -30,7 +30,8 @@ class FileLock:
     """An exclusive lock on a file in a subdirectory of a cluster directory."""
 
     def __init__(self, path: str, *, creates: bool = True) -> None:
-        self.path, self._creates = path, creates
+        self.path = path
+        self._creates = creates
         self.descriptor = -1
 
     def __del__(self) -> None:
@@ -119,7 +120,8 @@ _open_locks: weakref.WeakSet[FileLock] = weakref.WeakSet()
 
 def _close_in_child() -> None:
     for lock in list(_open_locks):
-        descriptor, lock.descriptor = lock.descriptor, -1
+        descriptor = lock.descriptor
+        lock.descriptor = -1
         if descriptor >= 0:
             os.close(descriptor)
     _open_locks.clear()

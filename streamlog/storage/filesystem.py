@@ -58,7 +58,9 @@ STREAMS: Final = "streams"
 FULL_CODES: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 PERMISSION_CODES: Final = frozenset({errno.EACCES, errno.EROFS, errno.EPERM})
 
-free_bytes, sync_file, sync_data = platform.free_bytes, platform.sync_file, platform.sync_data
+free_bytes = platform.free_bytes
+sync_file = platform.sync_file
+sync_data = platform.sync_data
 boot_id = cache(platform.boot_id)
 temporary_directories: Final[set[str]] = set()
 """The directories of this process's ":memory:" clusters. Nothing in them is synced."""
@@ -67,7 +69,8 @@ temporary_directories: Final[set[str]] = set()
 def failed(doing: str, path: AnyPath, error: OSError) -> StorageError:
     """Translate an OSError about `path` to a streamlog error. `doing` describes the failed operation."""
     stop_if_reloading()  # recovery would open files, which reuses the numbers of the closed descriptors
-    text, location = f"cannot {doing}: {error.strerror}", str(path)
+    text = f"cannot {doing}: {error.strerror}"
+    location = str(path)
     if error.errno in PERMISSION_CODES:
         return ReadOnlyError(text, path=location)
     return (DiskFullError if error.errno in FULL_CODES else StorageError)(
@@ -121,7 +124,8 @@ def file_system_type(path: AnyPath, mountinfo: str | None = None) -> str | None:
         except OSError:
             return platform.volume_type(path)
     location = os.path.realpath(path)
-    best_length, best_type = -1, None
+    best_length = -1
+    best_type = None
     for line in mountinfo.splitlines():
         # 36 35 98:0 /root /mount/point rw,noatime shared:1 - ext4 /dev/root rw
         fields = line.split(" ", 5)
@@ -131,7 +135,8 @@ def file_system_type(path: AnyPath, mountinfo: str | None = None) -> str | None:
         _, separator, after = line.partition(" - ")
         inside = location == mount_point or location.startswith(mount_point.rstrip("/") + "/")
         if separator and inside and len(mount_point) >= best_length:  # a later mount hides an earlier one
-            best_length, best_type = len(mount_point), after.split(" ", 1)[0]
+            best_length = len(mount_point)
+            best_type = after.split(" ", 1)[0]
     return best_type
 
 
@@ -261,7 +266,8 @@ def remove_tree(path: str) -> None:
 
 def write_atomically(path: str, content: bytes) -> None:
     """Create or replace a small file durably, by way of a file whose name ends in ".new". Raises OSError."""
-    draft, flags = f"{path}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC
+    draft = f"{path}.new"
+    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
     with open(platform.open_descriptor(draft, flags, FILE_MODE), "wb") as file:
         file.write(content)
         file.flush()

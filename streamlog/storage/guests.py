@@ -48,7 +48,8 @@ class Presence:
         self._groups: set[str] = set()
         self._share_groups: set[str] = set()
         self._has_claims = False
-        self._location, self._priority = location, priority
+        self._location = location
+        self._priority = priority
         self._create(msgspec.json.encode(GuestFile(pid=os.getpid(), priority=priority)))
 
     def is_deleted(self) -> bool:

@@ -64,7 +64,9 @@ class JournaledStore:
     __slots__ = ("descriptor", "engine", "is_listed", "is_pinned", "name", "pins", "synced")
 
     def __init__(self, name: str, engine: Any, descriptor: int) -> None:
-        self.name, self.engine, self.descriptor = name, engine, descriptor
+        self.name = name
+        self.engine = engine
+        self.descriptor = descriptor
         self.is_listed = False
         """Whether a steady state has included the store. It must not be written before that."""
         self.pins: dict[int, Any] = {}
@@ -147,7 +149,8 @@ class Journal:
         self, path: str, descriptor: int, journal_id: int, state: SteadyState, sync: str, runtime: Runtime
     ) -> None:
         """Do not call this directly; use `recovery.open_journal`."""
-        self.path, self.descriptor = path, descriptor
+        self.path = path
+        self.descriptor = descriptor
         self.lock = runtime.turn_lock()
         self.syncs_commits = sync == "full"
         self.entry_bytes_max = ENTRY_BYTES_MAX.get(sync, 0)
@@ -159,8 +162,10 @@ class Journal:
         """An entry that ends at or before this position can be appended without preparation."""
         self.commits_left = 0
         """The number of commits before `_prepare` must run again."""
-        self.last_writer = self.writer_streak = 0
-        """The last thread that tried the C fast path, and how often in a row (see `_native/journal.c`)."""
+        self.last_writer = 0
+        """The ID of the last thread that tried to commit through the C fast path (see `_native/journal.c`)."""
+        self.writer_streak = 0
+        """The number of times in a row that `last_writer` has tried the fast path."""
         self._clock = runtime.clock
         self._syncs_us: deque[int] = deque(maxlen=4)
         self.commit_sync_us = 0
@@ -173,8 +178,10 @@ class Journal:
         self._filled = os.fstat(descriptor).st_size
         self._stores: list[JournaledStore] = []
         self._count = 0
-        self._deferred = self._deferred_before = 0
-        """The number of commits that wait for the next sync, and the number that waited for the last one."""
+        self._deferred = 0
+        """The number of commits that are waiting for the next sync."""
+        self._deferred_before = 0
+        """The number of commits that waited for the last sync."""
         self._due = (0, 0)
         """The sequence number and the position at which the latest checkpoint began."""
         self._checkpoint: _Checkpoint | None = None
@@ -248,7 +255,8 @@ class Journal:
         others = [other for other in self._stores if other is not store]
         with self._checkpoint_lock:
             self._stores = others
-            descriptor, store.descriptor = store.descriptor, -1
+            descriptor = store.descriptor
+            store.descriptor = -1
             if descriptor >= 0:
                 os.close(descriptor)
 
@@ -262,7 +270,8 @@ class Journal:
                     if os.path.samestat(journal, os.fstat(self.descriptor)):  # not another cluster's by now
                         layout.remove_unclosed(self.location)
             self._refuse(errno.EBADF)
-            descriptor, self.descriptor = self.descriptor, -1
+            descriptor = self.descriptor
+            self.descriptor = -1
             if descriptor >= 0:
                 os.close(descriptor)
 
@@ -457,7 +466,8 @@ class Journal:
         with self._checkpoint_lock:
             self._check_usable()
             # A random start keeps old entries, and records that imitate entries, from being replayed.
-            self.position, self.sequence = RING_START, SystemRandom().getrandbits(62)
+            self.sequence = SystemRandom().getrandbits(62)
+            self.position = RING_START
             self._checkpoint = None
             checkpoint = self._begin_checkpoint(self._stores)
             self._complete(checkpoint, leaving)
@@ -467,7 +477,8 @@ class Journal:
                 self._release(leaving)
             self._checkpoint = checkpoint
         self._finish_checkpoint()
-        self.is_regular = self.is_synced = True
+        self.is_regular = True
+        self.is_synced = True
 
     def _wake_service(self) -> None:
         try:
@@ -516,7 +527,8 @@ class Journal:
         state = SteadyState(number, checkpoint.position, checkpoint.sequence, listed, filesystem.boot_id())
         self._write(layout.framed(state), layout.slot_of(number))
         self._sync_file(self.descriptor)
-        self.steady_number, checkpoint.is_durable = number, True
+        self.steady_number = number
+        checkpoint.is_durable = True
 
     def _finish_checkpoint(self) -> None:
         """Release the pages and entries that a completed checkpoint has made unnecessary."""
@@ -545,7 +557,8 @@ class Journal:
         if self.syncs_commits:
             self._syncs_us.append((self._clock.monotonic_ns() - begun_ns) // 1_000)
             self.commit_sync_us = min(self._syncs_us)
-        self._deferred_before, self._deferred = self._deferred, 0
+        self._deferred_before = self._deferred
+        self._deferred = 0
 
     def _defer_sync(self) -> None:
         """Count a deferred commit. If it is probably the last before the sync, let the disk start writing.

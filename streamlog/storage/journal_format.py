@@ -40,7 +40,10 @@ _PAGE_HEADER: Final = Struct("NHHI")
 PAGE_HEADER_BYTES: Final = _PAGE_HEADER.size
 META: Final = Struct("IIPN" + "IHHNNNNN" * 2 + "NN")
 """LMDB's MDB_meta: a header, the free list's tree, the main tree, the last page and the transaction id."""
-_PAGE_BYTES, _MAIN_ROOT, _LAST_PAGE, _TRANSACTION_ID = 4, 19, 20, 21
+_PAGE_BYTES = 4
+_MAIN_ROOT = 19
+_LAST_PAGE = 20
+_TRANSACTION_ID = 21
 
 Changes = list[bytes | None]
 """Alternating keys and values. A value of None deletes the key."""
@@ -267,7 +270,8 @@ def meta_pages_of(meta: bytes) -> list[bytes]:
 
     Commits alternate between the pages, so the other one gets the same snapshot with the previous id.
     """
-    fields, number = list(META.unpack(meta)), transaction_id_of(meta)
+    fields = list(META.unpack(meta))
+    number = transaction_id_of(meta)
     fields[_TRANSACTION_ID] = max(number - 1, 0)
     previous = META.pack(*fields)
     return [previous, meta] if number % 2 else [meta, previous]
@@ -279,7 +283,8 @@ def root_crc(descriptor: int, meta: bytes) -> int:
 
 
 def root_page(descriptor: int, meta: bytes) -> bytes:
-    page_bytes, root = page_bytes_of(meta), META.unpack(meta)[_MAIN_ROOT]
+    page_bytes = page_bytes_of(meta)
+    root = META.unpack(meta)[_MAIN_ROOT]
     is_empty = root == 2 ** (8 * Struct("N").size) - 1
     return b"" if is_empty else platform.pread(descriptor, page_bytes, root * page_bytes)
 

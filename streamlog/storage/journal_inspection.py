@@ -93,7 +93,8 @@ _UNKNOWN_EXTENT: Final = "the commits since the last checkpoint (at most a few t
 
 def inspect(location: str) -> Inspection:
     """Inspect the journal of a directory that has no owner. Raises OSError."""
-    found, unclosed = Inspection(location), layout.read_unclosed(location)
+    found = Inspection(location)
+    unclosed = layout.read_unclosed(location)
     try:
         descriptor = platform.open_descriptor(os.path.join(location, JOURNAL_FILE), os.O_RDONLY)
     except FileNotFoundError:
@@ -116,7 +117,8 @@ def _damage(found: Inspection, descriptor: int, unclosed: Unclosed | None) -> st
         return f"{JOURNAL_FILE} is truncated, overwritten or an older copy, so {_UNKNOWN_EXTENT}"
     if not states:
         return ""
-    state = found.state = states[0]
+    state = states[0]
+    found.state = state
     if not state.stores and len(states) == 2:
         return ""
     if unclosed and state.stores and _has_older_metadata(found.location, unclosed):
@@ -214,13 +216,16 @@ class _Ring:
     """The entries after a steady state up to the first missing one, and what the ring says about later ones."""
 
     def __init__(self, descriptor: int, state: SteadyState, corrections: list[str]) -> None:
-        self._descriptor, self._corrections = descriptor, corrections
+        self._descriptor = descriptor
+        self._corrections = corrections
         self.entries: list[JournalEntry] = []
-        self.end, self._sequence = state.position, state.sequence
+        self.end = state.position
+        self._sequence = state.sequence
         self.ends_in_started_entry = False
         while state.stores and (frame := self._next_frame()):
             self.entries.append(frame[0])
-            self.end, self._sequence = frame[1], self._sequence + 1
+            self.end = frame[1]
+            self._sequence = self._sequence + 1
         later = list(self._later_entries()) if state.stores else []
         self.later_commits = max([0, *(entry.sequence - self._sequence + 1 for entry in later)])
         self.was_synced_further = any(entry.follows_sync for entry in later)
@@ -258,10 +263,8 @@ class _Ring:
         """Search the ring for the intact entries after the missing one, by the high bytes of their numbers."""
         data = platform.pread(self._descriptor, min(os.fstat(self._descriptor).st_size, RING_END), 0)
         for sequence in (self._sequence, self._sequence + 2**24):
-            high_bytes, position = (
-                msgspec.msgpack.encode(sequence)[:6],
-                RING_START + _SEQUENCE_BYTES.start - 1,
-            )
+            high_bytes = msgspec.msgpack.encode(sequence)[:6]
+            position = RING_START + _SEQUENCE_BYTES.start - 1
             while len(high_bytes) == 6 and (position := data.find(high_bytes, position + 1)) >= 0:
                 if int.from_bytes(data[position + 1 : position + 9], "big") > self._sequence:
                     start = position - _SEQUENCE_BYTES.start

@@ -100,7 +100,9 @@ class KeyIndex(msgspec.Struct, frozen=True, eq=False):
         else:
             keys, locations = _locations(batch)
             located = _by_slot(list(map(self.slot_of, keys)), locations)
-        pack, base, last_offset = INDEX_KEY.pack, self.base, batch.last_offset
+        pack = INDEX_KEY.pack
+        base = self.base
+        last_offset = batch.last_offset
         return [
             (pack(log_id, base + slot, last_offset), value)
             for slot, value in located.items()
@@ -167,8 +169,11 @@ class EntryChanges:
 def _locations(batch: Batch) -> tuple[Sequence[bytes | None], list[bytes]]:
     """Return the keys of an uncompressed batch, and each record's location. That is empty if it has none."""
     keys, values, headers, timestamps, deltas = batch.columns()
-    batch_crc, last_delta, pack = batch.crc.to_bytes(4, "big"), batch.last_offset_delta, INDEX_LOCATION.pack
-    key_starts, value_starts = _starts(batch.payload, keys), _starts(batch.payload, values)
+    batch_crc = batch.crc.to_bytes(4, "big")
+    last_delta = batch.last_offset_delta
+    pack = INDEX_LOCATION.pack
+    key_starts = _starts(batch.payload, keys)
+    value_starts = _starts(batch.payload, values)
     locations = []
     for key, value, has_headers, timestamp, delta, key_start, start in zip(
         keys, values, headers, timestamps, deltas, key_starts, value_starts, strict=True
@@ -203,10 +208,13 @@ def _starts(payload: bytes, fields: Sequence[bytes | None]) -> Iterator[int]:
 
     They are stored in order, and any occurrence of the same bytes will do, so neither layout has to be parsed.
     """
-    previous, start, position = None, -1, 0
+    previous = None
+    start = -1
+    position = 0
     for field in fields:
         if field != previous:
-            previous, start = field, -1 if field is None else payload.find(field, position)
+            previous = field
+            start = -1 if field is None else payload.find(field, position)
             if field and start >= 0:
                 position = start + len(field)
         yield start
@@ -221,7 +229,9 @@ def located_records(
     """
     if len(locations) % INDEX_LOCATION.size:
         return None
-    records, batch_crc, payload = [], bytes(stored[_CRC]), stored[_PAYLOAD_START:]
+    records = []
+    batch_crc = bytes(stored[_CRC])
+    payload = stored[_PAYLOAD_START:]
     for distance, timestamp, key_start, key_size, start, size, checksum in INDEX_LOCATION.iter_unpack(
         locations
     ):

@@ -98,7 +98,8 @@ class KeyFinder(IndexReader):
     def undecided(self, search: KeySearch) -> list[Record]:
         """Return the records that belong to open transactions."""
         found: list[Record] = []
-        start, end = max(self._start_offset, self._stable_offset), self._high_watermark
+        start = max(self._start_offset, self._stable_offset)
+        end = self._high_watermark
         for slot, key in self._targets(search) if start < end else ():
             for last_offset, stored, locations in self._ascending(slot, start, end):
                 if last_offset < end and self._visible_outcome(stored, last_offset) is None:
@@ -114,7 +115,8 @@ class KeyFinder(IndexReader):
         return [*exact, *[(slot, None) for slot in sorted(whole)]]
 
     def _stray_slots(self, known_forms: Collection[KeyForm]) -> list[int]:
-        log_id, slots = self._log_id, list[int]()
+        log_id = self._log_id
+        slots = list[int]()
         first, end = LOOKUP_INDEX.bounds(log_id)
         cursor = self._reader.cursor()
         has_entry = cursor.set_range(first)

@@ -123,7 +123,8 @@ def _check_slice(
     end_offset = index.end(snapshot, log_id)
     if end_offset > checkpoint.log_end_offset:
         return [(-1, f"the key index ends at offset {end_offset}, after the log")], None
-    missed, offset = [], max(offset, checkpoint.log_start_offset)
+    missed = []
+    offset = max(offset, checkpoint.log_start_offset)
     for last_offset, stored in log.iterate_values(snapshot, log_id, offset):
         if last_offset >= end_offset:
             break

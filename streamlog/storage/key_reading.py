@@ -45,7 +45,10 @@ class IndexReader:
     __slots__ = ("_index", "_indexed_end", "_log_id", "_partition", "_reader", "_topic")
 
     def __init__(self, reader: Reader, index: KeyIndex, log_id: int, topic: str, partition: int) -> None:
-        self._reader, self._log_id, self._topic, self._partition = reader, log_id, topic, partition
+        self._reader = reader
+        self._log_id = log_id
+        self._topic = topic
+        self._partition = partition
         self._index = index
         self._indexed_end = index.end(reader, log_id)
 
@@ -53,7 +56,8 @@ class IndexReader:
         self, wanted: bytes | int, last_offset: int, stored: memoryview, locations: memoryview
     ) -> list[Record]:
         """Return a batch's records that have the wanted key, or any key of the wanted slot."""
-        topic, partition = self._topic, self._partition
+        topic = self._topic
+        partition = self._partition
         located = located_records(stored, last_offset, locations, topic, partition) if locations else None
         if located and len(self._selected(located, wanted)) == len(located):
             return located
@@ -61,7 +65,15 @@ class IndexReader:
         if single is not None:
             return self._selected([single], wanted)
         try:
-            records = records_of(stored, topic, partition, 0, True, BATCH_START, last_offset)
+            records = records_of(
+                data=stored,
+                topic=topic,
+                partition=partition,
+                start_offset=0,
+                check_crc=True,
+                position=BATCH_START,
+                last_offset=last_offset,
+            )
         except (CorruptRecordError, InvalidRecordError) as error:
             raise corrupt(self._log_id, last_offset, error) from error
         return [] if stored[_ATTRIBUTES_LOW] & CONTROL else self._selected(records, wanted)
@@ -91,8 +103,11 @@ class IndexReader:
 
     def _ascending(self, slot: int, start_offset: int, end_offset: int) -> Iterator[_Candidate]:
         """Yield the batches that may have records of a slot in [start_offset, end_offset), oldest first."""
-        log_id, number, indexed = self._log_id, self._index.base + slot, self._indexed_end
-        cursor, get = self._reader.cursor(), self._reader.transaction.get
+        log_id = self._log_id
+        number = self._index.base + slot
+        indexed = self._indexed_end
+        cursor = self._reader.cursor()
+        get = self._reader.transaction.get
         if start_offset < indexed and cursor.set_range(INDEX_KEY.pack(log_id, number, start_offset)):
             prefix = pack_key(log_id, number)
             for entry, locations in cursor.iternext():
@@ -110,7 +125,9 @@ class IndexReader:
 
     def _descending(self, slot: int, start_offset: int, end_offset: int) -> Iterator[_Candidate]:
         """Yield the batches of `_ascending` that end before `end_offset`, newest first."""
-        log_id, number, indexed = self._log_id, self._index.base + slot, self._indexed_end
+        log_id = self._log_id
+        number = self._index.base + slot
+        indexed = self._indexed_end
         if indexed < end_offset:
             for key, stored in self._before(
                 pack_key(log_id, max(start_offset, indexed)), pack_key(log_id, end_offset)

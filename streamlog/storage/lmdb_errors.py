@@ -77,7 +77,8 @@ def named(error: Exception, path: str, data_file: str, engine: Any = None) -> Ex
     If the store is full, the optional `engine` (an `lmdb.Environment`) is used to find out why.
     """
     stop_if_reloading()  # as in `filesystem.failed`
-    name, text = type(error).__name__, str(error)
+    name = type(error).__name__
+    text = str(error)
     file = os.path.join(path, data_file)
     code = platform.errno_of(getattr(error, "code", 0))
     if isinstance(error, struct_error):

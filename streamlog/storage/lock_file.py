@@ -60,7 +60,8 @@ class LockFileClaim:
         return (below, above) != (None, None)
 
     def release(self) -> None:
-        descriptor, self._descriptor = self._descriptor, -1
+        descriptor = self._descriptor
+        self._descriptor = -1
         if descriptor >= 0:
             os.close(descriptor)
 

@@ -54,20 +54,28 @@ def parse_owner(text: str) -> Owner:
     facts = dict(line.split(" ", 1) for line in text.splitlines() if " " in line)
     pid = facts.get("pid", "")
     return Owner(
-        int(pid) if pid.isdecimal() else None,
-        facts.get("host", ""),
-        facts.get("process", ""),
-        facts.get("listener", ""),
-        facts.get("incarnation", ""),
-        facts.get("pid_namespace", ""),
-        "shared" in facts,
+        pid=int(pid) if pid.isdecimal() else None,
+        host=facts.get("host", ""),
+        process=facts.get("process", ""),
+        listener=facts.get("listener", ""),
+        incarnation=facts.get("incarnation", ""),
+        pid_namespace=facts.get("pid_namespace", ""),
+        shared="shared" in facts,
     )
 
 
 def write_owner(descriptor: int, listener: str = "", incarnation: str = "", shared: bool = False) -> Owner:
     """Record this process in a lock file that it has locked."""
     process = os.path.basename(sys.argv[0]) if sys.argv and sys.argv[0] else "python"
-    owner = Owner(os.getpid(), platform.host_name(), process, listener, incarnation, pid_namespace(), shared)
+    owner = Owner(
+        pid=os.getpid(),
+        host=platform.host_name(),
+        process=process,
+        listener=listener,
+        incarnation=incarnation,
+        pid_namespace=pid_namespace(),
+        shared=shared,
+    )
     text = "".join(
         f"{name} {getattr(owner, name)}\n" for name in Owner.__struct_fields__ if getattr(owner, name)
     )
@@ -116,7 +124,8 @@ def live_owner(path: AnyPath) -> Owner | None:
 def lock_holder(path: str) -> int | None:
     """Return the pid of a process that has an exclusive lock on a file, if the system shows it."""
     try:
-        inode, lines = str(os.stat(path).st_ino), read_text(PROC_LOCKS).splitlines()
+        inode = str(os.stat(path).st_ino)
+        lines = read_text(PROC_LOCKS).splitlines()
     except OSError:
         return None
     rows = [line.split() for line in lines]

@@ -19,10 +19,13 @@ OVERFLOW_PAGE: Final = Struct("NHHI")
 _NODE: Final = Struct("IHH")
 """The size of the value, flags and the size of the key. In a branch, the first two hold the child's number."""
 _PAGE_NUMBER: Final = Struct("N")
-BRANCH, LEAF, OVERFLOW = 1, 2, 4
+BRANCH = 1
+LEAF = 2
+OVERFLOW = 4
 _HAS_OVERFLOW: Final = 1
-FREE_LIST, MAIN_TREE = slice(6, 12), slice(14, 20)
-"""The fields of a meta page for a tree: depth, branch pages, leaf pages, overflow pages, entries and root."""
+# The fields of a meta page for each tree: depth, branch pages, leaf pages, overflow pages, entries and root.
+FREE_LIST = slice(6, 12)
+MAIN_TREE = slice(14, 20)
 
 
 class LargeValue(NamedTuple):

@@ -58,7 +58,8 @@ def give_away(directory: str) -> None:
     Root's files are given to the owner. Otherwise one command run with sudo would lock that user's own processes
     out. Links are not followed.
     """
-    user_id, group_id = platform.user_id(), _group_of(directory)
+    user_id = platform.user_id()
+    group_id = _group_of(directory)
     if user_id != 0 and group_id is None:
         return
     with suppress(OSError):  # the directory may be read-only or gone, and a container may lack the capability
@@ -92,7 +93,8 @@ def _group_of(directory: str) -> int | None:
     if platform.IS_WINDOWS:
         return None  # files inherit the permissions of their folder
     try:
-        mode, found = os.stat(directory).st_mode, os.stat(os.path.join(directory, FORMAT_FILE))
+        mode = os.stat(directory).st_mode
+        found = os.stat(os.path.join(directory, FORMAT_FILE))
     except OSError:
         return None
     return found.st_gid if mode & found.st_mode & stat.S_IWGRP else None

@@ -64,7 +64,8 @@ def _has_known_layout(table: bytes, newest_commit: int, slot_count: int) -> bool
 
 def _has_other_format(header: bytes) -> bool:
     """Return whether an LMDB with another lock format has initialized the file. A new file has no format yet."""
-    magic, lock_format = header[:4], header[4:]
+    magic = header[:4]
+    lock_format = header[4:]
     return magic == HEADER[:4] and any(lock_format) and header != HEADER
 
 
@@ -78,7 +79,8 @@ class WriterClaim:
         file = os.path.join(path, ENGINE_LOCK)
         try:
             with translated(f"write {file}", path):
-                descriptor = self._descriptor = platform.open_descriptor(file, os.O_RDWR)
+                descriptor = platform.open_descriptor(file, os.O_RDWR)
+                self._descriptor = descriptor
                 table = platform.pread(descriptor, os.fstat(descriptor).st_size, 0)
                 if not _has_known_layout(table, newest_commit, slot_count):
                     raise unknown_layout(path)
@@ -92,7 +94,8 @@ class WriterClaim:
 
     def _prepare_table(self, table: bytes) -> None:
         commit_at, first = _layout(table)
-        slots, words = range(first, len(table) // LINE_BYTES), memoryview(table).cast("I")
+        slots = range(first, len(table) // LINE_BYTES)
+        words = memoryview(table).cast("I")
         for slot in slots:
             if 0 < words[slot * 16 + 2] < PIDS_MAX:  # a killed writer's, which may have had this pid
                 platform.pwrite(self._descriptor, bytes(4), slot * LINE_BYTES + 8)
@@ -104,7 +107,8 @@ class WriterClaim:
 
     def release(self) -> None:
         """Call this when LMDB has closed the store."""
-        descriptor, self._descriptor = self._descriptor, -1
+        descriptor = self._descriptor
+        self._descriptor = -1
         if descriptor >= 0:
             os.close(descriptor)
 
@@ -115,7 +119,8 @@ class MutexFreeTable(ReaderTable):
     """A reader's view of the table, which a writer may initialize at any time."""
 
     def __init__(self, path: str, initialize: Callable[[Callable[[], object]], None]) -> None:
-        self._path, self._pid = path, os.getpid()
+        self._path = path
+        self._pid = os.getpid()
         self._closing = new_process_lock()
         """Keeps the descriptor from being closed, and its number reused, while another thread locks a byte."""
         self._claims: dict[int, object] = {}
@@ -130,7 +135,8 @@ class MutexFreeTable(ReaderTable):
             if os.fstat(descriptor).st_size < 4 * LINE_BYTES:
                 platform.pwrite(descriptor, b"\0", NEW_FILE_LINES * LINE_BYTES - 1)  # this cannot shorten it
             self._map = mmap.mmap(descriptor, os.fstat(descriptor).st_size // LINE_BYTES * LINE_BYTES)
-            self._words, self._longs = memoryview(self._map).cast("I"), memoryview(self._map).cast("Q")
+            self._words = memoryview(self._map).cast("I")
+            self._longs = memoryview(self._map).cast("Q")
             self.id = self._lock_id()
         except BaseException:
             self._file.close()

@@ -85,7 +85,8 @@ class _ClosedMemory:
     def __len__(self, *_: object) -> NoReturn:
         raise ClosedError("the store is closed")
 
-    __getitem__ = __setitem__ = __len__
+    __getitem__ = __len__
+    __setitem__ = __len__
 
 
 _CLOSED: Final[Any] = _ClosedMemory()
@@ -99,7 +100,8 @@ class ReaderTable:
 
         `initialize` makes LMDB create the table, and calls its argument before LMDB closes it again.
         """
-        self._path, self._pid = path, os.getpid()
+        self._path = path
+        self._pid = os.getpid()
         self._closing = new_process_lock()
         self._file = open(os.path.join(path, ENGINE_LOCK), "r+b", buffering=0)  # noqa: SIM115
         try:
@@ -110,9 +112,11 @@ class ReaderTable:
             start = self._map[:LINE_BYTES]
             if not start.startswith(HEADER) or start.startswith(HEADER + SEMAPHORE_PREFIX):
                 raise unknown_layout(path)
-            self._words, self._longs = memoryview(self._map).cast("I"), memoryview(self._map).cast("Q")
+            self._words = memoryview(self._map).cast("I")
+            self._longs = memoryview(self._map).cast("Q")
             commit_at = len(HEADER) + mutex_bytes()
-            self._commit, self._count = commit_at // 8, commit_at // 4 + 2
+            self._commit = commit_at // 8
+            self._count = commit_at // 4 + 2
             self._first = -(-(commit_at + 12) // LINE_BYTES) + 1  # the writer's mutex has a line of its own
             self.id = self._lock_id()
         except BaseException:
@@ -133,7 +137,8 @@ class ReaderTable:
                 if self.holder_of(slot) == self.id:
                     self._words[slot * 16 + 2] = 0
             self._lock(unix.UNLOCKED, 0, 0)  # a forked child may share the open file
-        self._words = self._map = _CLOSED
+        self._words = _CLOSED
+        self._map = _CLOSED
         self._file.close()
 
     # -- slots -----------------------------------------------------------------------------------------------
@@ -197,8 +202,12 @@ class ReaderTable:
         return holder != self.id and self._holder(holder) is None
 
     def _try_to_take(self, slot: int, mutex: object, taken: list[int]) -> bool:
-        libc, words, holder, count = _libc(), self._words, slot * 16 + 2, slot - self._first + 1
-        unlock, code = libc.pthread_mutex_unlock, 0
+        libc = _libc()
+        words = self._words
+        holder = slot * 16 + 2
+        count = slot - self._first + 1
+        unlock = libc.pthread_mutex_unlock
+        code = 0
         try:
             code = libc.pthread_mutex_trylock(mutex)
             if code == errno.EOWNERDEAD:

@@ -83,7 +83,15 @@ def read_records(
 
     Raises CorruptRecordError, with `log_id` and `last_offset`, if the first batch is corrupt.
     """
-    reading = _RecordReading(log_id, topic, partition, start_offset, end_offset, bytes_max, check_crcs)
+    reading = _RecordReading(
+        log_id=log_id,
+        topic=topic,
+        partition=partition,
+        start_offset=start_offset,
+        end_offset=end_offset,
+        bytes_max=bytes_max,
+        check_crcs=check_crcs,
+    )
     reading.read(snapshot, aborted)
     return reading.records, reading.next_offset if reading.batches else None, reading.size_bytes
 
@@ -111,11 +119,13 @@ class Reading:
         self.log_id = log_id
         self.topic = topic
         self.partition = partition
-        self.start_offset = self.next_offset = start_offset
+        self.start_offset = start_offset
+        self.next_offset = start_offset
         self.end_offset = end_offset
         self.bytes_max = bytes_max
         self.check_crcs = check_crcs
-        self.batches = self.size_bytes = 0
+        self.batches = 0
+        self.size_bytes = 0
         self.expanded_bytes = 0
         """The size of the compressed batches so far, after decompression. Only a read of columns counts it."""
         self.singles_min = SINGLE_BATCHES_MIN
@@ -237,7 +247,9 @@ class Reading:
             if left <= 0 and end_offset - next_offset >= RUN_RECORDS_MIN:
                 is_run = True
                 break
-        self.next_offset, self.batches, self.size_bytes = next_offset, batches, size_bytes
+        self.next_offset = next_offset
+        self.batches = batches
+        self.size_bytes = size_bytes
         return is_run
 
     def in_runs(self, cursor: Cursor) -> bool:
@@ -300,8 +312,8 @@ class _RecordReading(Reading):
 
     __slots__ = ("records",)
 
-    def __init__(self, *args: Any) -> None:
-        super().__init__(*args)
+    def __init__(self, **parameters: Any) -> None:
+        super().__init__(**parameters)
         self.records: list[Record] = []
 
     def add(self, value: memoryview, last_offset: int, size_bytes: int) -> bool:
@@ -320,13 +332,13 @@ class _RecordReading(Reading):
     def _decode(self, value: memoryview, last_offset: int) -> list[Record]:
         if len(value) <= _ATTRIBUTES_LOW or not value[_ATTRIBUTES_LOW] & _CONTROL:
             return records_of(
-                value,
-                self.topic,
-                self.partition,
-                self.start_offset,
-                self.check_crcs,
-                BATCH_START,
-                last_offset,
+                data=value,
+                topic=self.topic,
+                partition=self.partition,
+                start_offset=self.start_offset,
+                check_crc=self.check_crcs,
+                position=BATCH_START,
+                last_offset=last_offset,
             )
         if self.check_crcs:
             parse_batch(value, position=BATCH_START)  # a flipped bit must not turn data into a marker
@@ -345,7 +357,13 @@ class _RecordReading(Reading):
 
     def add_run(self, values: list[memoryview], sizes: list[int]) -> bool:
         records = single_records_of(
-            values, sizes, self.topic, self.partition, self.next_offset, self.check_crcs, BATCH_START
+            values=values,
+            sizes=sizes,
+            topic=self.topic,
+            partition=self.partition,
+            first_offset=self.next_offset,
+            check_crc=self.check_crcs,
+            position=BATCH_START,
         )
         if records is None:
             return False

@@ -189,7 +189,8 @@ def _replay_in_memory(stack: ExitStack, found: Inspection) -> dict[str, Replayed
 def _recover(found: Inspection) -> None:
     """Recover a directory that no other process has open."""
     found.check()
-    location, state = found.location, found.state
+    location = found.location
+    state = found.state
     if state is None or not state.stores:
         return
     for part in found.corrections:
@@ -214,10 +215,8 @@ def _recover(found: Inspection) -> None:
 
 def _warn_of_discarded(found: Inspection, replay: Replay, action: str) -> None:
     if replay.discarded_commits > found.expected_discards:
-        path, commits = (
-            os.path.join(found.location, replay.steady.name),
-            plural(replay.discarded_commits, "commit"),
-        )
+        path = os.path.join(found.location, replay.steady.name)
+        commits = plural(replay.discarded_commits, "commit")
         message = "%s: %s the last %s, which the journal lacks, as after a power failure"
         Logger().log(WARNING, message, path, action, commits)
 

@@ -46,15 +46,19 @@ class RegisteredTransaction:
     __slots__ = ("get", "cursor", "id", "_slot", "_store", "_transaction", "__weakref__")
 
     def __init__(self, store: RegisteredStore, slot: int) -> None:
-        self._store, self._slot = store, slot
+        self._store = store
+        self._slot = slot
 
     def show(self, transaction: Any) -> None:
         self._transaction = transaction
-        self.get, self.cursor, self.id = transaction.get, transaction.cursor, transaction.id
+        self.get = transaction.get
+        self.cursor = transaction.cursor
+        self.id = transaction.id
 
     def abort(self) -> None:
         self._transaction.abort()
-        slot, self._slot = self._slot, 0
+        slot = self._slot
+        self._slot = 0
         if slot:
             self._store.release(slot)
 
@@ -64,13 +68,12 @@ class RegisteredStore:
 
     def __init__(self, engine: Any, table: ReaderTable) -> None:
         """Wrap an environment that was opened without LMDB's locking."""
-        self.info, self.stat, self.sync, self.set_mapsize = (
-            engine.info,
-            engine.stat,
-            engine.sync,
-            engine.set_mapsize,
-        )
-        self._engine, self._table = engine, table
+        self.info = engine.info
+        self.stat = engine.stat
+        self.sync = engine.sync
+        self.set_mapsize = engine.set_mapsize
+        self._engine = engine
+        self._table = table
         self._free: list[int] = []
         self._used: dict[int, weakref.ref[RegisteredTransaction]] = {}
         self._incomplete = -1
@@ -93,7 +96,9 @@ class RegisteredStore:
         return registered
 
     def _begin_in(self, slot: int, arguments: tuple[object, ...]) -> Any:
-        table, waited_for, attempts = self._table, -1, 0
+        table = self._table
+        waited_for = -1
+        attempts = 0
         while True:
             commit = table.newest_commit()
             table.publish(slot, commit)
@@ -104,7 +109,8 @@ class RegisteredStore:
             if shown <= commit or shown == self._incomplete or table.has_writer_died():
                 return transaction
             transaction.abort()
-            attempts, waited_for = attempts + 1 if commit == waited_for else 0, commit
+            attempts = attempts + 1 if commit == waited_for else 0
+            waited_for = commit
             if attempts > RETRIES_AT_ONCE + WAIT_MS_MAX:
                 self._incomplete = shown
             elif attempts > RETRIES_AT_ONCE:

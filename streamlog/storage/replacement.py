@@ -79,7 +79,8 @@ def check_finished(location: str) -> None:
 
 def finish(location: str) -> None:
     """Complete or undo an interrupted replacement. The caller is alone in the directory."""
-    complete, partial = os.path.join(location, _COMPLETE), os.path.join(location, _PARTIAL)
+    complete = os.path.join(location, _COMPLETE)
+    partial = os.path.join(location, _PARTIAL)
     _remove_tree(partial)
     if not os.path.exists(complete):
         return
@@ -107,7 +108,8 @@ def _move_store(new: str, folder: str) -> None:
 
 
 def _move_streams(location: str, complete: str) -> None:
-    old, new = os.path.join(location, STREAMS), os.path.join(complete, STREAMS)
+    old = os.path.join(location, STREAMS)
+    new = os.path.join(complete, STREAMS)
     deleted = os.path.join(complete, _STREAMS_DELETED)
     if not os.path.exists(deleted):
         _remove_tree(old)

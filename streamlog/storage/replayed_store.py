@@ -48,8 +48,11 @@ class ReplayedStore:
 
     def __init__(self, file: str, meta: bytes, changes: Mapping[bytes, bytes | None], commits: int) -> None:
         """Raises OSError. No other process may be using the file."""
-        self._path, self._changes, self._changed_keys = file, changes, sorted(changes)
-        self._page_bytes, self._id = page_bytes_of(meta), transaction_id_of(meta) + commits
+        self._path = file
+        self._changes = changes
+        self._changed_keys = sorted(changes)
+        self._page_bytes = page_bytes_of(meta)
+        self._id = transaction_id_of(meta) + commits
         self._tree = META.unpack(meta)[pages.MAIN_TREE]
         self._branches: dict[int, tuple[list[bytes], list[int]]] = {}
         self._latest = _NO_LEAF
@@ -117,11 +120,15 @@ class ReplayedStore:
         """Return the leaf whose range includes a key, or the keys just below it."""
         leaf = self._latest
         if just_below or not leaf.low <= key < leaf.high:
-            leaf = self._latest = self._find_leaf(key, just_below)
+            leaf = self._find_leaf(key, just_below)
+            self._latest = leaf
         return leaf
 
     def _find_leaf(self, key: bytes, just_below: bool) -> _Leaf:
-        depth, number, low, high = self._tree[0], self._tree[-1], b"", _ABOVE_ALL_KEYS
+        depth = self._tree[0]
+        number = self._tree[-1]
+        low = b""
+        high = _ABOVE_ALL_KEYS
         for _ in range(depth - 1):
             bounds, children = self._branch(number)
             index = (bisect_left if just_below else bisect_right)(bounds, key)
@@ -196,7 +203,9 @@ class _Cursor:
     """The reading methods of `lmdb.Cursor`."""
 
     def __init__(self, store: ReplayedStore) -> None:
-        self._store, self._leaf, self._index = store, _NO_LEAF, 0
+        self._store = store
+        self._leaf = _NO_LEAF
+        self._index = 0
 
     @property
     def _is_positioned(self) -> bool:
@@ -224,7 +233,8 @@ class _Cursor:
     def next(self) -> bool:
         self._index = min(self._index + 1, len(self._leaf.keys))
         while not self._is_positioned and self._leaf.high != _ABOVE_ALL_KEYS:
-            self._leaf, self._index = self._store.leaf_of(self._leaf.high), 0
+            self._leaf = self._store.leaf_of(self._leaf.high)
+            self._index = 0
         return self._is_positioned
 
     def prev(self) -> bool:

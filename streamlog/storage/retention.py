@@ -86,7 +86,8 @@ def size_retention_target(
 
     Return None if nothing can be deleted. Only about `bytes_max` bytes, one slice of deletion, are examined.
     """
-    target, seen_bytes = None, 0
+    target = None
+    seen_bytes = 0
     for outline in iterate_outlines(reader, log_id):
         if outline.next_offset > high_watermark or size_bytes - retention_bytes < outline.size_bytes:
             break

@@ -47,7 +47,8 @@ def read_stats(
     engine: Any, path: str, disk_bytes_max: int | None, snapshots: int, pins: Iterable[int] = ()
 ) -> EnvironmentStats:
     """Collect the statistics of an `lmdb.Environment`."""
-    info, stat = engine.info(), engine.stat()
+    info = engine.info()
+    stat = engine.stat()
     page_bytes = stat["psize"]
     readers = _readers(engine, pins)
     return EnvironmentStats(
@@ -91,7 +92,8 @@ def blocking_reader(engine: Any) -> OldReader | None:
     Return None if there is no such reader. The reader slots of dead processes are freed first.
     """
     engine.reader_check()
-    reader, file_pages = oldest_reader(engine), engine.info()["last_pgno"] + 1
+    reader = oldest_reader(engine)
+    file_pages = engine.info()["last_pgno"] + 1
     return reader if live_pages(engine.stat()) < file_pages * LIVE_SHARE_FULL else None
 
 

@@ -188,7 +188,8 @@ def _walk_keys(reader: Reader, report: EnvironmentReport, compacted: Collection[
                     report.add(log_id, NO_OFFSET, "unknown key", "a log id >= 1", bytes(key).hex())
             else:
                 if log_id != log.log_id:
-                    log = report.logs[log_id] = LogReport(log_id)
+                    log = LogReport(log_id)
+                    report.logs[log_id] = log
                     log.was_compacted = (
                         log_id in compacted or load_raw(reader, log_id, CheckpointKind.CLEANER) is not None
                     )
@@ -217,7 +218,8 @@ def load_raw(reader: Reader, log_id: int, kind: CheckpointKind) -> bytes | None:
 def _check_header(report: EnvironmentReport, log: LogReport, last_offset: int, value: memoryview) -> None:
     log.batches += 1
     log.size_bytes += max(0, len(value) - BATCH_START)
-    previous_end, previous_max = log.end_offset, log.running_max
+    previous_end = log.end_offset
+    previous_max = log.running_max
     is_first = log.first_offset < 0
     log.end_offset = last_offset + 1
     try:
@@ -281,7 +283,8 @@ def _check_checkpoint(reader: Reader, report: EnvironmentReport, log: LogReport)
         report.add(log_id, NO_OFFSET, what, expected, actual)
 
     try:
-        checkpoint = log.checkpoint = load_checkpoint(reader, log_id)
+        checkpoint = load_checkpoint(reader, log_id)
+        log.checkpoint = checkpoint
         cleaner = load_cleaner_checkpoint(reader, log_id)
     except CorruptStoreError as error:
         wrong("a checkpoint cannot be read", "", error)
@@ -289,11 +292,9 @@ def _check_checkpoint(reader: Reader, report: EnvironmentReport, log: LogReport)
     if checkpoint is None:
         wrong("the checkpoint is missing", "a checkpoint after the newest batch", "none")
         return
-    start, high_watermark, end = (
-        checkpoint.log_start_offset,
-        checkpoint.high_watermark,
-        checkpoint.log_end_offset,
-    )
+    start = checkpoint.log_start_offset
+    high_watermark = checkpoint.high_watermark
+    end = checkpoint.log_end_offset
     if not 0 <= start <= high_watermark <= end:
         wrong(
             "the checkpoint's offsets are out of order",
@@ -371,7 +372,8 @@ def _body_problems(data: bytes) -> Iterator[tuple[str, object, object]]:
     except StreamlogError as error:
         yield "the records cannot be decoded", "", error
         return
-    offsets, timestamps = list(columns.offsets), list(columns.timestamps)
+    offsets = list(columns.offsets)
+    timestamps = list(columns.timestamps)
     if len(offsets) != batch.record_count:
         yield "the record count does not match the batch header", batch.record_count, len(offsets)
     if any(after <= before for before, after in pairwise(offsets)):

@@ -315,7 +315,8 @@ class Coordinator:
         return turn.shard_drafts.get(shard) or self._begin(turn, shard)
 
     def _begin(self, turn: Turn, shard: CoordinatorShard) -> ShardDraft:
-        draft = turn.shard_drafts[shard] = ShardDraft(shard)
+        draft = ShardDraft(shard)
+        turn.shard_drafts[shard] = draft
         turn.effects.append(draft.apply)
         if self.count is not None:
             turn.counts.append(partial(self.count, draft))
@@ -345,7 +346,8 @@ class Coordinator:
 
         `requester` is the request that caused the decision. It is parked if the decision does not answer it.
         """
-        broker, shard = self._broker, staged.hosted.shard
+        broker = self._broker
+        shard = staged.hosted.shard
         draft = turn.shard_drafts[shard]
         if decision.records:
             if turn.transaction is None:
@@ -363,7 +365,8 @@ class Coordinator:
         end_offset = -1 if broker.replication is None else self._write_immediately(turn, draft, decision)
         for token, answer in decision.replies:
             if token == IMMEDIATE_TOKEN or (requester is not None and token == requester.token):
-                pending, requester = requester, None
+                pending = requester
+                requester = None
             else:
                 pending = draft.release(token)
             if pending is None:
@@ -408,7 +411,8 @@ class Coordinator:
             return
         draft.records = {}
         partition = draft.shard.partition
-        keys, values = list(records), list(map(self.encode, records.values()))
+        keys = list(records)
+        values = list(map(self.encode, records.values()))
         if producer is None:
             partition.draft(turn).append(turn, seal_entries(keys, values, turn.wall_ms))
         else:

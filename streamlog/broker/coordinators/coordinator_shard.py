@@ -77,12 +77,14 @@ class CoordinatorShard:
 
     def replay(self, environment: Environment, now_ms: int) -> None:
         """Rebuild the machines from the checkpoint and the log after it. Raises CorruptRecordError."""
-        state, fold = self.partition.state, LogFold(self.partition.log_id)
+        state = self.partition.state
+        fold = LogFold(self.partition.log_id)
         with environment.snapshot() as snapshot:
             pieces = load_fold(snapshot, fold.log_id)
         fold.start(pieces)
         self.keys_saved = len(fold.latest)
-        begun = fold.offset = max(fold.offset, state.log_start_offset)
+        begun = max(fold.offset, state.log_start_offset)
+        fold.offset = begun
         for _ in fold.follow(environment, state.log_end_offset):
             pass
         self.unsaved_records = fold.offset - begun
@@ -211,10 +213,12 @@ class ShardDraft(msgspec.Struct, eq=False):
 
     def staged(self, hosted: HostedMachine) -> MachineDraft:
         """Return a machine's draft, with all of this turn's decisions so far applied."""
-        name, machines = hosted.name, self.machines
+        name = hosted.name
+        machines = self.machines
         staged = machines.get(name)
         if staged is None:
-            staged = machines[name] = MachineDraft(hosted, hosted.machine, hosted.machine)
+            staged = MachineDraft(hosted, hosted.machine, hosted.machine)
+            machines[name] = staged
         elif len(staged.decisions) > staged.applied_count:
             staged.catch_up()
         return staged
@@ -229,11 +233,13 @@ class ShardDraft(msgspec.Struct, eq=False):
 
     def apply(self) -> None:
         """Apply the draft to the shard, as an effect of the committed turn. This method is idempotent."""
-        shard, end_offset = self.shard, self.unreplicated_end
+        shard = self.shard
+        end_offset = self.unreplicated_end
         for staged in self.machines.values():
             decisions = staged.decisions
             if decisions:
-                hosted, machine = staged.hosted, staged.committed
+                hosted = staged.hosted
+                machine = staged.committed
                 if end_offset >= 0:
                     hosted.note_unreplicated(end_offset)
                 for decision in decisions:

@@ -50,7 +50,8 @@ class Deadlines:
 
     def due(self, now_ms: int) -> Iterator[str]:
         """Yield the names of all due entries, leaving the heap unchanged in case the turn is discarded."""
-        heap, indexes = self._heap, [0]
+        heap = self._heap
+        indexes = [0]
         while indexes:
             index = indexes.pop()
             if index < len(heap) and heap[index][0] <= now_ms:

@@ -150,7 +150,8 @@ class GroupCoordinator(Coordinator):
     def decide_event(self, turn: Turn, staged: MachineDraft, pending: Pending, event: Any) -> object:
         if staged.decisions and staged.machine.state is State.DEAD:
             return DEFER  # the group was deleted in this turn; the next turn gets a new one
-        hosted, unknown = staged.hosted, None
+        hosted = staged.hosted
+        unknown = None
         if isinstance(event, events.OffsetCommit):
             event, unknown = self._with_known_topics(turn, staged, pending, event)
         elif isinstance(event, events.ConsumerGroupHeartbeat):
@@ -217,7 +218,8 @@ class GroupCoordinator(Coordinator):
                     elif kind is OffsetsHeld:
                         counters.offsets["commit"] += len(change.records)
                     elif kind is GroupChanged and change.state.state in (State.STABLE, State.EMPTY):
-                        hosted, generation = staged.hosted, change.state.generation
+                        hosted = staged.hosted
+                        generation = change.state.generation
                         if generation != hosted.stable_generation:
                             counters.rebalanced(
                                 hosted.name, len(change.state.members or change.state.consumers)
@@ -228,7 +230,8 @@ class GroupCoordinator(Coordinator):
 
     def on_loaded(self, shard: CoordinatorShard) -> None:
         clock = self._broker.runtime.clock
-        now_ms, wall_ms = clock.monotonic_ms(), clock.wall_ms()
+        now_ms = clock.monotonic_ms()
+        wall_ms = clock.wall_ms()
         topics = self._broker.metadata.image.topics
         topic_ids = {name: image.topic_id for name, image in topics.copy().items()}
         for hosted in shard.machines.values():

@@ -186,7 +186,8 @@ class MarkerSender:
             self.ask(completing, leader_id, partitions)
 
     def ask(self, completing: DecidedTransaction, leader_id: int, partitions: list[tuple[str, int]]) -> None:
-        state, peers = completing.state, self._peers
+        state = completing.state
+        peers = self._peers
         request = WriteMarkers(
             *completing.answer,
             completing.partition.state.leader_epoch,

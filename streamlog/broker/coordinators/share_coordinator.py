@@ -75,7 +75,8 @@ class ShareCoordinator(Coordinator):
         wait_until_processed(self._broker, [self._broker.post(ShareRequest(name, event)) for name in groups])
 
     def expire(self) -> None:
-        logs, self._logs = self._logs, {}
+        logs = self._logs
+        self._logs = {}
         for log in list(logs.values()):
             log.flush()
 

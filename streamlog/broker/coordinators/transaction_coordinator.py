@@ -171,7 +171,8 @@ class TransactionCoordinator(Coordinator):
         return None
 
     def _decide_postponed(self, turn: Turn, staged: MachineDraft) -> None:
-        events, staged.postponed = staged.postponed, []
+        events = staged.postponed
+        staged.postponed = []
         for event in events:
             staged.catch_up()
             self.stage(turn, staged, staged.machine.handle(event, turn.now_ms, turn.wall_ms), None)
@@ -197,7 +198,8 @@ class TransactionCoordinator(Coordinator):
                 "(transaction.max.timeout.ms)"
             )
             raise InvalidTransactionTimeoutError(message, timeout_ms=event.timeout_ms, allowed_ms=allowed_ms)
-        machine, name = staged.machine, staged.hosted.name
+        machine = staged.machine
+        name = staged.hosted.name
         if event.expected is not None:
             rules.check_expected(machine.state, name, event.expected)
         if machine.state is None or machine.state.state is not State.ONGOING:
@@ -275,7 +277,8 @@ class TransactionCoordinator(Coordinator):
         Returns None if any of them, or the coordinator's partition `home`, involves another broker.
         If a partition fails to load, its error is raised and nothing is written.
         """
-        broker, found = self._broker, []
+        broker = self._broker
+        found = []
         for topic, number in state.partitions:
             if broker.replication is not None and not self._is_sole_replica(topic, number):
                 return None
@@ -364,8 +367,10 @@ class TransactionCoordinator(Coordinator):
     # -- loading ---------------------------------------------------------------------------------------------
 
     def on_loaded(self, shard: CoordinatorShard) -> None:
-        clock, metadata = self._broker.runtime.clock, self._broker.metadata
-        now_ms, wall_ms = clock.monotonic_ms(), clock.wall_ms()
+        clock = self._broker.runtime.clock
+        metadata = self._broker.metadata
+        now_ms = clock.monotonic_ms()
+        wall_ms = clock.wall_ms()
         end_offset = shard.partition.state.log_end_offset
         for name, hosted in shard.machines.items():
             state = hosted.machine.state
@@ -388,7 +393,8 @@ def are_written(turn: Turn, produces: tuple[Pending, ...]) -> bool:
     """Return whether all these Produce requests have a reply. Raises TransactionAbortableError on failure."""
     for produce in produces:
         if produce.done:
-            results, error = produce.reply, produce.error
+            results = produce.reply
+            error = produce.error
         else:
             for request, results, error in turn.replies:  # noqa: B007
                 if request is produce:

@@ -92,7 +92,9 @@ class RequestTimes:
     """The request metrics of one cluster, shared by all of its request handlers."""
 
     def __init__(self, clock: Clock) -> None:
-        self._clock, self._clock_ns, self._start_ms = clock, clock.monotonic_ns, clock.monotonic_ms()
+        self._clock = clock
+        self._clock_ns = clock.monotonic_ns
+        self._start_ms = clock.monotonic_ms()
         self._by_type: dict[type, RequestMeters] = {}
         self._by_name: dict[str, RequestMeters] = {}
         self.fetches = self._named("FetchConsumer")
@@ -119,7 +121,8 @@ class RequestTimes:
             meters = self._by_type.get(kind) or self._meters_of(kind)
             if meters is None:
                 return
-        pending.took_us = took_us = self._clock_ns() // 1_000 - pending.posted_us
+        took_us = self._clock_ns() // 1_000 - pending.posted_us
+        pending.took_us = took_us
         meters.times.update(took_us / 1_000)
         if type(value) is list:
             for answer in value:

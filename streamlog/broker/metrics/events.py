@@ -46,7 +46,9 @@ def record_truncation(
 ) -> None:
     """Add an event if a replica has removed offsets from the end of its log."""
     if removed:
-        partition, start, end = TopicPartition(*key), removed.start, removed.stop
+        partition = TopicPartition(*key)
+        start = removed.start
+        end = removed.stop
         lost = f"offset {start}" if len(removed) == 1 else f"offsets {start} to {end - 1}"
         message = f"broker {broker} truncated {partition} and lost {lost}, which {cause}"
         events.add("truncation", message, broker=broker, partitions=(partition,), offsets=(start, end))
@@ -62,7 +64,8 @@ def _record_partitions(events: EventLog, image: ClusterImage, changes: Sequence[
         topic = image.topics.get(change.name)
         if topic is None or change.number >= len(topic.partitions):
             continue
-        before, after = topic.partitions[change.number], change.partition
+        before = topic.partitions[change.number]
+        after = change.partition
         keys: list[tuple[str, str, int | None]] = []
         if after.leader != before.leader:
             message = (

@@ -202,7 +202,8 @@ class Deletions:
         def effect() -> None:
             self.next_slice_ms = now_ms + SLICE_PAUSE_MS
             self._shrunk = max(0, self._shrunk - 1)
-            self.has_freed = self._broker.has_earlier_deadline = True
+            self.has_freed = True
+            self._broker.has_earlier_deadline = True
             if note is not None:
                 note()
 

@@ -55,7 +55,8 @@ class PartitionDraft(msgspec.Struct, eq=False):
 
     def lead(self, leadership: Leadership | None) -> None:
         """Stage a new leadership state. None makes this replica a follower."""
-        self.leadership, self.has_one_replica = leadership, False
+        self.leadership = leadership
+        self.has_one_replica = False
 
     def append(self, turn: Turn, batch: Batch) -> int:
         """Append a validated batch as the partition's leader, and return its base offset."""
@@ -70,13 +71,13 @@ class PartitionDraft(msgspec.Struct, eq=False):
         stored = log.append(transaction, partition.log_id, batch, base_offset, epoch, newest_ms)
         end_offset = base_offset + batch.last_offset_delta + 1
         self.state = ReplicaState(
-            state.log_start_offset,
-            end_offset if self.has_one_replica else state.high_watermark,
-            end_offset,
-            epoch,
-            state.size_bytes + stored,
-            newest_ms,
-            state.truncation_count,
+            log_start_offset=state.log_start_offset,
+            high_watermark=end_offset if self.has_one_replica else state.high_watermark,
+            log_end_offset=end_offset,
+            leader_epoch=epoch,
+            size_bytes=state.size_bytes + stored,
+            max_timestamp=newest_ms,
+            truncation_count=state.truncation_count,
         )
         if not self.has_one_replica:
             assert partition.home.replication is not None

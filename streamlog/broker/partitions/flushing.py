@@ -58,7 +58,8 @@ class Flushing:
     def learn(self, config: TopicConfig) -> None:
         """Take a topic's flush options into account from now on."""
         if self.is_needed and (config.flush_ms != INT64_MAX or config.flush_messages != INT64_MAX):
-            self.has_topic_rules = self.is_due = True
+            self.has_topic_rules = True
+            self.is_due = True
 
     def committed(self, turn: Turn) -> None:
         """Schedule a sync for a committed turn, unless one is already due early enough. Idempotent."""

@@ -103,7 +103,8 @@ class ProducerIdentity:
         if self.producer_epoch < PRODUCER_EPOCH_MAX:
             self.producer_epoch += 1
         else:
-            self.producer_id, self.producer_epoch = self._new_id(), 0
+            self.producer_id = self._new_id()
+            self.producer_epoch = 0
 
     def expects(self, key: Key, batch: Batch) -> bool:
         """Return whether a batch has the next expected stamp, assuming no earlier batch is pending."""

@@ -111,13 +111,13 @@ def alter_partition(
     """Build the `AlterPartition` request for a proposed ISR."""
     assert proposal.proposed_isr is not None
     return AlterPartition(
-        broker_id,
-        broker_epoch,
-        partition.topic_id,
-        partition.number,
-        proposal.leader_epoch,
-        proposal.partition_epoch,
-        proposal.proposed_isr,
+        broker_id=broker_id,
+        broker_epoch=broker_epoch,
+        topic_id=partition.topic_id,
+        number=partition.number,
+        leader_epoch=proposal.leader_epoch,
+        partition_epoch=proposal.partition_epoch,
+        isr=proposal.proposed_isr,
         broker_epochs={
             follower: proposal.followers[follower].broker_epoch
             for follower in proposal.proposed_isr

@@ -133,17 +133,23 @@ class AssignedPartition:
         """Move the position to `offset` and discard decoded records."""
         if not 0 <= self.unchecked_from <= offset <= self.position:  # a rewind skips no record
             self.unchecked_from = offset
-        self.position = self.fetch_offset = offset
-        self.uncommitted_from = self.reset_position = UNKNOWN_OFFSET
-        self.is_resetting = self.is_in_doubt = False
-        self.buffer, self.kept = [], None
+        self.position = offset
+        self.fetch_offset = offset
+        self.uncommitted_from = UNKNOWN_OFFSET
+        self.reset_position = UNKNOWN_OFFSET
+        self.is_resetting = False
+        self.is_in_doubt = False
+        self.buffer = []
+        self.kept = None
         self.next_index = 0
         self.next_fetch_bytes = FIRST_FETCH_BYTES
 
     def refetch(self) -> None:
         """Discard undelivered records so that they are fetched again from the current replica."""
         self.fetch_offset = self.position
-        self.buffer, self.next_index, self.kept = [], 0, None
+        self.buffer = []
+        self.next_index = 0
+        self.kept = None
 
     def committed(self, offset: int) -> None:
         """Record that `offset` was committed."""
@@ -196,23 +202,24 @@ class AssignedPartition:
         """
         partition = self.replica
         offset = self.fetch_offset
-        self.kept, self.fetched_bytes = None, 0
+        self.kept = None
+        self.fetched_bytes = 0
         meters = partition.meters
         begun_ns = meters.begin_fetch()
         view, snapshot = reader.open(partition) if partition is self.partition else self.open(reader)
         try:
             if not view.log_start_offset <= offset <= view.log_end_offset:
                 check_range(partition, view, offset)
-            end = self.lag_end = (
-                view.high_watermark if isolation_level == READ_UNCOMMITTED else view.last_stable_offset
-            )
+            end = view.high_watermark if isolation_level == READ_UNCOMMITTED else view.last_stable_offset
+            self.lag_end = end
             if self.end_offset is not None and self.end_offset < end:
                 end = self.end_offset  # with `stop_at_end`, do not fetch later records
             if offset >= end:
                 return False
             next_bytes = self.next_fetch_bytes
             if next_bytes < bytes_max:
-                bytes_max, next_bytes = next_bytes, 4 * next_bytes
+                bytes_max = next_bytes
+                next_bytes = 4 * next_bytes
             aborted: Sequence[AbortedTransaction] = ()
             stop = end
             if partition.producers is not None and isolation_level != READ_UNCOMMITTED:
@@ -233,17 +240,21 @@ class AssignedPartition:
             raise corrupt_at(*self.tp, offset, error) from error
         finally:
             snapshot.close()
-        self.fetched_bytes, self.next_fetch_bytes = size_bytes, next_bytes
+        self.fetched_bytes = size_bytes
+        self.next_fetch_bytes = next_bytes
         took_us = meters.fetched(len(records), size_bytes, begun_ns)
         if self.traffic is not None:
             self.traffic.fetched(self.tp.topic, len(records), size_bytes, took_us / 1_000)
-        self.epochs, self.epochs_end = partition.epochs, view.high_watermark
+        self.epochs = partition.epochs
+        self.epochs_end = view.high_watermark
         if next_offset is None:
             next_offset = end  # compaction removed every record up to the end
         if fields is not None and records:
             self.kept = KeptColumns(records, fields, 0, next_offset)
         else:
-            self.fetch_offset, self.buffer, self.next_index = next_offset, records or [], 0
+            self.fetch_offset = next_offset
+            self.buffer = records or []
+            self.next_index = 0
             if not records:
                 self.position = next_offset
         return next_offset < end
@@ -272,7 +283,8 @@ class AssignedPartition:
             self.uncommitted_from = self.position
         if end == len(buffer):
             self.position = self.fetch_offset
-            self.buffer, self.next_index = [], 0
+            self.buffer = []
+            self.next_index = 0
         else:
             self.position = records[-1].offset + 1
             self.next_index = end
@@ -298,14 +310,16 @@ class AssignedPartition:
         if self.uncommitted_from == UNKNOWN_OFFSET:
             self.uncommitted_from = self.position
         self.kept = None if is_whole else KeptColumns(kept.columns, fields, end, kept.next_offset)
-        self.position = self.fetch_offset = kept.next_offset if is_whole else columns.offsets[-1] + 1
+        self.position = kept.next_offset if is_whole else columns.offsets[-1] + 1
+        self.fetch_offset = self.position
         return columns
 
     def put_back(self, records: list[Record]) -> None:
         """Undo the last `take`: return its records to the buffer and move the position back. They must not be
         deserialized.
         """
-        self.buffer, self.next_index = records + self.buffer[self.next_index :], 0
+        self.buffer = records + self.buffer[self.next_index :]
+        self.next_index = 0
         self.position = records[0].offset
         if self.uncommitted_from >= self.position:
             self.uncommitted_from = UNKNOWN_OFFSET
@@ -331,9 +345,9 @@ class AssignedPartition:
                 record.partition,
                 record.offset,
                 record.timestamp,
-                record.key if key is None else key(record),
-                record.value if value is None else value(record),
-                record.headers,
+                key=record.key if key is None else key(record),
+                value=record.value if value is None else value(record),
+                headers=record.headers,
             )
         except DeserializationError as error:
             raise DeserializationError(
@@ -349,7 +363,8 @@ class AssignedPartition:
     def pause(self) -> None:
         """Stop delivering records. Replacing the buffer also stops an iterator that is reading it."""
         self.paused = True
-        self.buffer, self.next_index = self.buffer[self.next_index :], 0
+        self.buffer = self.buffer[self.next_index :]
+        self.next_index = 0
 
 
 def iterate_records(

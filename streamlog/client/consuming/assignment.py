@@ -152,9 +152,11 @@ class Assignment:
             if not engine.cluster.config.auto_create_topics:
                 warn_of_missing([name for name in wanted if name not in existing])
             history_of(engine.cluster).add_topics(engine.config.group_id, wanted, existing)
-            self.pattern, self.topics = None, tuple(sorted(set(wanted)))
+            self.topics = tuple(sorted(set(wanted)))
+            self.pattern = None
         else:
-            self.pattern, self.topics = wanted, ()
+            self.pattern = wanted
+            self.topics = ()
         self._on_assigned, self._on_revoked, self._on_lost = listeners
         if engine.membership is None:
             engine.gaps.before_joining()
@@ -170,7 +172,10 @@ class Assignment:
             self.leave()
         finally:
             self.drop_all()
-            self.topics, self.pattern, self.is_manual, self.is_known = (), None, False, False
+            self.topics = ()
+            self.pattern = None
+            self.is_manual = False
+            self.is_known = False
             self._engine.ends.forget()
 
     def topics_wanted(self) -> tuple[str, ...]:
@@ -250,7 +255,8 @@ class Assignment:
     def open_partition(self, tp: TopicPartition) -> AssignedPartition:
         """Start reading a partition."""
         engine = self._engine
-        assigned = engine.assigned[tp] = engine.backend.open_partition(tp)
+        assigned = engine.backend.open_partition(tp)
+        engine.assigned[tp] = assigned
         self._record_start(assigned)
         if engine.config.stop_at_end:
             engine.ends.set(assigned)
@@ -266,7 +272,8 @@ class Assignment:
             self._record_start(assigned)
             engine.filled.pop(assigned, None)
             engine.backend.close_partition(assigned)
-            assigned.buffer, assigned.next_index = [], 0
+            assigned.buffer = []
+            assigned.next_index = 0
 
     def _record_start(self, assigned: AssignedPartition) -> None:
         """Save the offset of the first record that this member has yet to process in the cluster's history of group

@@ -62,7 +62,8 @@ class Commits:
 
     def __init__(self, engine: ConsumerEngine) -> None:
         self._engine = engine
-        self._config = config = engine.config
+        config = engine.config
+        self._config = config
         self._clock = engine.clock
         self._assigned = engine.assigned
         self._automatic = config.enable_auto_commit and config.group_id is not None
@@ -344,7 +345,8 @@ class Commits:
             return wanted  # the timeout has expired
         if membership.is_advancing:
             raise error  # in a rebalance listener, only the enclosing poll can continue the rebalance
-        self._pending_commit = wanted = dict(wanted)
+        wanted = dict(wanted)
+        self._pending_commit = wanted
         try:
             self._engine.run_step(membership.advance)
             self._engine.in_step = False
@@ -352,7 +354,8 @@ class Commits:
                 self._wait_for_others(membership, left_ms)
         finally:
             reassigned += self._forfeited
-            self._forfeited, self._pending_commit = [], None
+            self._forfeited = []
+            self._pending_commit = None
         if membership.is_stable:
             reassigned += [tp for tp in wanted if tp not in self._assigned]
             wanted = {tp: where for tp, where in wanted.items() if tp in self._assigned}

@@ -145,7 +145,8 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
             count_max = checked_count("max_records", max_records)
         records: list[Record] = engine.run_step(engine.poll, timeout_ms, count_max)
         if len(records) > 1 and engine.config.group_id is not None:
-            records = engine.last_polled = PolledList(records)
+            records = PolledList(records)
+            engine.last_polled = records
         engine.in_step = False
         return records
 

@@ -175,7 +175,9 @@ class ConsumerEngine:
             self._check_free(caller)
         elif self.cluster.closed:
             self.cluster.check_usable()
-        self.caller, self.in_step, self.deadline_ms = caller, True, None
+        self.caller = caller
+        self.in_step = True
+        self.deadline_ms = None
         try:
             return step(*arguments)
         except StreamlogError:
@@ -243,8 +245,10 @@ class ConsumerEngine:
             self._warn_of_unread(is_closing=False)
         now_ms = self.clock.monotonic_ms()
         self.traffic.last_poll_ms = now_ms
-        self.deadline_ms = deadline_ms = now_ms + timeout_ms
-        self.is_waiting = self.is_drained = False
+        deadline_ms = now_ms + timeout_ms
+        self.deadline_ms = deadline_ms
+        self.is_waiting = False
+        self.is_drained = False
         self.poller = None
         try:
             while True:
@@ -276,7 +280,8 @@ class ConsumerEngine:
 
         The next poll skips such records, and closing the consumer may commit them.
         """
-        polled, self.last_polled = self.last_polled, None
+        polled = self.last_polled
+        self.last_polled = None
         count = 0
         for record in [] if polled is None else polled.take_unread():
             assigned = self.assigned.get(TopicPartition(record.topic, record.partition))
@@ -364,7 +369,8 @@ class ConsumerEngine:
 
         Call this through `run_step`.
         """
-        self.is_waiting = self.is_drained = False
+        self.is_waiting = False
+        self.is_drained = False
         self.poller = None
         try:
             while True:
@@ -403,7 +409,8 @@ class ConsumerEngine:
         caller = self.caller
         if membership is not None:
             membership.is_waiting = True
-        self.in_step, self.is_waiting = False, True
+        self.in_step = False
+        self.is_waiting = True
         try:
             self.backend.wait(timeout_ms)
         finally:
@@ -412,7 +419,9 @@ class ConsumerEngine:
                 membership.is_waiting = False
         if self._closer is not None or self.is_closed or self.cluster.closed:
             self._check_closing(self.runtime.caller())
-        self.caller, self.in_step, self.is_waiting = caller, True, False
+        self.caller = caller
+        self.in_step = True
+        self.is_waiting = False
 
     def next_filled(self) -> AssignedPartition | None:
         """Return an unpaused partition that has decoded records, or None."""
@@ -525,7 +534,8 @@ class ConsumerEngine:
                 self._rewind(
                     assigned, items[0].offset if isinstance(items[0], Record) else items[0].offsets[0]
                 )
-        self.is_waiting, self.poller = True, None
+        self.is_waiting = True
+        self.poller = None
 
     def _rewind(self, assigned: AssignedPartition, offset: int) -> None:
         """Seek back to `offset` to fetch undelivered records again, without forgetting that earlier ones are

@@ -30,7 +30,8 @@ class Gaps:
         self._config = engine.config
         group_id = self._config.group_id
         self._subject = "a consumer" if group_id is None else f"group {group_id!r}"
-        self.total = self._taken = 0
+        self.total = 0
+        self._taken = 0
         self.are_expected = False
         self._reported: dict[tuple[TopicPartition, str], int] = {}
         """For each partition and topic ID, the offset up to which missed records were reported.
@@ -41,7 +42,8 @@ class Gaps:
 
     def take_count(self) -> int:
         """Return the number of records that were missed since the last call."""
-        count, self._taken = self.total - self._taken, self.total
+        count = self.total - self._taken
+        self._taken = self.total
         return count
 
     def before_joining(self) -> None:

@@ -39,7 +39,8 @@ class PolledList(list[ItemT]):
 
         Return an empty list if the list was never iterated or was sliced, because its use is then unknown.
         """
-        iterators, self._iterators = self._iterators, ()
+        iterators = self._iterators
+        self._iterators = ()
         if not iterators or self._is_sliced:
             return []
         count = min(map(length_hint, iterators))
