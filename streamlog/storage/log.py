@@ -71,18 +71,18 @@ _pack_head: Final = Struct(
 ).pack
 
 SLICE_BATCHES_MAX: Final = 4096
-"""The maximum number of batches per slice. Even tiny batches take time to delete: about 4 ms for 4,096."""
+"""The most batches that one write transaction deletes. Even tiny ones take time: about 4 ms for 4,096."""
 
 
 class StoredHeader(msgspec.Struct, frozen=True, gc=False):
-    """The header of a stored batch, together with its running maximum timestamp."""
+    """The header of a stored batch, and the largest timestamp in the log up to and including that batch."""
 
     running_max_timestamp: int
     header: BatchHeader
 
 
 class DeletedSlice(msgspec.Struct, frozen=True, gc=False):
-    """The result of deleting one slice. `done` means that nothing is left to delete."""
+    """The amount that one transaction of a large deletion has removed. `done` means that nothing is left to delete."""
 
     bytes: int
     batches: int
@@ -176,9 +176,10 @@ def read(
 def newest_batch_end(
     reader: Reader, log_id: int, below_offset: int = CHECKPOINT_BASE
 ) -> tuple[int, int] | None:
-    """Return the last offset and running maximum of the newest batch that ends below an offset.
+    """Find the newest batch that ends below `below_offset`, and return its last offset and the log's largest timestamp
+    so far.
 
-    The header is not parsed, so this works even if it is corrupt.
+    Return None if there is no such batch. The header is not parsed, so this works even if it is corrupt.
     """
     try:
         cursor = reader.cursor()
@@ -285,7 +286,10 @@ def offset_of_max_timestamp(
 
 
 def _first_reaching(reader: Reader, log_id: int, start_offset: int, end_offset: int, timestamp: int) -> int:
-    """Return the offset from which to scan, skipping the batches with a running maximum < `timestamp`."""
+    """Return the offset at which to start scanning for the first record at or after `timestamp`.
+
+    A binary search skips the batches up to which all of the log's timestamps are lower.
+    """
     low = start_offset
     high = end_offset
     try:
@@ -356,10 +360,10 @@ def delete_head(
     bytes_max: int,
     batches_max: int = SLICE_BATCHES_MAX,
 ) -> DeletedSlice:
-    """Delete one slice of the oldest batches that end below `below_offset`.
+    """Delete the oldest batches that end below `below_offset`, but only as many as one short transaction should.
 
-    A slice has about `bytes_max` bytes, but at least one batch. A batch that contains `below_offset` is kept
-    whole, and the log start offset hides its earlier records.
+    That is about `bytes_max` bytes, and at least one batch. A batch that contains `below_offset` is kept whole, and
+    the log start offset hides its earlier records.
     """
     return _delete_forward(transaction, log_id, below_offset, bytes_max, batches_max)
 
@@ -367,10 +371,9 @@ def delete_head(
 def delete_all_slice(
     transaction: WriteTransaction, log_id: int, bytes_max: int, batches_max: int = SLICE_BATCHES_MAX
 ) -> bool:
-    """Delete one slice of an entire log, checkpoints last. Return True when nothing is left.
+    """Delete the next part of a log that is being removed entirely, checkpoints last. Return True when nothing is left.
 
-    Until then the log is marked (see `is_doomed`), so that after a crash it is not mistaken for a complete
-    log.
+    Until then the log is marked (see `is_doomed`), so that after a crash it is not mistaken for a complete log.
     """
     is_done = _delete_forward(transaction, log_id, None, bytes_max, batches_max).done
     if not is_done:
@@ -436,7 +439,11 @@ def truncate_tail(
 
 
 def _lower_cleaner_checkpoint(transaction: WriteTransaction, log_id: int, end_offset: int) -> None:
-    """Mark the offsets from `end_offset` as dirty. Source: LogCleanerManager.maybeTruncateCheckpoint."""
+    """After a truncation to `end_offset`, move the compaction checkpoint back, so that later records count as
+    uncompacted.
+
+    Source: Kafka LogCleanerManager.maybeTruncateCheckpoint.
+    """
     key = checkpoint_key(log_id, CheckpointKind.CLEANER)
     value = transaction.get(key)
     if value is not None and len(value) >= CLEANER_CHECKPOINT.size:
@@ -451,7 +458,10 @@ def _lower_cleaner_checkpoint(transaction: WriteTransaction, log_id: int, end_of
 def _delete_forward(
     transaction: WriteTransaction, log_id: int, below_number: int | None, bytes_max: int, batches_max: int
 ) -> DeletedSlice:
-    """Delete a log's keys in order, up to `below_number`. None includes the checkpoints."""
+    """Delete a log's oldest batches that end below the offset `below_number`, up to the limits on bytes and batches.
+
+    With None, delete all of the log's LMDB keys, including its checkpoints.
+    """
     deleted_bytes = deleted_batches = 0
     done = True
     entries = None if below_number is None else EntryChanges(transaction, log_id)

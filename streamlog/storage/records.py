@@ -46,17 +46,21 @@ _ATTRIBUTES_LOW: Final = BATCH_START + 22
 _CONTROL: Final = 0x20
 _TRANSACTIONAL: Final = 0x10
 SINGLE_BYTES_MAX: Final = 4096
-"""Smaller batches are tried on the single-record fast path, which costs half as much."""
+"""A batch below this size may hold just one record, so the cheaper single-record decoder is tried on it first."""
 SINGLE_BATCHES_MIN: Final = 16
-"""The initial number of consecutive single-record batches after which a read switches to runs."""
+"""After this many single-record batches in a row, a read starts to decode such batches in bulk (as a run)."""
 RUN_RECORDS_WORTHWHILE: Final = 128
-"""If runs end after fewer records than this, the threshold for switching to them again is quadrupled."""
+"""If bulk decoding of single-record batches stops after fewer records, the read waits four times as
+long to retry it.
+"""
 NATIVE_BATCHES_WORTHWHILE: Final = 4
 """If the C extension has read this many batches, it is tried again right after the batch that stopped it."""
 RUN_RECORDS_MIN: Final = 24
-"""The minimum length of a run. A shorter one is no faster than reading its batches individually."""
+"""The fewest single-record batches that are decoded in bulk. With fewer, decoding them individually is as fast."""
 STEP_RECORDS: Final = 32
-"""The number of values taken from the cursor at a time, which limits the work wasted on a failed run."""
+"""The number of batches taken from the LMDB cursor at a time for bulk decoding. It limits the waste if they do not
+qualify.
+"""
 EXPANDED_BYTES_MAX: Final = 4 << 20
 """A read of columns ends once it has decompressed this much, since a small read can expand to gigabytes."""
 
@@ -142,7 +146,9 @@ class Reading:
         raise NotImplementedError
 
     def add_natively(self, cursor: Cursor) -> bool:
-        """Add the result of `read_natively`, and return whether the read is finished."""
+        """Decode as many batches as the C extension can, add them to the result, and return whether the read is
+        finished.
+        """
         raise NotImplementedError
 
     def read(self, snapshot: Reader, aborted: Sequence[AbortedTransaction]) -> None:
@@ -157,7 +163,11 @@ class Reading:
             raise snapshot.environment.named(error) from error
 
     def _alternate(self, cursor: Cursor) -> None:
-        """Read batches individually, and return to the C extension or to runs whenever that looks promising."""
+        """Finish the read by decoding batches individually in Python, switching to a faster method whenever it may
+        apply.
+
+        The faster methods are the C extension, and bulk decoding of consecutive single-record batches.
+        """
         while self.one_by_one(cursor):
             before = self.batches
             if speedups is not None and self.add_natively(cursor):
@@ -207,7 +217,8 @@ class Reading:
         return bisect_right(bounds, last_offset) % 2 == 1
 
     def one_by_one(self, cursor: Cursor) -> bool:
-        """Read batches individually from `next_offset`. Return True to switch to runs, False when done.
+        """Decode batches individually from `next_offset`. Return False when the read is done, or True to try a faster
+        method.
 
         Raises CorruptRecordError if the first batch of the read is corrupt.
         """
@@ -253,7 +264,9 @@ class Reading:
         return is_run
 
     def in_runs(self, cursor: Cursor) -> bool:
-        """Read runs of single-record batches. Return True to switch back to `one_by_one`, False when done."""
+        """Decode consecutive single-record batches in bulk. Return False when the read is done, or True to use
+        `one_by_one` again.
+        """
         taken = 0
         while self.end_offset - self.next_offset >= RUN_RECORDS_MIN:
             wanted_count = min(self.run_max, self.end_offset - self.next_offset)
@@ -289,7 +302,9 @@ class Reading:
         return self.next_offset < self.end_offset
 
     def _take(self, cursor: Cursor, count: int) -> list[memoryview]:
-        """Return up to `count` values with consecutive keys, which most likely have one record each."""
+        """Return up to `count` stored batches from `next_offset` whose last offsets are consecutive, so each likely has
+        one record.
+        """
         values: list[memoryview] = []
         log_id = self.log_id
         first = self.next_offset

@@ -93,13 +93,15 @@ class LocalBackend:
 
     @property
     def _brokers(self) -> WritableBackend:
-        """The brokers, which group members need. A cluster opened with mode="r" rejects `subscribe`."""
+        """The cluster, typed as one that can write. Only group members use it, and a read-only cluster has none."""
         return cast("WritableBackend", self._cluster)
 
     # -- partitions ------------------------------------------------------------------------------------------
 
     def open_partition(self, tp: TopicPartition) -> AssignedPartition:
-        """Implement `ConsumerBackend.open_partition`."""
+        """Create the consumer's state for a newly assigned partition, and start watching the partition
+        for new records.
+        """
         try:
             partition = self._cluster.partition(tp.topic, tp.partition)
         except (LeaderNotAvailableError, NetworkError, StreamlogTimeoutError):
@@ -110,7 +112,7 @@ class LocalBackend:
         return assigned
 
     def close_partition(self, assigned: AssignedPartition) -> None:
-        """Implement `ConsumerBackend.close_partition`."""
+        """Stop watching a partition that is no longer assigned."""
         if assigned.watch is not None:
             self.watcher.unwatch(assigned.watch)
             assigned.watch = None
@@ -134,7 +136,9 @@ class LocalBackend:
                 self._topics_with_aborted.add(assigned.tp.topic)
 
     def seek(self, assigned: AssignedPartition, offset: int) -> None:
-        """Implement `ConsumerBackend.seek`. As in Kafka, the next fetch checks the offset against the log."""
+        """Move a partition's position to `offset`. As in Kafka, only the next fetch checks the offset
+        against the log.
+        """
         # Mark first, so that an interrupt causes a needless fetch and not a missed one.
         self.fetch_again(assigned)
         assigned.seek(offset)
@@ -161,7 +165,10 @@ class LocalBackend:
     # -- records ---------------------------------------------------------------------------------------------
 
     def fetch(self, fields: Fields | None, is_first: bool) -> AssignedPartition | None:
-        """Implement `ConsumerBackend.fetch`."""
+        """Fetch from the next partition that has new records and return that partition, or None if there is none.
+
+        With `fields`, decode those columns instead of records. `is_first` starts a new budget of `fetch_max_bytes`.
+        """
         leaders = self._leaders
         gate = self.gate
         if not is_first:
@@ -199,7 +206,11 @@ class LocalBackend:
         return fetched
 
     def _take_new_records(self, count_max: int) -> list[Record] | AssignedPartition | None:
-        """Implement `ConsumerEngine.collect_fast`."""
+        """Fetch from the next partition with new records through the C extension. This is a poll's fast path.
+
+        Return up to `count_max` records, or the partition if its records were put into its buffer, or None if
+        nothing was fetched.
+        """
         leaders = self._leaders
         if leaders.leaderless or leaders.version_seen != self._cluster.leaders_version:
             return None
@@ -209,7 +220,9 @@ class LocalBackend:
         return found
 
     def fetch_again(self, assigned: AssignedPartition | None) -> None:
-        """Implement `ConsumerBackend.fetch_again`."""
+        """Mark a partition as having more to fetch. With None, put the partition that has just failed first in line
+        again.
+        """
         if assigned is None:
             self.watcher.put_back(first=True)
         elif assigned.watch is not None:
@@ -287,7 +300,8 @@ class LocalBackend:
         return None
 
     def _remaining_bytes(self, assigned: AssignedPartition) -> int | None:
-        """Return the bytes left in this fetch, or None if the partition's next batch does not fit.
+        """Return how much of `fetch_max_bytes` is left for this partition, or None if its next batch does not fit in
+        that.
 
         The first batch of a fetch is always returned, whatever its size.
         """
@@ -303,7 +317,7 @@ class LocalBackend:
 
     @property
     def waiting(self) -> Any:
-        """The value of `ConsumerBackend.waiting`."""
+        """A queue with one entry for each thread that is blocked waiting for records."""
         return self.watcher.waiting
 
     def wait(self, timeout_ms: int | None) -> None:
@@ -327,17 +341,17 @@ class LocalBackend:
         self.watcher.wait(min(timeouts_ms, default=None))
 
     def wait_with(self, waiter: Waiter) -> None:
-        """Implement `ConsumerBackend.wait_with`."""
+        """Use `waiter`, which belongs to an event loop, for all future waits."""
         self.watcher.waiter = waiter
 
     def wake(self) -> None:
-        """Implement `ConsumerBackend.wake`."""
+        """End the consumer's current or next wait for records. Any thread may call this."""
         self.watcher.wake()
 
     # -- the group -------------------------------------------------------------------------------------------
 
     def join(self, assignment: Assignment) -> Membership:
-        """Implement `ConsumerBackend.join`."""
+        """Create the consumer's group membership, which keeps `assignment` up to date, and start its heartbeats."""
         from streamlog.backends.local.membership import Membership
 
         membership = Membership(self._brokers, self._config, self.watcher, assignment)
@@ -373,7 +387,9 @@ class LocalBackend:
         return commit
 
     def commit(self, offsets: Offsets, timeout_ms: int) -> Errors:
-        """Implement `ConsumerBackend.commit`."""
+        """Send offsets to the group's coordinator and wait. Return each partition's error, or None where the commit
+        succeeded.
+        """
         event = self.offset_commit(offsets)
         reply: OffsetCommitReply = self._cluster.call_group(str(self._config.group_id), event, timeout_ms)
         if self._checks_aborted:
@@ -423,7 +439,9 @@ class LocalBackend:
     # -- closing -------------------------------------------------------------------------------------------
 
     def after_own_turn(self, call: Callable[[], None]) -> bool:
-        """Implement `ConsumerBackend.after_own_turn`."""
+        """Postpone `call` if a signal handler has interrupted a commit in this thread, and return whether it was
+        postponed.
+        """
         return self._cluster.after_own_turn(call)
 
     def note_alive(self) -> None:
@@ -437,7 +455,9 @@ class LocalBackend:
 def _native_fetch(
     cluster: LogBackend, watcher: Watcher, engine: ConsumerEngine
 ) -> Callable[[int], Any] | None:
-    """Return the C function that fetches from the longest-waiting partition (`_speedups.fetch_ready`)."""
+    """Return the C function that fetches this consumer's next records, with its options bound, or None without the
+    extension.
+    """
     if speedups is None:
         return None
     config = engine.config
@@ -450,7 +470,10 @@ def _native_fetch(
 
 @cache
 def _group_events() -> Any:
-    """Import the module at the first commit and cache it, since each `import` statement takes 3 us."""
+    """Return the module `group_events`, which is imported only at the first commit.
+
+    The result is cached, because an `import` statement takes 3 us each time.
+    """
     from streamlog.core.group import group_events
 
     return group_events

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> object:
-    """Append each entry of the request, or record the error that prevents it."""
+    """Handle a Produce request in a turn: append each batch or record its error, and reply or wait for replication."""
     if turn.reclaiming:
         return DEFER  # this turn may use the space reserved for deletions, which a Produce must not
     replication = broker.replication
@@ -108,9 +108,11 @@ def _join_transaction(
 def _known(
     broker: Broker, turn: Turn, draft: PartitionDraft, batch: Batch, request: Produce
 ) -> KnownBatch | None:
-    """Return the original batch if `batch` is a retry, or None if it is new.
+    """Check a batch's producer epoch and sequence number. Return the stored original if it is a duplicate, or None if
+    it is new.
 
-    Raises InvalidProducerEpochError, OutOfOrderSequenceError or InvalidTxnStateError.
+    For a transactional batch, this also adds the partition to the transaction if necessary. Raises
+    InvalidProducerEpochError, OutOfOrderSequenceError or InvalidTxnStateError.
     """
     partition = draft.partition
     is_transactional = batch.attributes & TRANSACTIONAL
@@ -133,7 +135,10 @@ def _known(
 
 @cache
 def _producer_states() -> Any:
-    """Import the module when the first batch with a producer id arrives. Cached: an `import` takes 3 us."""
+    """Return the module `producer_states`, which is imported only once a batch has a producer ID.
+
+    The result is cached, because an `import` statement takes 3 us each time.
+    """
     from streamlog.broker.partitions import producer_states
 
     return producer_states
