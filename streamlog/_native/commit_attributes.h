@@ -89,6 +89,7 @@ IGNORES(Partition, epochs, "used only with replication")
 IGNORES(Partition, leader_id, "used only with replication")
 IGNORES(Partition, role_epoch, "used only with replication")
 IGNORES(Partition, caught_up_with, "used only with replication")
+IGNORES(Partition, delayed_end_offset, "used only with replication")
 
 READS(ReplicaState, log_start_offset)
 READS(ReplicaState, log_end_offset)

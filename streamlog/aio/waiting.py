@@ -50,7 +50,7 @@ QUICK_CALLS_MAX: Final = 16
 class WouldBlock(BaseException):
     """Signal that the caller should wait for a notification, or at most `timeout_ms`. Not an error."""
 
-    def __init__(self, timeout_ms: int | None) -> None:
+    def __init__(self, timeout_ms: float | None) -> None:
         super().__init__(timeout_ms)
         self.timeout_ms = timeout_ms
 
@@ -95,7 +95,7 @@ class LoopWaiter:
             self._is_set = True
             self._waker.wake(self)
 
-    def wait(self, timeout_ms: int | None) -> bool:
+    def wait(self, timeout_ms: float | None) -> bool:
         """Clear the latch and return True if it is set. Otherwise raise WouldBlock instead of blocking."""
         if self._is_set:
             self._is_set = False

@@ -283,6 +283,15 @@ class Broker(RequestHandler):
     def _may_defer_sync(self, turn: Turn) -> bool:
         return self.replication is not None and self.replication.only_replicates(turn)
 
+    def _on_slow_commit(self) -> None:
+        self._service.wake()
+
+    def slow_disk(self, delay_ms: int) -> None:
+        """Set the delay of each commit. It also applies to a commit that is being delayed now."""
+        self.commit_delay_ms = delay_ms
+        if self.has_slow_commit():
+            self._service.wake()
+
     def _apply(self, turn: Turn) -> None:
         if self.flushing.is_due and turn.transaction is not None:
             # Sync before publishing, because readers of a topic with flush options may rely on durability.
@@ -324,6 +333,11 @@ class Broker(RequestHandler):
         """Do the work that is due, in the broker's thread. Return the time of the next deadline."""
         if self.closed:
             return None
+        if self.has_slow_commit():
+            self.advance()
+        if self.has_slow_commit():
+            # No tick can run before that commit ends. If it has ended, another thread is finishing its turn.
+            return self.commit_due_ms() or now_ms + 1
         self._service_deadline_ms = None
         failed = False
         sync_ms = self.flushing.deadline_ms
@@ -396,6 +410,7 @@ class Broker(RequestHandler):
             refusal: The error that later callers get. Defaults to ClosedError.
             abruptly: Simulate a crash, which also rejects the requests in the inbox.
         """
+        self.commit_delay_ms = 0
         if self.replication is not None and not abruptly and not self.paused:
             from streamlog.broker.requests.replica_requests import SaveHighWatermarks
 

@@ -110,6 +110,12 @@ class Admin(Protocol):
 
     def brokers(self) -> list[BrokerHandle]: ...
 
+    def derived_replicas_max(self) -> int | None:
+        """Return the most replicas that a derived topic may get now, or None if the brokers decide that."""
+
+    def end_delays(self) -> None:
+        """Remove the injected delays of brokers that run in this process, because the cluster is about to close."""
+
     def add_broker(self) -> BrokerHandle: ...
 
     def network(self) -> Network: ...

@@ -284,7 +284,6 @@ class BrokerCluster:
     def _join_brokers(self, brokers: int | None) -> None:
         """Register the brokers of a new directory, or check `brokers` against an existing one."""
         marked = marked_brokers(self.directory.location)
-        self.metadata.assigns_inactive = marked is not None
         known = self.metadata.image.brokers
         if known:
             if brokers is not None and brokers != len(known):
@@ -406,6 +405,7 @@ class BrokerCluster:
         if self.is_foreign:
             return
         steps = [
+            self.end_delays,
             *(listener.close for listener in self.listeners),
             self.heartbeats.stop,
             self.housekeeping.stop,
@@ -421,6 +421,13 @@ class BrokerCluster:
         steps += [self._close_journal, self.directory.close, partial(self.runtime.detach, self)]
         steps.append(partial(setattr, self, "_released", True))
         call_all(steps)
+
+    def end_delays(self) -> None:
+        """Remove the delays of disks, links and copies, including those that have begun, in order to close."""
+        for broker in self.brokers:
+            broker.slow_disk(0)
+        if self._peers is not None:
+            self._peers.end_delays()
 
     def after_own_turn(self, call: Callable[[], None]) -> bool:
         """Postpone `call` and return True if this thread must not block, for example inside a turn."""
@@ -496,9 +503,12 @@ class BrokerCluster:
         """Return the leader's replica of a partition, for reading and watching."""
         if self.closed:
             self.check_usable()
-        if self._peers is not None:
-            return self.leader(topic, number).partition(topic, number)
-        return self.broker.partition(topic, number)
+        if self._peers is None:
+            return self.broker.partition(topic, number)
+        partition = self.leader(topic, number).partition(topic, number)
+        if partition.state.high_watermark < partition.delayed_end_offset:
+            self._peers.copy_delay.copy_now([partition])
+        return partition
 
     def leader(self, topic: str, number: int) -> Broker:
         """Return the broker that leads a partition.

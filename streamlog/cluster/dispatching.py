@@ -197,6 +197,7 @@ class Dispatcher:
             self._cluster.check_may_wait(pending)
         deadline_ms = None if timeout_ms is None else self._clock.monotonic_ns() // 1_000_000 + timeout_ms
         runtime, waiter = self._cluster.runtime, pending.waiter
+        needs_followers = type(pending.request) is not Produce or pending.request.acks == -1
 
         def is_done() -> bool:
             return pending.done
@@ -204,7 +205,7 @@ class Dispatcher:
         while True:
             if pending.done:
                 break
-            if self._fetch_scheduler is not None and runtime.may_help():
+            if self._fetch_scheduler is not None and needs_followers and runtime.may_help():
                 self._fetch_scheduler.fetch_until(self.advance, is_done)
             else:
                 self.advance()

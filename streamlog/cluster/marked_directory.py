@@ -7,7 +7,10 @@ environment, so that they also apply if a process that the test has started crea
 from __future__ import annotations
 
 import os
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from streamlog.core.cluster.cluster_image import ClusterImage
 
 VARIABLE: Final = "STREAMLOG_TEST_BROKERS"
 """Its value is the number of brokers, a colon, and the real path of the directory."""
@@ -32,6 +35,11 @@ def keep_own_factor(location: str) -> None:
     """Note that the application has passed `default_replication_factor`, as a value of 1 does not show that."""
     if marked_brokers(location):
         _own_factors.add(os.path.realpath(location))
+
+
+def derived_replicas_max(location: str, image: ClusterImage) -> int | None:
+    """Return the most replicas of a new derived topic: one for each active broker, unless the directory is marked."""
+    return None if marked_brokers(location) else len(image.active_brokers())
 
 
 def default_factor(location: str, configured: int) -> int:

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from streamlog.broker.replication.network import Network, Node
+from streamlog.broker.replication.network import Network, Node, Transit
 from streamlog.runtime import Runtime, Service
 
 
@@ -29,8 +29,8 @@ class MessageLink:
         self._clock = runtime.clock
         self._network = network
         self._link = (source, target)
-        self._in_flight: deque[tuple[int, Callable[[], object]]] = deque()
-        """The messages in flight as (arrival time, delivery callback), earliest first."""
+        self._in_flight: deque[tuple[Transit, Callable[[], object]]] = deque()
+        """The messages in flight with their delivery callbacks, in the order in which they were sent."""
         self._service = Service(runtime, f"streamlog-link-{source}-{target}", self.serve)
 
     def __repr__(self) -> str:
@@ -42,11 +42,14 @@ class MessageLink:
         if not self._in_flight and network.is_prompt(*self._link):
             deliver()
             return
-        due_ms = self._clock.monotonic_ms() + network.delay_ms(*self._link)
-        if self._in_flight:
-            due_ms = max(due_ms, self._in_flight[-1][0])
-        self._in_flight.append((due_ms, deliver))
+        transit = Transit(network, *self._link, self._clock.monotonic_ms())
+        self._in_flight.append((transit, deliver))
         self._service.wake()
+
+    def wake(self) -> None:
+        """Check the messages in flight again, because the link's delay or the clock has changed."""
+        if self._in_flight:
+            self._service.wake()
 
     def close(self) -> None:
         """Close the link and discard the messages in flight."""
@@ -55,7 +58,8 @@ class MessageLink:
 
     def serve(self, now_ms: int) -> int | None:
         while self._in_flight:
-            due_ms, deliver = self._in_flight[0]
+            transit, deliver = self._in_flight[0]
+            due_ms = transit.arrival_ms()
             if due_ms > now_ms:
                 return due_ms
             if not self._network.loses(*self._link):

@@ -25,12 +25,13 @@ runs, so split-brain is impossible.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog.broker.controller.controller import ExpireLeases, RebalanceLeaders, RenewLease, TakeControl
-from streamlog.broker.replication.fetch_scheduler import FetchScheduler
+from streamlog.broker.replication.copy_delay import CopyDelay
+from streamlog.broker.replication.fetch_scheduler import FetchScheduler, Need
 from streamlog.broker.replication.fetcher import ReplicaFetcher
-from streamlog.broker.replication.network import METADATA, Network, Node
+from streamlog.broker.replication.network import METADATA, Network, Node, is_lossless, remove_delays
 from streamlog.broker.requests.replica_requests import AlterPartition, Reconcile
 from streamlog.broker.turns.retries import Retries
 from streamlog.cluster.dispatching import Dispatcher
@@ -47,7 +48,7 @@ from streamlog.core.cluster.cluster_image import (
     PartitionsChanged,
 )
 from streamlog.errors import NotControllerError, StreamlogError
-from streamlog.runtime import Service, Waiter
+from streamlog.runtime import Service
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
@@ -55,6 +56,16 @@ if TYPE_CHECKING:
     from streamlog.cluster.cluster import BrokerCluster
 
 Key = tuple[str, int]
+
+HEALTHY_DELAY_MS: Final = 500
+"""A follower whose copies are delayed for this long is taken to be held back on purpose."""
+
+
+class Departure(NamedTuple):
+    """The time at which a broker went down, and whether it crashed."""
+
+    left_ms: int
+    has_crashed: bool
 
 
 class Peers:
@@ -78,6 +89,9 @@ class Peers:
         self._leases: dict[int, Service] = {}
         self._links: dict[tuple[int, Node], MessageLink] = {}
         self.fetch_scheduler = FetchScheduler(cluster.runtime)
+        self.copy_delay = CopyDelay(self)
+        self.last_fault_ms = self._clock.monotonic_ms()
+        """The last time at which a broker was paused or the network was changed."""
         self.retries = Retries(cluster.runtime)
         self._next_rebalance_ms = 0
         self._note: Callable[[str], None] | None = getattr(cluster.runtime, "note", None)
@@ -94,6 +108,8 @@ class Peers:
         If a stop is interrupted, the next `stop`, `crash` or `start` of that broker completes it.
         """
         self.starting: dict[int, None] = {}
+        self.departures: dict[int, Departure] = {}
+        """The stop or crash of each broker that has not been started since."""
         self.stopped_ends: dict[int, dict[int, int]] = {}
         """By broker and log id, the end offsets with which a broker last went down."""
         self.lost_tails: dict[int, dict[int, int]] = {}
@@ -134,6 +150,10 @@ class Peers:
         """Return the running brokers, sorted by id."""
         return [broker for _, broker in sorted(self._running.items())]
 
+    def is_online(self, broker_id: int) -> bool:
+        """Return whether a broker is running and has not been fenced."""
+        return broker_id in self._running and not self.image.brokers[broker_id].fenced
+
     def joined(self, broker: Broker) -> None:
         """Record that a broker is serving, and start its lease thread. Safe to repeat."""
         if self._running.get(broker.id) is not broker:
@@ -146,6 +166,10 @@ class Peers:
         self.has_members = True
         self.clear_fetcher_cache()
         self._leases[broker.id].wake()
+
+    def note_departure(self, broker_id: int, *, has_crashed: bool) -> None:
+        """Record the time at which a broker goes down. Kafka clients may see it for one more session."""
+        self.departures[broker_id] = Departure(self._clock.monotonic_ms(), has_crashed)
 
     def left(self, broker: Broker) -> list[Callable[[], object]]:
         """Record that a broker has stopped. Return functions that join its threads. Safe to repeat."""
@@ -176,6 +200,7 @@ class Peers:
         """Stop all threads."""
         self._closed = True
         self.retries.stop()
+        self.copy_delay.stop()
         self.fetch_scheduler.stop()
         ends = [
             end for broker_id in {*self._fetchers, *self._leases} for end in self._stop_threads(broker_id)
@@ -189,12 +214,30 @@ class Peers:
 
     def is_prompt(self, a: int, b: int) -> bool:
         other = self._running.get(b)
-        if other is None or other.paused:
+        if other is None or other.paused or other.commit_delay_ms:
             return False
         return self.network.is_perfect or self.network.is_prompt(a, b)
 
-    def carry(self, source: int, target: int, waiter: Waiter) -> bool:
-        return self.network.carry(source, target, waiter)
+    def last_poll_ms(self, follower_id: int, leader_id: int, now_ms: int) -> int:
+        follower = self._running.get(follower_id)
+        if follower is None or follower.paused or self.network.is_cut(follower_id, leader_id):
+            return self.last_fault_ms
+        return now_ms
+
+    def is_healthy(self, follower_id: int, leader_id: int) -> bool:
+        """Return whether no injected fault keeps a follower from copying a leader's records promptly.
+
+        If both IDs are the same, return whether that leader is able to process its followers' fetches.
+        """
+        broker = self._running.get(follower_id)
+        if broker is None or broker.paused or broker.disk_is_full or not self.can_reach_metadata(follower_id):
+            return False
+        if follower_id == leader_id:
+            return True
+        delay_ms = self.network.delay_ms(follower_id, leader_id) + broker.commit_delay_ms
+        if broker.config.replica_fetch_min_bytes > 1:
+            delay_ms += broker.config.replica_fetch_wait_max_ms
+        return delay_ms < HEALTHY_DELAY_MS and is_lossless(self.network, follower_id, leader_id)
 
     def can_reach_metadata(self, broker_id: int) -> bool:
         return not self.network.is_cut(broker_id, METADATA)
@@ -253,14 +296,24 @@ class Peers:
         count = follower.config.num_replica_fetchers
         return _spread(key) % count if count > 1 else 0
 
-    def notify_followers(self, follower_ids: Iterable[int], source_id: int, key: Key) -> None:
+    def notify_followers(
+        self, follower_ids: Iterable[int], source_id: int, key: Key, need: Need = Need.REQUEST
+    ) -> None:
         """Notify the followers' fetchers that a partition's leader has new data."""
         for follower_id in follower_ids:
             fetcher = self.only_fetchers.get((follower_id, source_id)) or self.fetcher(
                 follower_id, source_id, key
             )
             if fetcher is not None:
-                self.fetch_scheduler.mark(fetcher, key)
+                self.fetch_scheduler.mark(fetcher, key, need)
+
+    def has_parked_requests(self) -> bool:
+        """Return whether any broker holds a request until its followers have fetched."""
+        for broker in list(self._running.values()):
+            replication = broker.replication
+            if replication is not None and replication.has_parked_requests():
+                return True
+        return False
 
     def clear_fetcher_cache(self) -> None:
         """Clear the fetcher cache, because brokers have started, stopped or been reconfigured."""
@@ -343,7 +396,21 @@ class Peers:
         if lease is not None:
             lease.wake()
 
+    def end_delays(self) -> None:
+        """Remove the delays of all links, and let the followers copy the records that were delayed."""
+        remove_delays(self.network)
+        self.copy_delay.copy_all_now()
+
+    def wake_delayed(self) -> None:
+        """Wake the threads that wait for a delay or a backoff, because a link or the clock has changed."""
+        for fetcher in self.fetchers():
+            fetcher.retry_now()
+        for link in list(self._links.values()):
+            link.wake()
+
     def _on_network_change(self) -> None:
+        self.last_fault_ms = self._clock.monotonic_ms()
+        self.wake_delayed()
         for broker in self.brokers():
             if self.can_reach_metadata(broker.id):
                 self.catch_up(broker)

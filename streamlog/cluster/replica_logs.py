@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
@@ -21,9 +21,6 @@ from streamlog.storage.keys import BATCH_START
 if TYPE_CHECKING:
     from streamlog.cluster.cluster import BrokerCluster
     from streamlog.storage.env import Environment
-
-HEALTHY_DELAY_MS: Final = 500
-"""A follower whose copies are delayed for this long is taken to be held back on purpose."""
 
 
 class ReplicaLog(msgspec.Struct, frozen=True):
@@ -78,6 +75,8 @@ class Copying(NamedTuple):
 
 def copies_in_progress(cluster: BrokerCluster, topics: Iterable[str]) -> list[Copying]:
     """Return the partitions whose last records are about to become readable, since no fault holds them back."""
+    if cluster.is_replicated:
+        cluster.peers.copy_delay.end()  # the caller is about to wait for these records
     found, names = [], set(topics)
     for broker in list(cluster.brokers):
         for key, partition in broker.partitions.copy().items():
@@ -87,24 +86,10 @@ def copies_in_progress(cluster: BrokerCluster, topics: Iterable[str]) -> list[Co
                 and leadership is not None
                 and state.high_watermark < state.log_end_offset
                 and not is_under_min_isr(leadership, partition.config.min_insync_replicas)
-                and all(_is_healthy(cluster, replica, broker.id) for replica in leadership.isr)
+                and all(cluster.peers.is_healthy(replica, broker.id) for replica in leadership.isr)
             ):
                 found.append(Copying(TopicPartition(*key), state.high_watermark, state.log_end_offset))
     return found
-
-
-def _is_healthy(cluster: BrokerCluster, broker_id: int, leader_id: int) -> bool:
-    from streamlog.broker.replication.network import METADATA, is_lossless  # a single broker never loads it
-
-    broker, network = cluster.peers.running(broker_id), cluster.peers.network
-    if broker is None or broker.paused or broker.disk_is_full or network.is_cut(broker_id, METADATA):
-        return False
-    delay_ms = network.delay_ms(broker_id, leader_id) + broker.commit_delay_ms
-    if broker.config.replica_fetch_min_bytes > 1:
-        delay_ms += broker.config.replica_fetch_wait_max_ms
-    return broker_id == leader_id or (
-        is_lossless(network, broker_id, leader_id) and delay_ms < HEALTHY_DELAY_MS
-    )
 
 
 def checksums(cluster: BrokerCluster, topic: str, number: int) -> dict[int, str]:

@@ -71,7 +71,7 @@ class Waiter(Protocol):
     """A latch for one waiting thread."""
 
     def set(self) -> None: ...
-    def wait(self, timeout_ms: int | None) -> bool:
+    def wait(self, timeout_ms: float | None) -> bool:
         """Wait until the latch is set, reset it and return True. Return False if the timeout expires."""
 
 
@@ -233,7 +233,7 @@ class ThreadWaiter:
             except RuntimeError:
                 pass  # another thread released it first
 
-    def wait(self, timeout_ms: int | None) -> bool:
+    def wait(self, timeout_ms: float | None) -> bool:
         if timeout_ms is None:
             return self._lock.acquire()
         if timeout_ms <= 0:
@@ -243,7 +243,7 @@ class ThreadWaiter:
     if platform.IS_WINDOWS:
         _wait_once = wait
 
-        def wait(self, timeout_ms: int | None) -> bool:
+        def wait(self, timeout_ms: float | None) -> bool:
             """Wait in slices in the main thread, because Ctrl-C does not interrupt a wait for a lock."""
             while (timeout_ms is None or timeout_ms > SIGNAL_CHECK_MS) and is_main_thread():
                 begun_ms = SystemClock().monotonic_ms()
@@ -259,7 +259,7 @@ class GreenletWaiter(ThreadWaiter):
 
     __slots__ = ()
 
-    def wait(self, timeout_ms: int | None) -> bool:
+    def wait(self, timeout_ms: float | None) -> bool:
         is_set = super().wait(timeout_ms)
         greenlets.stop_if_inherited()
         return is_set

@@ -6,7 +6,7 @@ effect.
 
 A jump does not evict group members. Brokers treat it as a suspension of the whole process, as when a laptop
 sleeps, and do not expire the members whose deadlines passed during the jump. The skipped time does count against
-a broker that is paused or cut off from the controller.
+a broker that is paused or cut off from the controller, and toward the delay of a slow disk or link.
 """
 
 from __future__ import annotations
@@ -174,5 +174,7 @@ def _wake(cluster: Any) -> None:
     cluster.heartbeats.wake()
     for broker in cluster.brokers:
         broker.wake()
+    if cluster.is_replicated:
+        cluster.peers.wake_delayed()
     for listener in cluster.listeners:
         listener.reactor.soon(bool)

@@ -7,6 +7,7 @@ running actor modifies these objects.
 
 from __future__ import annotations
 
+import math
 import threading
 from typing import TYPE_CHECKING
 
@@ -60,7 +61,7 @@ class SimulatedWaiter:
         if self._actor is not None:
             self._simulation._wake(self._actor)
 
-    def wait(self, timeout_ms: int | None) -> bool:
+    def wait(self, timeout_ms: float | None) -> bool:
         simulation = self._simulation
         actor = simulation._running()
         if self._is_set:
@@ -69,7 +70,7 @@ class SimulatedWaiter:
         else:
             self._actor = actor
             try:
-                simulation._switch(actor, timeout_ms, self.what)
+                simulation._switch(actor, None if timeout_ms is None else math.ceil(timeout_ms), self.what)
             finally:
                 self._actor = None
         was_set, self._is_set = self._is_set, False

@@ -34,11 +34,11 @@ def test_delayed_messages_stay_in_order_when_the_delay_changes(made: Made) -> No
     link.send(lambda: arrived.append(("a", simulation.now_ms)))
     network.delay(0, METADATA, ms=5)
     link.send(lambda: arrived.append(("b", simulation.now_ms)))
-    network.heal()
+    network.delay(0, METADATA, ms=800)
     link.send(lambda: arrived.append(("c", simulation.now_ms)))
     assert not arrived
     simulation.sleep(1)
-    assert arrived == [("a", 500), ("b", 500), ("c", 500)]
+    assert arrived == [("a", 500), ("b", 500), ("c", 800)]
 
 
 def test_message_is_lost_if_the_link_is_cut_before_it_arrives(made: Made) -> None:

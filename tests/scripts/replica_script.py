@@ -76,6 +76,8 @@ class ClockAdvancingWaiter:
 class StepRuntime(ThreadedRuntime):
     """A runtime with a manual clock and no threads, which collects the brokers' trace notes."""
 
+    wakes_cost = False
+
     def __init__(self) -> None:
         super().__init__(ManualClock(START_MS), seed=1)
         self.notes: list[str] = []

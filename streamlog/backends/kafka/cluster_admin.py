@@ -227,6 +227,12 @@ class KafkaAdmin:
     def path(self) -> NoReturn:
         self._unsupported("has no local directory", "its logs are in the brokers' log.dirs")
 
+    def derived_replicas_max(self) -> None:
+        return None
+
+    def end_delays(self) -> None:
+        """Do nothing, because Kafka has no injected delays."""
+
     def network(self) -> NoReturn:
         self._unsupported("does not support fault injection", "use streamlog.open(':memory:', brokers=3)")
 

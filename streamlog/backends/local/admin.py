@@ -14,6 +14,7 @@ from streamlog.client.cluster.brokers import BrokerHandle, Brokers
 from streamlog.client.services.internals import backend_of
 from streamlog.client.services.topic_options import checked_assignment, different_options
 from streamlog.cluster.dynamic_config import alter_config
+from streamlog.cluster.marked_directory import derived_replicas_max
 from streamlog.errors import UnsupportedOperationError
 
 if TYPE_CHECKING:
@@ -141,6 +142,12 @@ class LocalAdmin(DirectoryAdmin):
         return Brokers(
             BrokerHandle(id_, self._control) for id_ in sorted(self._backend.metadata.image.brokers)
         )
+
+    def derived_replicas_max(self) -> int | None:
+        return derived_replicas_max(self._backend.directory.location, self._backend.metadata.image)
+
+    def end_delays(self) -> None:
+        self._backend.end_delays()
 
     def add_broker(self) -> BrokerHandle:
         from streamlog.cluster import lifecycle

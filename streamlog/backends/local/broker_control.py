@@ -49,7 +49,7 @@ class LocalBrokerControl:
         lifecycle.resume(self._cluster, broker_id)
 
     def fill_disk(self, broker_id: int, full: bool) -> None:
-        lifecycle.running(self._cluster, broker_id).disk_is_full = full
+        lifecycle.fill_disk(self._cluster, broker_id, full)
 
     def slow_disk(self, broker_id: int, ms: int) -> None:
-        lifecycle.running(self._cluster, broker_id).commit_delay_ms = ms
+        lifecycle.running(self._cluster, broker_id).slow_disk(ms)

@@ -9,6 +9,7 @@ import msgspec
 
 from streamlog.backends.local.admin import DirectoryAdmin
 from streamlog.client.cluster.brokers import BrokerHandle, Brokers
+from streamlog.cluster.marked_directory import derived_replicas_max
 from streamlog.cluster.readonly.reader import ClusterReader
 from streamlog.config import ConsumerConfig, ProducerConfig
 
@@ -37,6 +38,12 @@ class StoredAdmin(DirectoryAdmin):
 
     def client_quotas(self) -> Quotas:
         return {entity: dict(limits) for entity, limits in self._backend.image().client_quotas.items()}
+
+    def derived_replicas_max(self) -> int | None:
+        return derived_replicas_max(self._backend.directory.location, self._backend.image())
+
+    def end_delays(self) -> None:
+        """Do nothing, because the brokers run in another process."""
 
 
 class ReaderAdmin(StoredAdmin):

@@ -35,6 +35,12 @@ class SharedAdmin:
         with self._shared.owning() as brokers:
             return LocalAdmin(brokers).listen(host, port, options)
 
+    def end_delays(self) -> None:
+        """Remove the delays if this process is the owner. Unlike other calls, this never joins the directory."""
+        brokers = self._shared.local
+        if brokers is not None:
+            brokers.end_delays()
+
     def path(self) -> Path:
         from pathlib import Path
 

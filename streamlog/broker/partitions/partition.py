@@ -85,6 +85,7 @@ class Partition(Watched):
         "serves",
         "has_one_replica",
         "caught_up_with",
+        "delayed_end_offset",
         "home",
         "__weakref__",
     )
@@ -119,6 +120,8 @@ class Partition(Watched):
 
         The next batches from that leader can be copied without checking again whether the logs diverge.
         """
+        self.delayed_end_offset = 0
+        """The end of the last records whose copying was delayed (see `broker.replication.copy_delay`)."""
         self.configure(config)
         self.state = state
         self.view: ReplicaState | None = state

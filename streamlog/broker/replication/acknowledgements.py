@@ -92,6 +92,14 @@ class Acknowledgements:
         """The number of waiting entries (Kafka's PurgatorySize)."""
         return sum(len(queue) for queue in list(self._queues.values()))
 
+    def waits_for(self, partition: Partition) -> bool:
+        """Return whether a request is waiting for a partition's followers."""
+        return bool(self._queues.get(partition))
+
+    def is_waiting(self) -> bool:
+        """Return whether a request is waiting for the followers of any partition."""
+        return any(list(self._queues.values()))
+
     def park(
         self,
         turn: Turn,

@@ -3,9 +3,10 @@
 A caller is a thread that waits for replication, such as a producer with acks=all. When a leader has new data,
 it adds the partition to the set that each follower's fetcher must fetch (it "marks" the partition), and then:
 
-    a caller is already fetching --> that caller will see the mark
-    a caller ran the last fetch  --> wait for the next caller, with the watchdog as a fallback
-    otherwise                    --> wake the fetcher's thread
+    no client waits for the data                      --> wake the fetcher's thread (but see `copy_delay`)
+    a caller is already fetching                      --> that caller will see the mark
+    a request waits, and a caller ran the last fetch  --> wait for the next caller, or else for the watchdog
+    otherwise                                         --> wake the fetcher's thread
 
 Waking a thread takes time, and the two threads then contend for the GIL. For a caller that sends one record
 and waits for it, that costs more than copying the record. So if a caller ran a fetcher's last fetch, the
@@ -25,6 +26,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.broker.replication.fetcher import run_together
@@ -39,6 +41,16 @@ CALLER_ROUNDS_MAX: Final = 64
 WATCH_MS: Final = 2
 IDLE_CHECKS_MAX: Final = 25
 """After this many checks without traffic, the watchdog sleeps until there is new data."""
+
+
+class Need(Enum):
+    """The kind of client that is waiting for the followers to copy a leader's new data."""
+
+    REQUEST = "request"
+    """A request such as a send with acks=all. Its caller is likely to run the fetches."""
+    READER = "reader"
+    """Only a reader. Its thread cannot be counted on to run the fetches."""
+    NONE = "none"
 
 
 class FetchScheduler:
@@ -61,9 +73,15 @@ class FetchScheduler:
     def __repr__(self) -> str:
         return f"FetchScheduler({len(self._callers)} callers, {len(self._marked)} fetchers marked)"
 
-    def mark(self, fetcher: ReplicaFetcher, key: Key) -> None:
+    def mark(self, fetcher: ReplicaFetcher, key: Key, need: Need = Need.REQUEST) -> None:
         """Mark a partition for which the leader has new data. Any thread may call this."""
         fetcher.marks[key] = None
+        if need is not Need.REQUEST:
+            fetcher.is_left_to_callers = False
+            if need is Need.NONE:
+                self._marked.pop(fetcher, None)
+                fetcher.wake()
+                return
         self._marked[fetcher] = None
         if not self._callers:
             self._ensure_fetch(fetcher)

@@ -14,6 +14,8 @@ Invariants:
  2. A mark is cleared only when its fetch has completed. A failed or interrupted fetch restores all its marks.
  3. Batches are copied as the leader stored them, and are never decoded or re-encoded.
  4. No snapshot of the leader's store is open while the follower's turn runs.
+ 5. A caller runs a fetch only if no fault slows it and the follower is not catching up. Otherwise the caller
+    would wait for a follower that its request may not need.
 
 Sources: Kafka ReplicaFetcherThread, AbstractFetcherThread; KIP-595 (truncate on fetch).
 Not implemented: fetch sessions (a fetch already lists only changed partitions), throttling.
@@ -28,6 +30,7 @@ import msgspec
 
 from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.replication.copying import take_over
+from streamlog.broker.replication.network import Transit
 from streamlog.broker.replication.serving_followers import out_of_range
 from streamlog.broker.requests.replica_requests import (
     CopiedPart,
@@ -98,6 +101,8 @@ class ReplicaFetcher:
         """The partitions that the current fetch has removed from `marks`."""
         self.is_left_to_callers = False
         """Whether a caller ran the last fetch and is expected to run the next (see `fetch_scheduler`)."""
+        self._is_catching_up = False
+        """Whether the last fetch found the follower below a high watermark, and therefore outside that ISR."""
         self.counts = peers.counts.fetcher(follower.id, source_id, index)
         self.failed: dict[Key, int] = {}
         """The partitions that are corrupt at the leader, each with the leader epoch in which to skip it."""
@@ -113,13 +118,15 @@ class ReplicaFetcher:
         self._service.wake()
 
     def retry_now(self) -> None:
-        """Cancel the backoff, because its cause may have gone (for example, the network has healed)."""
+        """Cancel the backoff and check any delay again, because a fault or the clock has changed."""
         self._not_before_ms = 0
-        if self.marks:
+        self._waiter.set()
+        if self.marks or self.delayed:
             self._service.wake()
 
     def stop(self) -> None:
         self._stopped = True
+        self._waiter.set()
         self._service.stop(0)
         self.marks.clear()
 
@@ -129,10 +136,12 @@ class ReplicaFetcher:
     # -- fetching --------------------------------------------------------------------------------------------
 
     def may_caller_fetch(self) -> bool:
-        """Return whether a caller may fetch: both brokers are up, with a healthy link and no backoff."""
+        """Return whether a caller may fetch: both brokers and their link are healthy, and there is no backlog."""
         return (
             not self._stopped
+            and not self._is_catching_up
             and not self._follower.paused
+            and not self._follower.commit_delay_ms
             and (not self._not_before_ms or self._not_before_ms <= self._clock.monotonic_ms())
             and self._peers.is_prompt(self._follower.id, self.source_id)
         )
@@ -154,14 +163,13 @@ class ReplicaFetcher:
         source = peers.running(self.source_id)
         if source is None:
             raise _lost(self.source_id)
-        is_perfect = peers.network.is_perfect
         parts = None if source.paused else self._continued(source, followed, reads)
         if parts:
-            if not (is_perfect or peers.carry(self.source_id, follower.id, self._waiter)):
-                raise _lost(self.source_id)
+            if not peers.network.is_perfect:
+                self._cross_link(wait_ms)
             take_over(follower, parts, self._wait, wait_ms)
-        if not (is_perfect or peers.carry(follower.id, self.source_id, self._waiter)):
-            raise _lost(self.source_id)
+        if not peers.network.is_perfect:
+            self._cross_link(wait_ms)
         self.counts.requests += 1
         return _Fetch(self, source, followed, [_position_of(partition, follower) for partition in followed])
 
@@ -214,9 +222,12 @@ class ReplicaFetcher:
         parts: list[CopiedPart] = []
         part: CopiedPart | None
         bytes_left = self._follower.config.replica_fetch_response_max_bytes
+        self._is_catching_up = False
         for partition, position, answer in zip(fetch.partitions, fetch.positions, answers, strict=True):
             key = (position.topic, position.number)
-            if position.fetch_offset == answer.log_end_offset and answer.diverging is None:
+            if position.fetch_offset < answer.high_watermark:
+                self._is_catching_up = True
+            if self._has_nothing_to_copy(position, answer):
                 assert answer.partition is not None
                 partition.caught_up_with = source, position, answer.partition
                 if not _advances_offsets(partition, answer, is_caller):
@@ -255,12 +266,35 @@ class ReplicaFetcher:
             if part is not None:
                 parts.append(part)
         if parts:
-            if not self._peers.carry(self.source_id, self._follower.id, self._waiter):
-                raise _lost(self.source_id)
+            self._cross_link(wait_ms)
             take_over(self._follower, parts, self._wait, wait_ms)
             for partition in fetch.partitions:
                 self._plan_high_watermark(partition, (partition.topic, partition.number))
         self._keys = []
+
+    def _has_nothing_to_copy(self, position: FetchPosition, answer: FetchAnswer) -> bool:
+        """Return whether the follower has all of the leader's records, apart from those in `copy_delay`."""
+        if answer.partition is None or answer.diverging is not None:
+            return False
+        end_offset = self._peers.copy_delay.first_offsets.get(answer.partition, answer.log_end_offset)
+        return position.fetch_offset >= min(end_offset, answer.log_end_offset)
+
+    def _cross_link(self, wait_ms: int) -> None:
+        """Wait while one message travels between the follower and its leader.
+
+        Raises:
+            NetworkError: The message was lost, or this fetcher was stopped.
+            StreamlogTimeoutError: A caller is running the fetch, and the link has just been given a delay.
+        """
+        network = self._peers.network
+        transit = Transit(network, self._follower.id, self.source_id, self._clock.monotonic_ms())
+        while not self._stopped and (left_ms := transit.arrival_ms() - self._clock.monotonic_ms()) > 0:
+            if wait_ms == CALLER_WAIT_MS:
+                raise StreamlogTimeoutError(f"the link to broker {self.source_id} is delayed")
+            if not self._waiter.wait(left_ms):
+                break
+        if self._stopped or network.loses(self._follower.id, self.source_id):
+            raise _lost(self.source_id)
 
     def _await_answers(self, source: Broker, pending: Pending, wait_ms: int) -> list[FetchAnswer]:
         if not pending.done:

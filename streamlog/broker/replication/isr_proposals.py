@@ -13,6 +13,8 @@ Invariants:
     followers have caught up.
  3. Everything except queries and `_send` runs inside the broker's turns (rounds of request processing). That
     code changes this object only after the commit, in `Turn.effects`.
+ 4. A healthy follower is not removed for lag that its leader has caused. After a slow commit, a pause or a
+    jump of the clock, it gets `replica.lag.time.max.ms` to fetch.
 
 Sources: KIP-497; Kafka Partition.maybeShrinkIsr, AlterPartitionManager.
 """
@@ -52,6 +54,8 @@ class IsrProposals:
         self.proposals: dict[Partition, tuple[int, int]] = {}
         """For each proposal in flight, when it was last sent (in ms) and first sent (in us)."""
         self.next_check_ms: int | None = None
+        self.stalled_ms = rules.NEVER_MS
+        """The end of the last period in which this broker could not serve its followers."""
         self._messages: tuple[Turn, list[tuple[Partition, Leadership]]] | None = None
         """The current turn and the proposals that it has made."""
         self.counts = peers.counts.broker(broker.id)
@@ -166,6 +170,9 @@ class IsrProposals:
         """Propose removing the followers that have lagged too long, and resend unanswered proposals."""
         if self.next_check_ms is None or self.next_check_ms > turn.now_ms:
             return
+        is_late = turn.now_ms - self.next_check_ms > self.limits.time_max_ms // 4
+        stalled_ms = turn.now_ms if is_late else self.stalled_ms
+        has_stalled = turn.now_ms - stalled_ms <= self.limits.time_max_ms
         level: list[Partition] = []
         for partition in list(self.behind):
             draft = partition.draft(turn)
@@ -174,6 +181,8 @@ class IsrProposals:
                 level.append(partition)
                 continue
             out = rules.lagging(leadership, state, turn.now_ms, self.limits)
+            if has_stalled:
+                out = tuple(b for b in out if not self._peers.is_healthy(b, self._broker.id))
             if out:
                 self.propose(turn, draft, leadership, tuple(b for b in leadership.isr if b not in out))
             self._move_high_watermark(turn, draft)  # a lagging non-ISR follower no longer holds it back
@@ -187,6 +196,7 @@ class IsrProposals:
 
         def effect() -> None:
             self.next_check_ms = None
+            self.stalled_ms = stalled_ms
             self._broker.has_earlier_deadline = True
             for partition in level:
                 self.behind.pop(partition, None)

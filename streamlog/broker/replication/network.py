@@ -4,7 +4,8 @@ The network delivers every message immediately until a fault is injected. See `N
 
 Invariants:
  1. Faults are symmetric: a fault from a to b also applies from b to a.
- 2. A change takes effect with the next message. `on_change` wakes the threads that wait for a link.
+ 2. A new fault takes effect with the next message. A shorter delay also applies to the messages in flight.
+    `on_change` wakes the threads that wait for a link.
 
 Not implemented: bandwidth limits, reordering within a link (a link models a TCP connection), and faults
 between clients and brokers.
@@ -174,7 +175,7 @@ class Network:
         self._changed()
 
     def heal(self) -> None:
-        """Remove all network faults: the partition, delays and message loss."""
+        """Remove all network faults: the partition, delays and message loss. Delayed messages arrive now."""
         self._groups, self._delays, self._drops = (), {}, {}
         self._changed()
 
@@ -218,7 +219,9 @@ class Network:
         return not self.is_cut(a, b) and link not in self._delays and link not in self._drops
 
     def carry(self, source: Node, target: Node, waiter: Waiter) -> bool:
-        """Simulate sending one message, blocking for the link's delay. Brokers call this method.
+        """Simulate sending one message, blocking for the link's delay.
+
+        streamlog does not call this method. It remains for programs written against earlier releases.
 
         Args:
             source: The sending node.
@@ -298,6 +301,28 @@ class Network:
 def is_lossless(network: Network, a: Node, b: Node) -> bool:
     """Return whether every message between two nodes arrives, although it may be delayed."""
     return not network.is_cut(a, b) and frozenset((a, b)) not in network._drops
+
+
+def remove_delays(network: Network) -> None:
+    """Remove the delays of all links, and keep the other faults."""
+    if network._delays:
+        network._delays = {}
+        network._changed()
+
+
+class Transit:
+    """The time that one message spends on a link. It shortens if the link's delay is lowered meanwhile."""
+
+    def __init__(self, network: Network, source: Node, target: Node, sent_ms: int) -> None:
+        self._network = network
+        self._link = (source, target)
+        self._sent_ms = sent_ms
+        self._delay_ms = network.delay_ms(source, target)
+
+    def arrival_ms(self) -> int:
+        """Return the time at which the message arrives, unless it is lost."""
+        self._delay_ms = min(self._delay_ms, self._network.delay_ms(*self._link))
+        return self._sent_ms + self._delay_ms
 
 
 def down(broker_id: int) -> NetworkError:

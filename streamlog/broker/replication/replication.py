@@ -31,8 +31,10 @@ from streamlog.broker.partitions.drafts import PartitionDraft
 from streamlog.broker.partitions.maintenance import MoveHighWatermarks
 from streamlog.broker.partitions.partition import Partition, known_epochs, load_epochs, save_epochs
 from streamlog.broker.replication.acknowledgements import Acknowledgements
+from streamlog.broker.replication.copy_delay import allows_delay
 from streamlog.broker.replication.copying import append_as_follower
 from streamlog.broker.replication.delayed_deletes import DelayedDeletes
+from streamlog.broker.replication.fetch_scheduler import Need
 from streamlog.broker.replication.isr_proposals import IsrProposals
 from streamlog.broker.replication.serving_followers import not_leader, serve_follower
 from streamlog.broker.requests.replica_requests import (
@@ -71,6 +73,8 @@ Larger batches are read from the store: the read is cheap compared with replicat
 hold on to them indefinitely.
 """
 ROLE_WAIT_MS: Final = 1_000
+POLL_INTERVAL_MS: Final = 10
+"""An append counts a fetch for the followers at the log end if their last one is older than this."""
 _FOLLOWER_REQUESTS: Final = (AppendAsFollower, FollowerFetch)
 _REQUESTS: Final = (Reconcile, IsrRefused, MoveHighWatermarks, ForgetReplica, SaveHighWatermarks)
 
@@ -92,6 +96,7 @@ class Replication:
         self.trace = peers.trace
         self.newest: dict[Partition, Batch] = {}
         """A one-entry cache of the most recently stored batch, which followers are about to fetch."""
+        self._allows_delay = peers.runtime.wakes_cost and allows_delay(broker.config)
         broker.deciders.update(dict.fromkeys(_REQUESTS, self.decide))
         broker.deciders[FollowerFetch] = partial(serve_follower, broker, self)
         broker.deciders[AppendAsFollower] = partial(append_as_follower, broker, self)
@@ -102,6 +107,7 @@ class Replication:
     def configure(self, config: ClusterConfig) -> None:
         self.peers.clear_fetcher_cache()
         self.isr_proposals.configure(config)
+        self._allows_delay = self.peers.runtime.wakes_cost and allows_delay(config)
 
     def decide(self, turn: Turn, pending: Pending, request: object) -> None:
         """Handle one of the less frequent replication requests."""
@@ -151,7 +157,7 @@ class Replication:
                 continue  # this turn dropped the partition
             if leadership is not None:
                 if draft.is_written:  # otherwise only the high watermark moved, so there is nothing to fetch
-                    self._notify_lagging_followers(partition, leadership, state, before)
+                    self._notify_lagging_followers(turn, partition, leadership, before)
                 if state.high_watermark != before.high_watermark:
                     self.acknowledgements.release(partition, leadership, state)
             if not draft.is_written and partition not in self.unsaved:
@@ -161,6 +167,8 @@ class Replication:
                     self._broker.due_by(self._save_deadline_ms())
         if self.deletes.parked:
             self.deletes.release(turn)
+        if turn.slow_commit_ms is not None:
+            self.isr_proposals.stalled_ms = self._broker.clock.monotonic_ms()
 
     # -- roles -----------------------------------------------------------------------------------------------
 
@@ -410,9 +418,23 @@ class Replication:
         leadership = draft.leadership
         if leadership is None or len(leadership.isr) == 1:  # otherwise it moves when the ISR fetches
             self.move_high_watermark(turn, draft)
+        else:
+            draft.leadership = self._with_idle_polls(leadership, base_offset, turn.now_ms)
         if batch.size_bytes <= NEWEST_BYTES_MAX:
             newest = {draft.partition: batch.with_offsets(base_offset, draft.state.leader_epoch)}
             turn.effects.append(partial(setattr, self, "newest", newest))
+
+    def _with_idle_polls(self, leadership: Leadership, end_offset: int, now_ms: int) -> Leadership:
+        """Keep the time before an append out of the lag of the in-sync followers that are at `end_offset`."""
+        for follower, progress in leadership.followers.items():
+            if (
+                now_ms - progress.last_caught_up_ms > POLL_INTERVAL_MS
+                and progress.log_end_offset == end_offset
+                and follower in leadership.isr
+            ):
+                polled_ms = self.peers.last_poll_ms(follower, self._broker.id, now_ms)
+                leadership = rules.polled(leadership, follower, polled_ms)
+        return leadership
 
     def move_high_watermark(self, turn: Turn, draft: PartitionDraft) -> None:
         """Stage the high watermark that results from the draft's current state."""
@@ -430,9 +452,10 @@ class Replication:
             draft.state = msgspec.structs.replace(state, high_watermark=mark)
 
     def _notify_lagging_followers(
-        self, partition: Partition, leadership: Leadership, state: ReplicaState, before: ReplicaState
+        self, turn: Turn, partition: Partition, leadership: Leadership, before: ReplicaState
     ) -> None:
         """Notify the followers that are behind that there is data to fetch."""
+        state = partition.state
         late: Iterable[int] = leadership.followers  # after an append, all followers are behind
         if state.log_end_offset <= before.log_end_offset:
             late = [
@@ -441,9 +464,43 @@ class Replication:
                 if progress.log_end_offset != state.log_end_offset
                 or progress.log_start_offset < state.log_start_offset
             ]
-        if late:
-            self.isr_proposals.monitor(partition)
-            self.peers.notify_followers(late, self._broker.id, (partition.topic, partition.number))
+        if not late:
+            return
+        self.isr_proposals.monitor(partition)
+        copy_delay = self.peers.copy_delay
+        is_append = state.log_end_offset > before.log_end_offset
+        if not is_append or partition.internal or self.acknowledgements.waits_for(partition):
+            need = Need.REQUEST
+        elif self._has_readers(partition, leadership):
+            need = Need.READER
+        elif (
+            self._allows_delay
+            and len(leadership.isr) > 1
+            and copy_delay.delays(partition, before.log_end_offset, turn.requests[0].posted_us)
+        ):
+            return
+        else:
+            need = Need.NONE
+        if copy_delay.first_offsets:
+            copy_delay.end()
+        self.peers.notify_followers(late, self._broker.id, (partition.topic, partition.number), need)
+
+    def _has_readers(self, partition: Partition, leadership: Leadership) -> bool:
+        """Return whether a consumer watches a partition, at its leader or at a follower in its rack."""
+        if partition.watches:
+            return True
+        for follower_id in leadership.followers:
+            follower = self.peers.running(follower_id)
+            replica = (
+                None if follower is None else follower.partitions.get((partition.topic, partition.number))
+            )
+            if replica is not None and replica.watches:
+                return True
+        return False
+
+    def has_parked_requests(self) -> bool:
+        """Return whether this broker holds a request until its followers have fetched."""
+        return self.acknowledgements.is_waiting() or bool(self.deletes.parked)
 
     # -- epochs, checkpoints, deadlines ----------------------------------------------------------------------
 

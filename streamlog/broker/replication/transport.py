@@ -12,14 +12,16 @@ if TYPE_CHECKING:
 
     from streamlog.broker.broker import Broker
     from streamlog.broker.metrics.counters import BrokerCounts, FetcherCounts
-    from streamlog.broker.replication.fetch_scheduler import FetchScheduler
+    from streamlog.broker.replication.copy_delay import CopyDelay
+    from streamlog.broker.replication.fetch_scheduler import FetchScheduler, Need
+    from streamlog.broker.replication.fetcher import ReplicaFetcher
     from streamlog.broker.replication.network import Network, Node
     from streamlog.broker.requests.replica_requests import AlterPartition
     from streamlog.broker.turns.retries import Retries
     from streamlog.broker.turns.turn import Pending
     from streamlog.core.cluster.cluster_image import ClusterImage
     from streamlog.metrics import Histogram
-    from streamlog.runtime import Runtime, Waiter
+    from streamlog.runtime import Runtime
 
 
 class Counters(Protocol):
@@ -40,6 +42,7 @@ class Transport(Protocol):
     runtime: Runtime
     network: Network
     fetch_scheduler: FetchScheduler
+    copy_delay: CopyDelay
     retries: Retries
 
     @property
@@ -56,16 +59,22 @@ class Transport(Protocol):
     def running(self, broker_id: int) -> Broker | None:
         """Return a broker, or None if it is down."""
 
+    def brokers(self) -> list[Broker]:
+        """Return the running brokers."""
+
     def leader(self, topic: str, number: int) -> int:
         """Return the id of a partition's leader, or raise a retriable error if it is unavailable."""
 
     # -- messages --------------------------------------------------------------------------------------------
 
     def is_prompt(self, a: int, b: int) -> bool:
-        """Return whether broker `b` is serving and messages from `a` reach it without delay or loss."""
+        """Return whether broker `b` gets the messages of `a` and responds, without delay or loss."""
 
-    def carry(self, source: int, target: int, waiter: Waiter) -> bool:
-        """Wait for the network delay between two brokers, and return whether the message arrives."""
+    def last_poll_ms(self, follower_id: int, leader_id: int, now_ms: int) -> int:
+        """Return the latest time at which a fetch of this follower could have reached the leader."""
+
+    def is_healthy(self, follower_id: int, leader_id: int) -> bool:
+        """Return whether no injected fault keeps a follower from copying a leader's records promptly."""
 
     def send(self, source: int, target: Node, deliver: Callable[[], object]) -> None:
         """Send a message, calling `deliver` when it arrives or never if the network loses it."""
@@ -80,7 +89,12 @@ class Transport(Protocol):
 
     # -- replication -----------------------------------------------------------------------------------------
 
-    def notify_followers(self, follower_ids: Iterable[int], source_id: int, key: tuple[str, int]) -> None:
+    def fetcher(self, follower_id: int, source_id: int, key: tuple[str, int]) -> ReplicaFetcher | None:
+        """Return the follower's fetcher for a partition, or None if the follower is down."""
+
+    def notify_followers(
+        self, follower_ids: Iterable[int], source_id: int, key: tuple[str, int], need: Need = ...
+    ) -> None:
         """Notify the followers' fetchers that a partition's leader has new data."""
 
     def clear_fetcher_cache(self) -> None:

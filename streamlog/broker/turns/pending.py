@@ -84,6 +84,8 @@ class Turn(msgspec.Struct, eq=False):
     reclaiming: bool = False
     committed: bool = False
     suspect: Pending | None = None  # the request that was being decided when an exception was raised
+    slow_commit_ms: int | None = None
+    """The time of the commit, if `slow_disk` delays the rest of this turn."""
 
     def reply(self, pending: Pending, value: object) -> None:
         """Reply to a request once the turn has been committed and applied."""

@@ -30,6 +30,8 @@ Invariants:
     is rerun immediately: only a bug raises again.
  9. A turn is applied only once the journal is as durable as the sync mode promises, unless
     `_may_defer_sync`. One sync then covers the commits of a leader and its followers.
+10. No thread sleeps for an injected slow commit, because it may have work to do for other brokers. The turn
+    stays unfinished, as after an interrupt, and the first runner after `commit_due_ms` finishes it.
 
 User code never runs inside a turn. Replies only wake waiters. Callbacks are queued in `outbox` and run after
 the turn.
@@ -145,6 +147,9 @@ class RequestHandler:
     def _may_defer_sync(self, turn: Turn) -> bool:
         """Return whether a turn neither acknowledges nor publishes anything, so that it need not be durable."""
         return False
+
+    def _on_slow_commit(self) -> None:
+        """Arrange for a call of `advance` at `commit_due_ms`."""
 
     def _apply(self, turn: Turn) -> None:
         """Apply and publish the staged changes. Must be idempotent."""
@@ -270,7 +275,7 @@ class RequestHandler:
 
     def advance(self) -> None:
         """Run turns while there is work to do and no other thread is running them."""
-        if self.paused:
+        if self.paused and not self.has_slow_commit():
             return
         if self.busy and (runner := self._own_turn(sys._getframe(1))) is not None:
             if runner is not self and self.inbox:
@@ -307,13 +312,36 @@ class RequestHandler:
                         lock.release()
                     self._hand_over()
                     self._empty_outbox()
-            if not self.inbox or self.paused:
+            if not self.inbox or self.paused or self.commit_due_ms() is not None:
                 break
             turns += 1
             if turns > TURNS_FOR_OTHERS_MAX and self._hand_over():
                 break
         if self.outbox:
             self._empty_outbox()
+
+    def commit_due_ms(self) -> int | None:
+        """Return the time at which the current slow commit ends, or None if no commit is being delayed."""
+        turn = self.unfinished
+        if turn is None or turn.slow_commit_ms is None or self.paused or self.closed:
+            return None
+        due_ms = turn.slow_commit_ms + self.commit_delay_ms
+        return due_ms if due_ms > self.clock.monotonic_ms() else None
+
+    def has_slow_commit(self) -> bool:
+        """Return whether a slow commit has left a turn unfinished, even if its delay is over by now."""
+        turn = self.unfinished
+        return turn is not None and turn.slow_commit_ms is not None
+
+    def pause(self) -> None:
+        """Start no more turns, and return when the current one has finished. This ends a slow commit."""
+        self.paused = True
+        with self._lock:
+            pass
+        if self.has_slow_commit():
+            self.advance()
+            with self._lock:  # another thread may be finishing the turn
+                pass
 
     def _run_again(self, exc: BaseException) -> bool:
         """Recover from an exception in a turn by running the turn again.
@@ -367,6 +395,8 @@ class RequestHandler:
                 if not self.stopped:
                     if not abruptly:
                         self._finish_taken()
+                    elif self.has_slow_commit():
+                        self._run_turn()
                     action()
                 self._stop()
             except BaseException:
@@ -519,6 +549,8 @@ class RequestHandler:
                 if self._has_released_pages(turn, error):
                     return self._run_turn()
                 turn = self.after_storage_error(turn, error)
+        if turn.slow_commit_ms is not None and self.commit_due_ms() is not None:
+            return
         if turn.transaction is None or not turn.transaction.may_defer_sync:
             journal = self.journal
             if journal is not None and journal.is_unsettled and not self._may_defer_sync(turn):
@@ -579,11 +611,12 @@ class RequestHandler:
                 raise
 
     def _commit(self, turn: Turn, transaction: WriteTransaction) -> None:
-        """Commit a transaction, and add the injected delay or record the duration of its sync."""
+        """Commit a transaction, and begin the injected delay or record the duration of its sync."""
         transaction.may_defer_sync = self.journal is not None and self._may_defer_sync(turn)
         if self.commit_delay_ms:
             transaction.commit()
-            self.runtime.waiter().wait(self.commit_delay_ms)
+            turn.slow_commit_ms = self.clock.monotonic_ms()
+            self._on_slow_commit()
         elif transaction.may_defer_sync:
             transaction.commit()
         else:

@@ -310,7 +310,7 @@ class Cluster(
         Raises:
             InvalidTopicError: The name is invalid or is reserved for an internal topic.
             InvalidPartitionsError: The number of partitions is invalid.
-            InvalidReplicationFactorError: The factor is below 1 or exceeds the number of usable brokers.
+            InvalidReplicationFactorError: The factor is below 1 or exceeds the number of brokers.
             ConfigError: An option is unknown or has an invalid value.
             TopicAlreadyExistsError: The topic exists, and `exist_ok` is false or the topic does not match.
         """
@@ -575,6 +575,8 @@ class Cluster(
 
             if closes_later(list(self._producers), self.close):
                 return
+        if list(self._opened.handles) == [self] and not self._backend.closed:
+            self._admin.end_delays()  # the clients would otherwise wait for them as they flush and commit
         try:
             # A first Ctrl-C has already waited for the runs, and a second one must not.
             if not isinstance(exit_exception, KeyboardInterrupt):

@@ -91,11 +91,14 @@ def coordinate(brokers: BrokerCluster, request: api.CoordinatorRequest, on_reply
 
 
 def advance(brokers: BrokerCluster) -> None:
-    """Run the turns for the enqueued requests, and the fetches that replicate their records."""
+    """Run the turns for the enqueued requests, and the fetches that their replies depend on."""
     if not brokers.is_replicated:
         brokers.broker.advance()
     elif brokers.runtime.may_help():
-        brokers.peers.fetch_scheduler.fetch_until(partial(_advance_each, brokers), bool)
+        peers = brokers.peers
+        peers.fetch_scheduler.fetch_until(
+            partial(_advance_each, brokers), lambda: not peers.has_parked_requests()
+        )
     else:
         _advance_each(brokers)
 

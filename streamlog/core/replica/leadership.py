@@ -236,6 +236,19 @@ def fetched(
     return msgspec.structs.replace(leadership, followers={**leadership.followers, follower: progress})
 
 
+def polled(leadership: Leadership, follower: int, polled_ms: int) -> Leadership:
+    """Record that a follower at the log end was still caught up at `polled_ms`, although it has not fetched.
+
+    In Kafka, such a follower repeats its fetch every `replica.fetch.wait.max.ms`. Here an idle partition has
+    no fetches, so its idle time would otherwise count as lag as soon as the next record is appended.
+    """
+    progress = leadership.followers[follower]
+    if polled_ms <= progress.last_caught_up_ms:
+        return leadership
+    progress = msgspec.structs.replace(progress, last_caught_up_ms=polled_ms)
+    return msgspec.structs.replace(leadership, followers={**leadership.followers, follower: progress})
+
+
 def proposed(leadership: Leadership, isr: tuple[int, ...]) -> Leadership:
     """Record that an ISR change has been proposed to the controller."""
     assert leadership.proposed_isr is None, leadership

@@ -304,7 +304,7 @@ class Watches:
                 self._is_due = False
                 raise
 
-    def wait(self, timeout_ms: int | None) -> bool:
+    def wait(self, timeout_ms: float | None) -> bool:
         raise NotImplementedError("a connection is notified through set() and never blocks")
 
     def _on_change(self) -> None:

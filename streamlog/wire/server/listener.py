@@ -34,7 +34,7 @@ from streamlog.wire.server.refused_connections import RejectionLog
 from streamlog.wire.server.throttling import Throttle
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
     from concurrent.futures import Executor
 
     from typing_extensions import Self
@@ -325,22 +325,27 @@ class Listener:
     def _after_round(self) -> bool:
         """Run the pending turns and send the finished responses. Return whether that created more work."""
         busy, self._busy_brokers = self._busy_brokers, {}
-        for broker in busy:
-            if self._run_turns(broker):
+        if busy and self.cluster.is_replicated and self.cluster.runtime.may_help():
+            # Replicate in this thread, which is faster than waking the followers' threads. The responses that
+            # need no follower are sent before that.
+            self.cluster.peers.fetch_scheduler.fetch_until(lambda: self._run_turns(busy), lambda: False)
+            self._send_responses()
+        else:
+            self._run_turns(busy)
+        return bool(self._busy_brokers or self._answered)
+
+    def _run_turns(self, brokers: Iterable[Broker]) -> None:
+        """Run the turns of brokers, and send the responses that are finished then."""
+        for broker in brokers:
+            broker.advance()
+            if has_requests(broker):
                 self._schedule_stranded_check(broker)
+        self._send_responses()
+
+    def _send_responses(self) -> None:
         answered, self._answered = self._answered, {}
         for connection in answered:
             connection.send_responses()
-        return bool(self._busy_brokers or self._answered)
-
-    def _run_turns(self, broker: Broker) -> bool:
-        """Run a broker's turns, and return whether requests remain for another thread to handle."""
-        if self.cluster.is_replicated and self.cluster.runtime.may_help():
-            # Replicate to the followers in this thread, which is faster than waking their threads.
-            self.cluster.peers.fetch_scheduler.fetch_until(broker.advance, lambda: False)
-        else:
-            broker.advance()
-        return has_requests(broker)
 
     def _close_idle(self) -> None:
         """Close idle connections, including those that never sent a complete request."""
