@@ -103,6 +103,7 @@ def stop(cluster: BrokerCluster, broker_id: int) -> None:
         return
     broker = running(cluster, broker_id)
     if not broker.paused:  # a paused broker may be a stale leader, and must not continue
+        cluster.peers.copy_delay.copy_all_now()
         _await_followers(cluster, broker_id)
         if running(cluster, broker_id) is not broker or broker_id in cluster.peers.leaving:
             raise IllegalStateError(f"broker {broker_id} was stopped by another thread", broker_id=broker_id)
@@ -143,6 +144,7 @@ def crash(cluster: BrokerCluster, broker_id: int, lose_unsynced: bool = False) -
     if _finish_leaving(cluster, broker_id):
         return
     broker = running(cluster, broker_id)
+    cluster.peers.copy_delay.copy_overdue()
     broker.paused = False
     if lose_unsynced:
         cluster.peers.lost_tails[broker_id] = _unsynced(broker)
@@ -157,6 +159,7 @@ def _report(cluster: BrokerCluster, broker_id: int, action: str) -> None:
 
 def _leave(cluster: BrokerCluster, broker: Broker, *, abruptly: bool) -> None:
     _report(cluster, broker.id, "crashes" if abruptly else "stops")
+    cluster.peers.note_departure(broker.id, has_crashed=abruptly)
     cluster.peers.leaving[broker.id] = broker, abruptly
     _finish_leaving(cluster, broker.id)
 
@@ -172,6 +175,9 @@ def _finish_leaving(cluster: BrokerCluster, broker_id: int) -> bool:
     ends = peers.left(broker)
     broker.close(down(broker.id), abruptly=abruptly)
     cluster.set_running_brokers(peers.brokers())
+    for listener in list(cluster.listeners):
+        if broker_id in listener.endpoints:
+            listener.endpoints[broker_id].disconnect_clients()
     for end in ends:
         end()
     peers.ended(broker_id)
@@ -243,6 +249,7 @@ def start(cluster: BrokerCluster, broker_id: int) -> None:
     _report(cluster, broker_id, "starts")
     _catch_up(cluster, broker)
     broker.coordinators.load_unfinished()
+    peers.departures.pop(broker_id, None)
     peers.starting.pop(broker_id, None)
 
 
@@ -268,9 +275,9 @@ def pause(cluster: BrokerCluster, broker_id: int) -> None:
     broker = running(cluster, broker_id)
     if broker.paused:
         raise IllegalStateError(f"broker {broker_id} is already paused", broker_id=broker_id)
-    broker.paused = True  # no new turn starts; taking the lock waits for the current one
-    with broker.turn_lock:
-        pass
+    cluster.peers.copy_delay.copy_overdue()
+    cluster.peers.last_fault_ms = cluster.runtime.clock.monotonic_ms()
+    broker.pause()
     _report(cluster, broker_id, "pauses")
 
 
@@ -285,6 +292,14 @@ def resume(cluster: BrokerCluster, broker_id: int) -> None:
     cluster.peers.catch_up(broker)
     broker.advance()
     broker.plan_service()
+
+
+def fill_disk(cluster: BrokerCluster, broker_id: int, full: bool) -> None:
+    """Make a broker's writes fail, or succeed again. Raises IllegalStateError if it is not running."""
+    broker = running(cluster, broker_id)
+    broker.disk_is_full = full
+    if not full:
+        cluster.peers.catch_up(broker)
 
 
 def _join(cluster: BrokerCluster, broker: Broker) -> None:

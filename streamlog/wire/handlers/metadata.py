@@ -62,7 +62,7 @@ def metadata(exchange: Exchange) -> Message:
 
 
 def brokers_of(exchange: Exchange, with_fenced: bool = False) -> list[Message]:
-    """List the registered brokers and their addresses. `with_fenced` adds those whose session expired."""
+    """List the brokers and their addresses. `with_fenced` adds those that have stopped or lost their session."""
     return [
         {
             "node_id": endpoint.broker_id,
@@ -71,7 +71,7 @@ def brokers_of(exchange: Exchange, with_fenced: bool = False) -> list[Message]:
             "rack": exchange.cluster.config_of(endpoint.broker_id).broker_rack or None,
         }
         for endpoint in exchange.listener.endpoints.values()
-        if with_fenced or endpoint.is_registered()
+        if with_fenced or endpoint.is_listed()
     ]
 
 
@@ -130,11 +130,7 @@ def described(exchange: Exchange, image: TopicImage, with_operations: bool = Tru
         if with_operations
         else OPERATIONS_OMITTED
     )
-    running = {
-        endpoint.broker_id
-        for endpoint in exchange.listener.endpoints.values()
-        if endpoint.broker() is not None
-    }
+    online = {endpoint.broker_id for endpoint in exchange.listener.endpoints.values() if endpoint.is_online()}
     return {
         "name": image.name,
         "topic_id": bytes.fromhex(image.topic_id),
@@ -147,7 +143,7 @@ def described(exchange: Exchange, image: TopicImage, with_operations: bool = Tru
                 "leader_epoch": partition.leader_epoch,
                 "replica_nodes": list(partition.replicas),
                 "isr_nodes": list(partition.isr),
-                "offline_replicas": [broker for broker in partition.replicas if broker not in running],
+                "offline_replicas": [broker for broker in partition.replicas if broker not in online],
             }
             for number, partition in enumerate(image.partitions)
         ],

@@ -139,6 +139,8 @@ class Requests:
         """Create the dispatcher. `workers` returns the executor for slow handlers, creating it lazily."""
         self._workers = workers
         self._handlers: dict[int, Handler] = {}
+        self.has_transactional_offsets = False
+        """Whether a client has added offsets to a transaction (see `Endpoint.is_listed`)."""
 
     def read(self, connection: Connection, broker: Broker, frame: memoryview) -> Exchange:
         """Decode a frame into an exchange.

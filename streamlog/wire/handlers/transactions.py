@@ -143,6 +143,7 @@ def add_offsets_to_txn(exchange: Exchange) -> None:
 
     Versions: v2 adds PRODUCER_FENCED, v3 is flexible, and v4 adds TRANSACTION_ABORTABLE.
     """
+    exchange.listener.requests.has_transactional_offsets = True
     request = exchange.message
     event = AddPartitions(
         request["producer_id"],

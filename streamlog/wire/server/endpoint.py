@@ -27,6 +27,7 @@ ACCEPTS_PER_ROUND_MAX: Final = 64
 ALL_ADDRESSES: Final = ("", "0.0.0.0", "::")
 PAUSED_POLL_MS: Final = 10
 ACCEPT_RETRY_MS: Final = 100
+DISCONNECT_WAIT_MS: Final = 5_000
 
 
 class Endpoint:
@@ -53,8 +54,6 @@ class Endpoint:
         self.share_sessions: dict[tuple[str, str], ShareSession] = {}
         """The open sessions, by group ID and member ID."""
         self._held: dict[Connection, None] = {}
-        self._missed_ms: int | None = None
-        """The time at which a client request first found the broker down."""
 
     def __repr__(self) -> str:
         return f"<Endpoint of broker {self.broker_id} at {self.address}, {len(self.connections)} connections>"
@@ -75,26 +74,39 @@ class Endpoint:
     def broker(self) -> Broker | None:
         """Return the broker, or None if it is not running."""
         cluster = self.listener.cluster
-        if not cluster.is_replicated or not cluster.peers.has_members:
+        if not self._has_peers():
             return None if cluster.closed else cluster.broker
         return cluster.peers.running(self.broker_id)
 
-    def is_registered(self) -> bool:
-        """Return whether clients see the broker in metadata responses.
+    def is_online(self) -> bool:
+        """Return whether the broker is running and has a valid session. Otherwise its replicas are offline."""
+        cluster = self.listener.cluster
+        return cluster.peers.is_online(self.broker_id) if self._has_peers() else not cluster.closed
 
-        As in Kafka, a stopped broker stays listed until its session expires. Removing it sooner could hang
-        librdkafka, which can wait forever for a coordinator that is missing from one response and is back in
-        the next.
+    def is_listed(self) -> bool:
+        """Return whether clients see the broker in the list of a Metadata response.
+
+        As in Kafka, a broker leaves the list when it has stopped, or when its session expires. That includes a
+        crashed broker, although the controller fences that one immediately.
+
+        There is one exception. If a group's coordinator leaves the list, librdkafka can hang in
+        `send_offsets_to_transaction`, whatever its timeout (librdkafka issues 5511 and 5456). Once a client has
+        made that call, a broker is therefore listed while it runs, and for one session after it has stopped.
         """
-        clock, config = self.listener.cluster.runtime.clock, self.listener.cluster.config
-        if self.broker() is not None:
-            self._missed_ms = None
-        elif self._missed_ms is None:
-            self._missed_ms = clock.monotonic_ms()
-        return (
-            self._missed_ms is None
-            or clock.monotonic_ms() - self._missed_ms < config.broker_session_timeout_ms
-        )
+        if not self._has_peers() or self.is_online():
+            return True
+        cluster = self.listener.cluster
+        may_hang = self.listener.requests.has_transactional_offsets
+        departure = cluster.peers.departures.get(self.broker_id)
+        if departure is None:
+            return may_hang and self.broker() is not None
+        down_ms = cluster.runtime.clock.monotonic_ms() - departure.left_ms
+        return (departure.has_crashed or may_hang) and down_ms < cluster.config.broker_session_timeout_ms
+
+    def _has_peers(self) -> bool:
+        """Return False for a lone broker that has never had a fault, and therefore has no session."""
+        cluster = self.listener.cluster
+        return cluster.is_replicated and cluster.peers.has_members
 
     def open(self) -> None:
         """Start accepting connections. Must be called in the reactor thread."""
@@ -153,6 +165,24 @@ class Endpoint:
         for session in list(self.share_sessions.values()):
             if session.connection is connection:
                 session.close()
+
+    def disconnect_clients(self) -> None:
+        """Close the connections of a broker that has gone down, and wait for that. Any thread may call this.
+
+        An idle client must notice it now. With acks=0, it would otherwise lose its next record without an error.
+        """
+        reactor = self.listener.reactor
+        if reactor.is_here:
+            self._end_connections()
+            return
+        done = self.listener.cluster.runtime.waiter()
+        reactor.soon(self._end_connections)
+        reactor.soon(done.set)
+        done.wait(DISCONNECT_WAIT_MS)
+
+    def _end_connections(self) -> None:
+        for connection in list(self.connections):
+            connection.end("the broker is down")
 
     def close(self) -> None:
         """Close the listening socket and all connections."""
