@@ -324,7 +324,7 @@ ADVICE = {
     "UnstableOffsetCommitError": "Retry. Consumers retry automatically.",
     "InvalidRecordError": "Give the record a key. If another record in its batch caused the error, resend it.",
     "InvalidReplicaAssignmentError": "The message describes the problem and the valid assignments.",
-    "InvalidReplicationFactorError": "Use at most the number of live brokers, or call `cluster.add_broker()`.",
+    "InvalidReplicationFactorError": "Use at most the number of brokers, or call `cluster.add_broker()`.",
     "InvalidRequestError": "This is a bug in the client. Please report it.",
     "InvalidSessionTimeoutError": "Use a value within the limits, or change the limits in `open`.",
     "InvalidTimestampError": "Fix the timestamp, which is in milliseconds, or change the topic's limits.",

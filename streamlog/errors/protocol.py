@@ -260,7 +260,7 @@ class InvalidPartitionsError(StreamlogError, ValueError, code=37):
 
 
 class InvalidReplicationFactorError(StreamlogError, ValueError, code=38):
-    """The replication factor is below 1 or above the number of usable brokers."""
+    """The replication factor is below 1 or above the number of brokers."""
 
 
 class InvalidReplicaAssignmentError(StreamlogError, ValueError, code=39):

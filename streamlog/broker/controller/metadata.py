@@ -138,8 +138,6 @@ class MetadataLog(RequestHandler):
         super().__init__("the metadata log", environment, runtime, requests_max)
         self.image = ClusterImage()
         self.state = ReplicaState()
-        self.assigns_inactive = False
-        """Whether a new topic gets replicas on brokers that are down, if there are too few others."""
         self.default_counts = default_counts
         self._producer_ids: Iterator[int] = iter(())
         self.transactional_ids: dict[str, str | None] = {}
@@ -292,7 +290,6 @@ class MetadataLog(RequestHandler):
             *counts,
             request.config,
             request.assignments,
-            assigns_inactive=self.assigns_inactive,
         )
 
     def counts_of(self, request: api.CreateTopic) -> tuple[int, int]:

@@ -4,7 +4,8 @@ Broker defaults are often unsuitable for such topics: one replica, timestamps as
 size limit below that of the inputs.
 
     replication factor     the highest among the inputs; without inputs, 3 or the number of brokers if that is
-                           lower. Never below the brokers' default or their `min.insync.replicas`.
+                           lower. Never below the brokers' default or their `min.insync.replicas`. Never above the
+                           number of streamlog's brokers that are up.
     min.insync.replicas    the highest among the inputs, and never above the replication factor
     max.message.bytes      the highest among the inputs, the brokers' default and Kafka's default
 
@@ -19,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of, is_remote
+from streamlog.client.services.cluster_clients import admin_of
 from streamlog.errors import (
     AuthorizationError,
     ConfigError,
@@ -74,9 +76,7 @@ def missing_brokers(cluster: ClusterClients, topic: str, prefix: str) -> str:
         return ""
     config, brokers = readable_broker_config(cluster), len(cluster.brokers)
     factor = int(config.get(f"{prefix}.replication.factor", 1))
-    # The listener reports a factor, but ignores it.
-    is_listener = "background.threads" not in config
-    if factor <= brokers or is_listener:
+    if factor <= brokers or _is_listener(config):  # the listener reports a factor, but ignores it
         return ""
     return (
         f"{topic} needs {factor} brokers, and the cluster has {brokers}; set {prefix}.replication.factor "
@@ -206,6 +206,7 @@ class DerivedTopics:
         if wanted == 1 and not self._broker_config:  # the unknown default may be higher
             self._create(name, partitions, None, config)
             return
+        wanted = min(wanted, self._replicas_max() or wanted)
         try:
             self._create(name, partitions, wanted, config)
         except InvalidReplicationFactorError:
@@ -213,6 +214,16 @@ class DerivedTopics:
             if not 0 < live < wanted:
                 raise
             self._create(name, partitions, live, config)
+
+    def _replicas_max(self) -> int | None:
+        """Return the number of streamlog's brokers that are up, or None if that is not a limit.
+
+        Brokers that are down could get replicas too. But the topic inherits its inputs' `min.insync.replicas`,
+        so it might then reject every write until they are back.
+        """
+        if is_remote(self._cluster) and self._broker_config and _is_listener(self._broker_config):
+            return len(self._cluster.brokers)
+        return admin_of(self._cluster).derived_replicas_max()
 
     def _create(
         self, name: str, partitions: int | None, replicas: int | None, config: Mapping[str, str]
@@ -253,6 +264,11 @@ class DerivedTopics:
     @cached_property
     def _broker_config(self) -> dict[str, str]:
         return readable_broker_config(self._cluster)
+
+
+def _is_listener(broker_config: Mapping[str, str]) -> bool:
+    """Return whether a remote broker's options are those of streamlog's listener, and not of Apache Kafka."""
+    return "background.threads" not in broker_config
 
 
 def _items(value: str) -> set[str]:

@@ -95,14 +95,11 @@ def decide_create_topic(
     replication_factor: int,
     config: Mapping[str, str],
     assignments: Mapping[int, Sequence[int]] | None = None,
-    *,
-    assigns_inactive: bool = False,
 ) -> TopicCreated:
     """Return the record that creates a topic.
 
-    The replicas are spread over the active brokers, unless `assignments` is given, in which case
-    `partitions` and `replication_factor` must be -1. The caller must have validated `config`.
-    With `assigns_inactive`, inactive brokers get replicas too if there are too few active ones.
+    The replicas are spread over the brokers, unless `assignments` is given, in which case `partitions` and
+    `replication_factor` must be -1. The caller must have validated `config`.
 
     Raises InvalidTopicError, TopicAlreadyExistsError, InvalidRequestError (both assignments and counts),
     InvalidReplicaAssignmentError, InvalidReplicationFactorError or InvalidPartitionsError.
@@ -116,7 +113,7 @@ def decide_create_topic(
         )
     _check_collision(image, name)
     if assignments is None:
-        replica_lists = _spread_replicas(image, name, partitions, replication_factor, assigns_inactive)
+        replica_lists = _spread_replicas(image, name, partitions, replication_factor)
     else:
         if partitions != NOT_GIVEN or replication_factor != NOT_GIVEN:
             raise InvalidRequestError(
@@ -141,8 +138,7 @@ def decide_add_partitions(
 ) -> PartitionsAdded:
     """Return the record that grows a topic to `total` partitions, keeping its replication factor.
 
-    `assignments` lists the replicas of each new partition. By default they are spread over the active
-    brokers.
+    `assignments` lists the replicas of each new partition. By default they are spread over the brokers.
 
     Raises UnknownTopicOrPartitionError, InvalidPartitionsError (`total` is not an increase),
     InvalidRequestError (internal topic), PolicyViolationError (event store), InvalidReplicaAssignmentError or
@@ -319,26 +315,33 @@ def validate_assignment(
         )
 
 
-def _spread_replicas(
-    image: ClusterImage, name: str, partitions: int, factor: int, assigns_inactive: bool = False
-) -> list[list[int]]:
+def _spread_replicas(image: ClusterImage, name: str, partitions: int, factor: int) -> list[list[int]]:
+    """Assign replicas to the active brokers, and to inactive ones only if there are too few of those.
+
+    Source: Kafka `StripedReplicaPlacer`.
+    """
     active = image.active_brokers()
+    usable = [*active, *image.inactive_brokers()] if active else []
     factor_is_int = isinstance(factor, int) and not isinstance(factor, bool)
-    if (assigns_inactive or name in INTERNAL_TOPICS) and factor_is_int and 0 < len(active) < factor:
-        # Internal topics are created on demand, possibly while brokers are down. As in KRaft, those brokers
-        # get replicas too and catch up later.
-        active = [*active, *image.inactive_brokers()][:factor]
     if factor_is_int and factor >= 1:
         _validate_partition_count(name, partitions)
-    if not (factor_is_int and 1 <= factor <= len(active)):
+    if not (factor_is_int and 1 <= factor <= len(usable)):
+        expected = f"expected 1 to {len(usable)}, the number of brokers" if usable else "no broker is running"
         raise InvalidReplicationFactorError(
-            f"invalid replication_factor={factor!r} for topic {name!r}: "
-            f"expected 1 to {len(active)}, the number of live brokers",
+            f"invalid replication_factor={factor!r} for topic {name!r}: {expected}",
             topic=name,
             replication_factor=factor,
             live_brokers=len(active),
+            brokers=len(usable),
         )
-    return assign_replicas(partitions, factor, active, image.next_log_id - FIRST_LOG_ID)
+    chosen = usable[: max(factor, len(active))]
+    replica_lists = assign_replicas(partitions, factor, chosen, image.next_log_id - FIRST_LOG_ID)
+    if name not in INTERNAL_TOPICS:  # their preferred leaders must be spread once all brokers are back
+        for replicas in replica_lists:
+            leader = next(broker_id for broker_id in replicas if broker_id in active)
+            replicas.remove(leader)
+            replicas.insert(0, leader)
+    return replica_lists
 
 
 def _dense_assignments(

@@ -148,7 +148,7 @@ def _replication_factor(facts: Mapping[str, Any]) -> str:
         return "Replication factor must be larger than 0, or -1 to use the default value."
     return (
         f"Unable to replicate the partition {factor} time(s): The target replication factor of {factor} "
-        f"cannot be reached because only {facts['live_brokers']} broker(s) are registered."
+        f"cannot be reached because only {facts['brokers']} broker(s) are registered."
     )
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
 import pytest
 
 import streamlog
@@ -109,3 +111,29 @@ def test_topics_of_connectors_are_replicated():
         make_topic(cluster, "dead", ["in"])
         assert cluster.topic(positions.TOPIC).replication_factor == 3
         assert replication(cluster, "dead") == (3, 2)
+
+
+@pytest.mark.parametrize("backend", ["owner", "shared", "listener"])
+def test_application_runs_with_min_isr_3_while_a_broker_is_stopped(tmp_path, backend):
+    """With a replica on the stopped broker, its topics would reject every write."""
+    with (
+        streamlog.open(tmp_path / "data", brokers=3, sync="off", shared=backend == "shared") as owner,
+        ExitStack() as stack,
+    ):
+        lines = owner.declare_topic(
+            "lines", value=str, partitions=2, replication_factor=3, min_insync_replicas=3
+        )
+        lines.write("tea jam tea")
+        owner.brokers[next(number for number in range(3) if all(p.leader != number for p in lines))].stop()
+        cluster = owner
+        if backend == "listener":
+            pytest.importorskip("confluent_kafka")
+            cluster = stack.enter_context(streamlog.connect(f"kafka://{owner.listen().bootstrap_servers}"))
+        app = streamlog.Streams(cluster, "words")
+        words = app.stream(cluster.declare_topic("lines", value=str)).flat_map(str.split)
+        words.group_by(str.lower).count("counts").to("totals")
+        app.run(stop_at_end=True)
+        derived = [name for name in owner.topics if name.startswith("words") or name == "totals"]
+        assert len(derived) >= 3
+        assert {replication(owner, name) for name in derived} == {(2, 2)}
+        assert cluster.create_topic("chosen", 2, 3).replication_factor == 3

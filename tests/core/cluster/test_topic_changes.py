@@ -206,14 +206,19 @@ def test_replica_assignment_continues_where_the_previous_topic_ended() -> None:
     image.check_invariants()
 
 
-def test_only_active_brokers_are_assigned_replicas() -> None:
+def test_inactive_brokers_get_replicas_only_if_there_are_too_few_active_ones() -> None:
     image = image_with(brokers=4)
     image.apply(BrokerFenced(0, 0))
     image.apply(BrokerShuttingDown(2, 0))
     image.apply(create(image, "a", 4, 2))
     assert {broker for p in image.topic("a").partitions for broker in p.replicas} == {1, 3}
-    with pytest.raises(InvalidReplicationFactorError, match="1 to 2"):
-        create(image, "b", 1, 3)
+    image.apply(create(image, "b", 4, 3))
+    image.apply(decide_add_partitions(image, "b", 6))
+    for partition in image.topic("b").partitions:
+        assert len(partition.replicas) == 3 and set(partition.isr) == {1, 3}
+        assert partition.leader == partition.replicas[0]
+    with pytest.raises(InvalidReplicationFactorError, match="1 to 4"):
+        create(image, "c", 1, 5)
     image.check_invariants()
 
 
@@ -234,10 +239,6 @@ def test_new_partitions_have_as_many_replicas_as_the_reassignment_will_leave() -
     reassigning = msgspec.structs.replace(partition, replicas=(2, 0, 1), adding=(2,), removing=(0, 1))
     image.apply(PartitionsChanged([PartitionChange("a", "id-a", 0, reassigning)]))
     assert [len(replicas) for replicas in decide_add_partitions(image, "a", 2).assignments] == [1]
-    for broker_id in (1, 2):
-        image.apply(BrokerFenced(broker_id, 0))
-    with pytest.raises(InvalidReplicationFactorError):
-        decide_create_topic(image, "b", "id-b", 1, 2, {})
 
 
 # The errors in order of precedence: each row fixes the reason that the previous row was rejected. The brokers
@@ -259,7 +260,8 @@ new      -1         -1     {0: [0], 1: [2]}         InvalidReplicaAssignmentErro
 new      -1         -1     {0: [2, 1], 1: [1, 0]}   -
 new      0          0      None                     InvalidReplicationFactorError
 new      0          3      None                     InvalidPartitionsError
-new      1          3      None                     InvalidReplicationFactorError
+new      1          4      None                     InvalidReplicationFactorError
+new      1          3      None                     -
 new      1          2      None                     -
 """
 
