@@ -62,6 +62,11 @@ class CopyDelay:
     def __repr__(self) -> str:
         return f"CopyDelay({len(self.first_offsets)} partitions)"
 
+    @property
+    def is_active(self) -> bool:
+        """Whether any records are delayed, or are being copied after a delay."""
+        return bool(self.first_offsets) or self._is_timing
+
     def delays(self, partition: Partition, base_offset: int, arrived_us: int) -> bool:
         """Record an append that no client waits for, and return whether its notification is delayed.
 

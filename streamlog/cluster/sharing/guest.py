@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
@@ -49,6 +49,7 @@ from streamlog.storage.lmdb_errors import forked
 from streamlog.storage.ownership import read_owner
 
 if TYPE_CHECKING:
+    from streamlog.broker.partitions.partition import Partition
     from streamlog.broker.turns.pending import Pending
     from streamlog.cluster.readonly.reader import ClusterReader
     from streamlog.cluster.sharing.transport import Connection, Poller
@@ -280,6 +281,13 @@ class Guest(GuestReader):
             self.link.cancel(pending)
             raise self.timed_out(name, timeout_ms)
         return frames.decode_value(pending.result(), returns)
+
+    def _update_watermarks(self, partitions: Sequence[Partition]) -> None:
+        local = self.link.local
+        if local is not None and local.is_replicated and local.peers.copy_delay.is_active:
+            # These reads go to the stores, so the brokers would not notice that the records are needed.
+            local.peers.copy_delay.copy_all_now()
+        super()._update_watermarks(partitions)
 
     def _ask_watermarks(self, keys: list[tuple[str, int]]) -> list[tuple[int, int, int]]:
         if self._watermarks_request is not None and not self._watermarks_request.done:

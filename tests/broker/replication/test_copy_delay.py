@@ -92,6 +92,15 @@ def test_read_returns_the_delayed_records_after_one_commit_of_each_follower(no_t
     assert len(list(cluster.topic("trips").read())) == end_offset + RECORDS
 
 
+def test_read_in_the_owner_of_a_shared_directory_ends_the_delay(no_timer, tmp_path, monkeypatch):
+    monkeypatch.setattr(copy_delay, "GAP_US_MAX", 60_000_000)
+    with streamlog.open(tmp_path / "data", brokers=3, sync="off", shared=True) as cluster:
+        trips = cluster.create_topic("trips", replication_factor=3)
+        send_series(cluster)
+        assert end_offsets(cluster)[1] < RECORDS
+        assert len(list(trips.read())) == RECORDS
+
+
 def test_read_does_not_wait_for_a_slow_follower(no_timer, cluster):
     delay_series(cluster)
     cluster.brokers[2].pause()
