@@ -192,11 +192,14 @@ class Worker:
             )
         check_letters_unread(f"connector {name!r}", tuple(names), checked.errors_deadletterqueue_topic_name)
         _make_dead_letters(self._cluster, checked, existing)
+        start_batch = None
         if checked.parse_logs:
             from streamlog.connectors.running.log_columns import LogColumns  # it compiles many patterns
 
-            checked = msgspec.structs.replace(checked, transform=LogColumns(self._cluster, checked.transform))
-        self._add(SinkConnector(self._cluster, name, checked, sink, given))
+            columns = LogColumns(self._cluster, sink, checked.transform)
+            start_batch = columns.start_batch
+            checked = msgspec.structs.replace(checked, transform=columns)
+        self._add(SinkConnector(self._cluster, name, checked, sink, given, start_batch))
 
     def _may_create_topics(self) -> bool:
         """Return whether a source of this worker chooses its topics while it runs."""

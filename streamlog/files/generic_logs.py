@@ -7,8 +7,8 @@ Both must be in the line's header: the part in which everything else is brackete
 written like an identifier. So the `ERROR` in `10:00:01 retrying after ERROR 7` is not a level.
 
 One line cannot show whether `10:00:01 shop ERROR no reply` has a level and `10:00:01 got ERROR from db` has
-none. Such headers, which read like a sentence, are accepted only with `loose`. The caller sets it if they are
-the rule in a topic.
+none. Such headers, which read like a sentence, are accepted only with `loose`, and their fields then include
+`SENTENCE`. `client/reading/log_layouts.py` decides whether they are the rule in a log.
 
 A level that is a word is returned as written. Single letters, symbols and syslog priorities are spelled out.
 """
@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Final
 
 from streamlog.files.log_times import TIMESTAMP
@@ -25,6 +25,8 @@ from streamlog.files.log_times import TIMESTAMP
 Fields = dict[str, str | None]
 """The strings in a line, by column name. The key `time` is present if the header has a time of day."""
 
+SENTENCE: Final = "(sentence)"
+"""The key in the `Fields` of a header that only `loose` accepts."""
 HEADER_CHARACTERS_MAX: Final = 300
 HEADER_FIELDS_MAX: Final = 6
 
@@ -54,7 +56,7 @@ _LEVEL: Final = re.compile(
     rf"|(?<![^ ])(?P<bare>{LEVEL_WORDS.lower()})(?= )",
     re.ASCII,
 )
-_LEVEL_WORD: Final = re.compile(_ANY_CASE)
+_LEVELS: Final = frozenset(LEVEL_WORDS.split("|"))
 _FIELDS_MAX: Final = 10
 _CLOCK: Final = re.compile(r"\d:\d|\d-\d\d\.\d\d\.\d\d", re.ASCII)
 _DATE: Final = re.compile(r"(?<![^ ])\d{4}[-./]\d\d[-./]\d\d(?= )", re.ASCII)
@@ -131,53 +133,74 @@ def fields_of(record: str, loose: bool = False) -> Fields | None:
     time = _find_time(head, loose)
     if time is None:
         clock = _CLOCK_ONLY.match(head)
-        fields = _with_level(record, clock.end() if clock else 0, 1 if clock or loose else 0, loose)
+        fields = _with_level(record, clock.end() if clock else 0, loose, is_after_time=clock is not None)
         return {**fields, "time": None} if fields and clock else fields
     before, written = head[: time.start()], time[0]
     if (day := _DATE.search(before)) and (clock := _WITHOUT_YEAR.fullmatch(written)):
         written = f"{day[0]} {clock[1]}"
-    if level := _find_level(before, 0, 1, loose):
-        return {"time": written, "level": level[0], **_after_level(record, time.end())}
-    if fields := _with_level(record, time.end(), 1, loose):
-        return {**fields, "time": written}
+    dated: Fields = {"time": written}
+    if loose and time.start() > 1 and _find_time(head, loose=False) is None:
+        dated[SENTENCE] = None
+    if before and (level := _find_level(before, 0, loose, allows_word=True)):
+        return {**dated, **level[0], **_after_level(record, time.end())}
+    if fields := _with_level(record, time.end(), loose, is_after_time=True):
+        return {**fields, **dated}
     after = _AFTER_TIME.match(record, time.end())
     if after is None or before.endswith((",", ";", ',"', ';"')):  # a row of CSV
         return None
     message = record[after.end() :]
     if _PAIRS_START.match(message) and (fields := _pairs(message)):
-        return {**fields, "time": written}
+        return {**fields, **dated}
     if written[0].isalpha() and (second := _SECOND_LINE.match(record, len(head))):
-        return {"time": written, "level": second[1], "message": record[second.end() :]}
-    return {"time": written, "message": record if _WORD.search(before) else message}
+        return {**dated, "level": second[1], "message": record[second.end() :]}
+    return {**dated, "message": record if _WORD.search(before) else message}
 
 
-def level_field(records: Sequence[str]) -> int | None:
-    """Return the index of the space-separated field that is a level in nearly all records, if there is one.
+def level_indexes(record: str) -> list[int]:
+    """Return the indexes of the space-separated fields at the start of a record that are level words."""
+    words = record.split(None, _FIELDS_MAX)[:_FIELDS_MAX]
+    return [index for index, word in enumerate(words) if word.upper() in _LEVELS]
+
+
+def level_field(counts: Counter[int], records: int) -> int | None:
+    """Return the index of the field that is a level in nearly all records, given their `level_indexes`.
 
     This finds levels that follow several plain words, which a single record cannot tell from its message.
     """
-    counts = Counter(
-        index
-        for record in records
-        for index, word in enumerate(record.split(None, _FIELDS_MAX)[:_FIELDS_MAX])
-        if _LEVEL_WORD.fullmatch(word)
-    )
-    return next((index for index, count in counts.items() if count >= max(2, 0.9 * len(records))), None)
+    return next((index for index, count in counts.items() if count >= max(2, 0.9 * records)), None)
+
+
+def is_loose(headers: int, sentences: int, without_level: int) -> bool:
+    """Return whether headers that read like a sentence are a layout, and not the odd message.
+
+    They are if most lines have one. In a mix of layouts, a good share is enough if few lines lack a level.
+
+    Args:
+        headers: The number of lines that have a header.
+        sentences: The number of those that have `SENTENCE`.
+        without_level: The number of those that have no level.
+    """
+    return sentences > max(1, 0.75 * headers) or sentences >= max(5, 0.2 * headers, 9 * without_level)
+
+
+def is_unmistakable(record: str) -> bool:
+    """Return whether a header without a time cannot be a line of a stack trace, as `ERROR: no reply` can."""
+    return bool(_BASIC_CONFIG.match(record) or _PAIRS_START.match(record))
 
 
 def level_at(record: str, index: int) -> Fields:
     """Return the `level` and `message` of a record whose field at `index` is a level, or else nothing."""
     words = record.split(None, index + 1)[index:]
-    if words and _LEVEL_WORD.fullmatch(words[0]):
+    if words and words[0].upper() in _LEVELS:
         return {"level": words[0], "message": "".join(words[1:])}
     return {}
 
 
-def _with_level(record: str, start: int, plain_words_max: int, loose: bool) -> Fields | None:
+def _with_level(record: str, start: int, loose: bool, is_after_time: bool) -> Fields | None:
     """Return the `level`, `component` and `message` of a record whose header from `start` has a level."""
     head = record[: start + HEADER_CHARACTERS_MAX].partition("\n")[0]
-    level = _find_level(head, start, plain_words_max, loose)
-    return level and {"level": level[0], **_after_level(record, level[1])}
+    level = _find_level(head, start, loose, allows_word=is_after_time)
+    return level and {**level[0], **_after_level(record, level[1])}
 
 
 def _find_time(head: str, loose: bool) -> re.Match[str] | None:
@@ -194,30 +217,39 @@ def _find_time(head: str, loose: bool) -> re.Match[str] | None:
     if basic := _BASIC_CONFIG.match(head):
         return found if basic.end() == found.start() else None
     before, levels = _LEVEL.subn(" ", head[: found.start()])
-    return found if _is_header(before, plain_words_max=1 if loose or not levels else 0) else None
+    return found if _plain_words(before) <= (1 if loose or not levels else 0) else None
 
 
-def _find_level(head: str, start: int, plain_words_max: int, loose: bool) -> tuple[str, int] | None:
-    """Return the level and its end, if only header fields are between `start` and it."""
+def _find_level(head: str, start: int, loose: bool, allows_word: bool) -> tuple[Fields, int] | None:
+    """Return the `level` and its end, if only header fields are between `start` and it.
+
+    With `allows_word`, a plain word among those fields does not by itself make the header a sentence.
+    """
     found = _LEVEL.search(head, start)
     if found is None:
         return None
     kind, gap = found.lastgroup or "", head[start : found.start()]
-    if kind == "bare" and (not loose or not start or _WORD.search(gap)):
+    if kind == "bare" and (not start or _WORD.search(gap)):
         return None
-    if not loose and _is_in_sentence(found):
-        plain_words_max = 0
+    plain_words_max = 1
     if kind == "labelled" and not gap.rstrip().endswith("PHP"):
         plain_words_max = 0
     if kind == "enclosed":
         gap += found[0][0]
-        plain_words_max *= 2
-    if not _is_header(gap, plain_words_max) or (not start and ("," in gap or ";" in gap) and " " not in gap):
+        plain_words_max = 2
+    plain_words = _plain_words(gap)
+    if plain_words > plain_words_max or (not start and ("," in gap or ";" in gap) and " " not in gap):
         return None
+    is_sentence = kind == "bare" or (plain_words > 0 and (not allows_word or _is_in_sentence(found)))
+    if is_sentence and not loose:
+        return None
+    level = _LETTERS[found[kind]] if kind == "letter" else found[kind]
+    end = found.end()
     # In `| trace | INFO |`, the first field is the name of a logger.
-    if found[kind].islower() and kind != "labelled" and (other := _NEXT_LEVEL.match(head, found.end() - 1)):
-        return other[other.lastindex or 0], other.end()
-    return _LETTERS[found[kind]] if kind == "letter" else found[kind], found.end()
+    if level.islower() and kind != "labelled" and (other := _NEXT_LEVEL.match(head, end - 1)):
+        level = other[other.lastindex or 0]
+        end = other.end()
+    return ({"level": level, SENTENCE: None} if is_sentence else {"level": level}), end
 
 
 def _is_in_sentence(level: re.Match[str]) -> bool:
@@ -231,12 +263,14 @@ def _is_in_sentence(level: re.Match[str]) -> bool:
     )
 
 
-def _is_header(text: str, plain_words_max: int) -> bool:
+def _plain_words(text: str) -> int:
+    """Count the words that look like prose. Text with too many fields for a header counts as prose entirely."""
     if len(text) < 2:
-        return True
+        return 0
     words = _WORD.findall(_BRACKETED.sub(" ", text))
-    plain = sum(_PLAIN_WORD.fullmatch(word) is not None for word in words)
-    return len(words) <= HEADER_FIELDS_MAX and plain <= plain_words_max
+    if len(words) > HEADER_FIELDS_MAX:
+        return len(words)
+    return sum(_PLAIN_WORD.fullmatch(word) is not None for word in words)
 
 
 def _after_level(record: str, start: int) -> Fields:

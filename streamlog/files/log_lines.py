@@ -1,30 +1,35 @@
-"""Detect the format of log lines and parse them into columns.
+"""Recognize the format of a log line, and choose the format that gives a topic its columns.
 
-A topic has one of the `FORMATS`, or else the generic format, whose fields are found by their form
-(`generic_logs.py`). A line in another format than its topic's still fills the columns that both have. A line
-without a header, such as part of a stack trace, is NULL in every parsed column; `value` contains it. In a
-multiline record, the first line has the header and the others are part of the message.
+A line has one of the `FORMATS`, or else the generic format, whose fields are found by their form
+(`generic_logs.py`). In a multiline record, the first line has the header and the others are part of the message.
+`client/reading/log_parser.py` turns lines into columns.
 
-The name of a format is stored with persistent queries, so its columns must never change. It can have suffixes:
+A topic's format is the one that most of its first lines have. It determines the columns of `SELECT *`. Its name is
+stored with persistent queries, so its columns must never change. The name can have suffixes:
 
     generic+time+level    syslog+level    the optional columns
     log4j+dmy             generic+mdy     the order of dates that are all digits
     generic+time+level+loose              headers can read like a sentence (see `generic_logs.py`)
     generic+time+level+4                  the index of the level among the fields, if its form does not show
-
-Without an order, the named formats read `17/06/09` year first, as Spark writes it. In any other line, an
-ambiguous date is NULL and is reported.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
-from datetime import date, datetime, timedelta
+from collections import Counter
+from collections.abc import Sequence
 from typing import Final
 
-from streamlog.files.generic_logs import LEVEL_WORDS, Fields, fields_of, level_at, level_field
-from streamlog.files.log_times import ORDERS, date_orders, needs_order, parse_timestamp
+from streamlog.files.generic_logs import (
+    LEVEL_WORDS,
+    SENTENCE,
+    Fields,
+    fields_of,
+    is_loose,
+    level_field,
+    level_indexes,
+)
+from streamlog.files.log_times import date_orders, needs_order
 
 _LEVEL: Final = r"(?P<level>TRACE|DEBUG|INFO|SUCCESS|NOTICE|WARN|WARNING|ERROR|FATAL|CRITICAL|SEVERE)"
 _TIME: Final = r"\d{2,4}[-/]\d{2}[-/]\d{2}[ T]\d{2}:\d{2}:\d{2}(?:[.,]\d+)?(?:Z| ?[+-]\d{2}:?\d{2})?"
@@ -61,13 +66,24 @@ FORMATS: Final[dict[str, re.Pattern[str]]] = {
     }.items()
 }
 """The pattern of each format, by name. Its named groups are the columns. The first matching format wins."""
+_REQUIRED: Final = {
+    "apache_error": "] [", "apache_access": '] "', "nginx_error": "#", "python": " - ", "loguru": " | ",
+    "spring": " --- ", "syslog": ": ",
+}  # fmt: skip
+"""A string that every line of a format contains. Searching for it is much faster than a match that fails."""
+_CANDIDATES: Final = [(name, _REQUIRED.get(name, ""), pattern.fullmatch) for name, pattern in FORMATS.items()]
 GENERIC: Final = "generic"
-WHOLE: Final = ("status", "bytes", "pid")
-"""The names of the integer columns."""
+KINDS: Final = {
+    **{name: "string" for pattern in FORMATS.values() for name in pattern.groupindex},
+    **dict.fromkeys(("status", "bytes", "pid"), "integer"),
+    "time": "timestamp",
+}
+"""The columns of all formats, with their kinds."""
+FORMAT: Final = "(format)"
+"""The key in `Fields` for the name of the line's format, unless that is generic."""
 LEVEL_SHARE_MIN: Final = 0.1
 """The share of lines that must have a level for a format without that column to get it."""
 LOOSE: Final = "loose"
-_SHORT_YEAR: Final = re.compile(r"\d\d[-/]\d\d[-/]\d\d[ T]")
 _NO_BREAK_SPACE: Final = "\u00a0"
 _CONTINUATION: Final = re.compile(
     r"\s|\Z|Traceback |Caused by: |During handling |The above exception |[\w.$]*(?:Error|Exception)(?::|\Z)"
@@ -75,14 +91,17 @@ _CONTINUATION: Final = re.compile(
 """Matches the lines of a stack trace."""
 _COLORS: Final = re.compile(r"\x1b\[[\d;]*m")
 """ANSI color escape sequences."""
-_DAY_MS: Final = 86_400_000
-_DAYS_MAX: Final = (date(9000, 1, 1) - date(1970, 1, 1)).days
 
 
 def line_of(value: bytes) -> str:
     """Decode one value as a line of text."""
     text = value.decode("utf-8", "backslashreplace").rstrip("\r\n")
     return _COLORS.sub("", text) if "\x1b" in text else text
+
+
+def is_continuation(line: str) -> bool:
+    """Return whether a line is blank or looks like part of a stack trace."""
+    return _CONTINUATION.match(line) is not None
 
 
 def format_of(lines: Sequence[str]) -> str | None:
@@ -98,10 +117,12 @@ def format_of(lines: Sequence[str]) -> str | None:
         ),
         None,
     )
-    strict = [_any_format(line, loose=False) for line in lines]
-    relaxed = [_any_format(line, loose=True) for line in lines]
-    loose = LOOSE if _is_loose(strict, relaxed) else ""
-    parsed = [fields for fields in (relaxed if loose else strict) if fields is not None]
+    headers = [(line, fields) for line in lines if (fields := header_of(line, loose=True))]
+    sentences = sum(SENTENCE in fields for _, fields in headers)
+    without_level = sum(fields.get("level") is None for _, fields in headers)
+    loose = LOOSE if is_loose(len(headers), sentences, without_level) else ""
+    readings = (header_of(line) if SENTENCE in fields and not loose else fields for line, fields in headers)
+    parsed = list(filter(None, readings))
     times = [time for fields in parsed if (time := fields.get("time"))]
     levels = sum(fields.get("level") is not None for fields in parsed)
     named = [found["time"] for line in lines if (found := FORMATS[name].fullmatch(line))] if name else []
@@ -111,7 +132,9 @@ def format_of(lines: Sequence[str]) -> str | None:
         has_levels = "level" not in FORMATS[name].groupindex and levels >= LEVEL_SHARE_MIN * len(lines)
         parts = [name, "level" if has_levels else "", "" if order == "ymd" else order, loose]
     elif 2 * len(parsed) >= len(lines):
-        index = level_field(lines) if times and levels < len(parsed) else None
+        index = None
+        if times and levels < len(parsed):
+            index = level_field(Counter(at for line in lines for at in level_indexes(line)), len(lines))
         parts = [
             GENERIC,
             "time" if times else "",
@@ -125,17 +148,6 @@ def format_of(lines: Sequence[str]) -> str | None:
     return "+".join(filter(None, parts))
 
 
-def _is_loose(strict: Sequence[Fields | None], relaxed: Sequence[Fields | None]) -> bool:
-    """Return whether headers that read like a sentence are a layout, and not the odd message.
-
-    They are if most lines have one. In a mix of layouts, a good share is enough if few lines lack a level.
-    """
-    pairs = [(first, other) for first, other in zip(strict, relaxed, strict=True) if other is not None]
-    count = sum(first != other for first, other in pairs)
-    without_level = sum(other.get("level") is None for _, other in pairs)
-    return count > max(1, 0.75 * len(pairs)) or count >= max(5, 0.2 * len(pairs), 9 * without_level)
-
-
 def columns_of(format: str) -> list[str]:
     """Return the column names of a format, in order."""
     name, *suffixes = format.split("+")
@@ -145,120 +157,26 @@ def columns_of(format: str) -> list[str]:
     return [*optional, *(["component"] if "level" in optional else []), "message"]
 
 
-def read(
-    lines: Sequence[str | None],
-    format: str,
-    names: Sequence[str],
-    times_ms: Sequence[int],
-    report_ambiguous: Callable[[Sequence[int], Sequence[str | None]], None] | None = None,
-) -> list[list[str | int | datetime | None]]:
-    """Parse log lines and return the requested columns.
-
-    Args:
-        lines: The log lines.
-        format: A result of `format_of`.
-        names: The columns to return.
-        times_ms: The record timestamp of each line, used to infer the year if the format omits it.
-        report_ambiguous: Called with the indexes of the times that are NULL because the order of day, month
-            and year is unknown, and with all times as written.
-    """
-    base, *suffixes = format.split("+")
-    needs_time = base != GENERIC or "time" in suffixes
-    loose = LOOSE in suffixes
-    found: Sequence[re.Match[str] | Mapping[str, str | None] | None]
-    if base == GENERIC or ("level" in suffixes and "level" in names):
-        found = [_other_format(line, needs_time, base == GENERIC, loose) if line else None for line in lines]
-    else:
-        match = FORMATS[base].fullmatch
-        found = [
-            match(line) or _other_format(line, needs_time, False, loose) if line else None for line in lines
-        ]
-    if suffixes and suffixes[-1].isdecimal():
-        for line, row in zip(lines, found, strict=True):
-            if line and isinstance(row, _Row) and row["level"] is None:
-                row.update(level_at(line, int(suffixes[-1])))
-    order = next((suffix for suffix in suffixes if suffix in ORDERS), "")
-    columns: list[list[str | int | datetime | None]] = []
-    for name in names:
-        strings = [None if match is None else match[name] for match in found]
-        if name == "time":
-            if not order and base in FORMATS and _TIME in FORMATS[base].pattern:
-                strings = _with_centuries(strings, lines, FORMATS[base])
-            times = _timestamps(strings, order, times_ms)
-            if report_ambiguous and None in times:
-                indexes = [
-                    at for at, text in enumerate(strings) if text and not times[at] and needs_order(text)
-                ]
-                if indexes:
-                    report_ambiguous(indexes, strings)
-            columns.append(list(times))
-        else:
-            columns.append([_number(text) for text in strings] if name in WHOLE else list(strings))
-    return columns
-
-
-def _with_centuries(
-    times: Sequence[str | None], lines: Sequence[str | None], pattern: re.Pattern[str]
-) -> list[str | None]:
-    """Turn `17/06/09` into `2017/06/09` in the lines that match a named format."""
-    return [
-        f"20{time}"
-        if time and time[2:3] in "/-" and _SHORT_YEAR.match(time) and pattern.fullmatch(line or "")
-        else time
-        for time, line in zip(times, lines, strict=True)
-    ]
-
-
-class _Row(dict[str, str | None]):
-    """The fields of a line, in which any other column is None."""
-
-    def __missing__(self, name: str) -> None:
+def header_of(line: str, loose: bool = False) -> Fields | None:
+    """Return the fields of a line in the first format that it matches, or None if it has no header."""
+    if not line or line[0] in " \t":
         return None
-
-
-def _other_format(line: str, needs_time: bool, is_generic: bool, loose: bool) -> _Row | None:
-    """Parse a line in any format.
-
-    Among lines with a time, one without is usually a continuation, such as `Error: timeout`. The exception is
-    an upper-case level in the generic format.
-    """
-    plain = line.replace(_NO_BREAK_SPACE, " ")
-    fields = _any_format(plain, loose)
-    if fields is None:
-        return None
-    if plain != line and (message := fields.get("message")) and (start := plain.rfind(message)) >= 0:
-        fields["message"] = line[start : start + len(message)]
-    if needs_time and "time" not in fields and not (is_generic and (fields.get("level") or "").isupper()):
-        return None
-    return _Row(fields)
-
-
-def _any_format(line: str, loose: bool) -> Fields | None:
-    if line[0] in " \t":
-        return None
-    for name, pattern in FORMATS.items():
-        if found := pattern.fullmatch(line):
+    if _NO_BREAK_SPACE in line:
+        return _with_no_break_spaces(line, loose)
+    for name, required, match in _CANDIDATES:
+        if required in line and (found := match(line)):
             fields: Fields = found.groupdict()
+            fields[FORMAT] = name
             if name == "syslog":
-                message = found["message"]
-                fields["level"] = (fields_of(message) or {}).get("level")
+                fields["level"] = (fields_of(found["message"]) or {}).get("level")
             return fields
     return fields_of(line, loose)
 
 
-def _number(digits: str | None) -> int | None:
-    return int(digits) if digits is not None and digits.isdecimal() and len(digits) < 19 else None
-
-
-def _timestamps(strings: Sequence[str | None], order: str, times_ms: Sequence[int]) -> list[datetime | None]:
-    known: dict[str | None, datetime | None] = {}  # many lines share the same timestamp
-    found: list[datetime | None] = []
-    day, today = None, date.min
-    for string, time_ms in zip(strings, times_ms, strict=True):
-        if time_ms // _DAY_MS != day:
-            day, known = time_ms // _DAY_MS, {None: None}
-            today = date(1970, 1, 1) + timedelta(days=min(max(day, 0), _DAYS_MAX))
-        if string not in known:
-            known[string] = parse_timestamp(string or "", order, today)
-        found.append(known[string])
-    return found
+def _with_no_break_spaces(line: str, loose: bool) -> Fields | None:
+    """Parse a line whose no-break spaces may separate fields. Those in the message stay."""
+    plain = line.replace(_NO_BREAK_SPACE, " ")
+    fields = header_of(plain, loose)
+    if fields and (message := fields.get("message")) and (start := plain.rfind(message)) >= 0:
+        fields["message"] = line[start : start + len(message)]
+    return fields

@@ -115,6 +115,12 @@ def needs_order(text: str) -> bool:
     return _NUMERIC_DATE.match(text) is not None
 
 
+def numeric_date(text: str) -> str | None:
+    """Return the date at the start of a timestamp, if it `needs_order`."""
+    found = _NUMERIC_DATE.match(text)
+    return None if found is None else found[0]
+
+
 def date_orders(timestamps: Iterable[str]) -> list[str]:
     """Return the orders that fit the all-digit dates among some timestamps best. There is at least one."""
     dates = {found[0] for text in timestamps if (found := _NUMERIC_DATE.match(text))}

@@ -49,7 +49,7 @@ from streamlog.connectors.databases.nul_characters import may_have_nul, without_
 from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, orders_to_try
 from streamlog.connectors.databases.row_identity import Identified, RowIdentity
 from streamlog.connectors.databases.row_statements import ROWS_MIN, RowWriter
-from streamlog.connectors.databases.sql_types import sa
+from streamlog.connectors.databases.sql_types import sa, value_kind
 from streamlog.connectors.databases.table_checks import (
     ErasedColumns,
     Key,
@@ -62,6 +62,7 @@ from streamlog.connectors.databases.table_definitions import TableDefinitions
 from streamlog.connectors.databases.table_names import NameSource, TableName, resolve, split
 from streamlog.connectors.databases.tables import ColumnTypeError, Target, has_marker
 from streamlog.connectors.databases.text_columns import check_text_columns, may_become_text
+from streamlog.connectors.running.missing_columns import FILE, MissingColumns
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.sink import Batches, Sink, Written
 from streamlog.connectors.running.sink_positions import current_positions
@@ -127,6 +128,7 @@ class SqlSink(Sink):
         self._moved_keys = MovedKeys()
         self._has_checked_keys = False
         self._erased_columns = ErasedColumns(database)
+        self._missing_columns = MissingColumns()
         self._written: Written = lambda positions=None: iter(())
         self._own_tables: set[TableName] = set()
         self._destinations: set[tuple[str, str]] = set()
@@ -146,6 +148,16 @@ class SqlSink(Sink):
 
     def expect_untyped_decimals(self, fields: set[str]) -> None:
         self._definitions.untyped_decimals |= fields
+
+    def column_kinds(self, record: Record) -> Mapping[str, str]:
+        [name] = self._table_names([record])
+        target = self._existing(name, record)
+        if target is None:
+            return {}
+        return {
+            column.lower(): "" if column in target.untyped else value_kind(kind)
+            for column, kind in target.types.items()
+        }
 
     def close(self) -> None:
         self._moved_keys = MovedKeys()
@@ -447,6 +459,8 @@ class SqlSink(Sink):
                 if not identified.refused:
                     return identified
         target = self._load(name, entries[0].record, [])  # the definition is unknown, or may have changed
+        if target is not None and self._omits_fields(target):
+            self._omit_unknown_fields(target, entries)
         if target is None or not target.has_columns_for(entries):
             errors = [(entry.record, self._definitions.invalid_name(entry, target)) for entry in entries]
             if refused := [(record, error) for record, error in errors if error is not None]:
@@ -469,6 +483,20 @@ class SqlSink(Sink):
                 advice = self._definitions.advice(target, by_record[id(record)])
                 identified.refused[index] = (record, ValueError(f"{error}{advice}"))
         return identified
+
+    def _omits_fields(self, target: Target) -> bool:
+        return self.omits_unknown_fields and not self._definitions.may_evolve(target)
+
+    def _omit_unknown_fields(self, target: Target, entries: list[RowEntry]) -> None:
+        """Remove the fields that have no column from entries, and report those that have values."""
+        omitted: list[str] = []
+        for entry in entries:
+            if entry.fields:
+                fields = target.by_column(entry.fields)
+                entry.fields = {name: value for name, value in fields.items() if target.has_column(name)}
+                omitted += [name for name in fields if name not in entry.fields and fields[name] is not None]
+        remedy = "Add the columns, or set auto_evolve=True"
+        self._missing_columns.report(f"table {target.table.fullname!r}", omitted, remedy)
 
     def _written_entries(self, name: str) -> Iterator[RowEntry]:
         for records in self._written(positions=self._positions):
@@ -529,7 +557,8 @@ class SqlSink(Sink):
             return False
         is_by_fields = _marker(target) in self._positions
         ignores_keys = self._identity.is_unkeyed(target) and (not target.keys or is_by_fields)
-        columns = table_columns(target, records, is_by_fields, ignores_keys)
+        optional = [FILE] if self._omits_fields(target) else []
+        columns = table_columns(target, records, is_by_fields, ignores_keys, optional)
         if columns is None:
             return False
         self._check_columns(name, records)

@@ -24,6 +24,18 @@ def is_parsed_type(kind: Any) -> bool:
     return is_number_type(kind) or isinstance(kind, (sa.Boolean, sa.Date, sa.DateTime, sa.Time, AnyValue))
 
 
+def value_kind(kind: Any) -> str:
+    """Return the kind of `values.inference` for a column type of text, numbers or timestamps, or else ""."""
+    classes = (
+        (sa.String, "string"),
+        (sa.Integer, "integer"),
+        (sa.Float, "double"),
+        (sa.Numeric, "decimal"),
+        (sa.DateTime, "timestamp"),
+    )
+    return next((name for base, name in classes if isinstance(kind, base)), "")
+
+
 def is_money(kind: Any) -> bool:
     """Return whether a column type is PostgreSQL's `money`."""
     return type(kind).__name__ == "MONEY"

@@ -7,6 +7,7 @@ tombstone, a new field or a value that does not fit, or it is not plain which ro
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from functools import partial
 from typing import Any, Final
 
@@ -28,7 +29,11 @@ _JSON: Final = re.compile(b'[{"]')
 
 
 def table_columns(
-    target: Target, records: list[Record], is_by_fields: bool, ignores_keys: bool
+    target: Target,
+    records: list[Record],
+    is_by_fields: bool,
+    ignores_keys: bool,
+    optional: Collection[str] = (),
 ) -> Columns | None:
     """Return the values of each written column, or None if the batch must be handled by rows.
 
@@ -39,6 +44,7 @@ def table_columns(
         records: The batch.
         is_by_fields: Whether record keys cannot select the table's rows.
         ignores_keys: Whether that has been reported, so that keys need not be compared with fields.
+        optional: The fields to leave out if the table has no column for them.
     """
     has_plain_upserts = target.constraints.allows_upsert and not target.constraints.triggers
     if (
@@ -52,7 +58,7 @@ def table_columns(
     if None in values:
         return None
     try:
-        columns, cells = _of_values(target, records, values)
+        columns, cells = _of_values(target, records, values, optional)
         if (target.event_key or not ignores_keys) and any(record.key is not None for record in records):
             columns |= _of_keys(target, records, columns, cells, is_by_fields)
     except (ValueError, msgspec.DecodeError):
@@ -70,11 +76,15 @@ def table_columns(
     return columns or None
 
 
-def _of_values(target: Target, records: list[Record], values: list[bytes]) -> tuple[Columns, Columns]:
+def _of_values(
+    target: Target, records: list[Record], values: list[bytes], optional: Collection[str]
+) -> tuple[Columns, Columns]:
     """Return the converted fields by column, and their cells. Raise ValueError if any needs another treatment."""
     cells = read_cells(values, DECODER, (fields_of(record, DECODER) for record in records))
     types, columns = BatchTypes([record.headers for record in records]), {}
     for name, field in target.by_column({name: name for name in cells.columns}).items():
+        if name in optional and not target.has_column(name):
+            continue
         column = cells.columns[field]
         if (
             name not in target.converters

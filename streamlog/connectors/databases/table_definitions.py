@@ -71,7 +71,7 @@ class TableDefinitions:
             self._alter(target, f"ADD COLUMN {self._database.quoted(column)} {self._compiled(kind)}")
             for column, kind in missing.items()
         ]
-        if not self._may_evolve(target):
+        if not self.may_evolve(target):
             raise ConnectorError(
                 f"table {target.table.fullname!r} has no column {next(iter(missing))!r}. "
                 f"Add it, or set auto_evolve=True: {'; '.join(statements)}"
@@ -95,7 +95,8 @@ class TableDefinitions:
                 subject = f"column {column!r} of {name.name}"
                 pitfalls.warn("numbers-ordered-as-text", subject, message, count=0, remedy=remedy)
 
-    def _may_evolve(self, target: Target) -> bool:
+    def may_evolve(self, target: Target) -> bool:
+        """Return whether the sink may add columns to a table and widen them."""
         return self._auto_evolve or (self.evolves_own_tables and target.is_inferred)
 
     def invalid_name(self, entry: RowEntry, target: Target | None) -> ValueError | None:
@@ -163,7 +164,7 @@ class TableDefinitions:
         types = {}
         self._failures = {}
         typed = {name for entry in entries for name in target.by_column(entry.typed_fields)}
-        all_follow = widens_json and self._may_evolve(target)
+        all_follow = widens_json and self.may_evolve(target)
         for name, values in self._misfits(target, entries).items():
             follows = (
                 target.is_inferred
@@ -171,7 +172,7 @@ class TableDefinitions:
                 and target.converters[name] is not to_bytes
             )
             is_float = target.is_inferred and isinstance(target.types[name], sa.Float)
-            allowed = self._may_evolve(target) or follows or is_float
+            allowed = self.may_evolve(target) or follows or is_float
             for kind in self._best_types(target, name, values, follows) if allowed else ():
                 if isinstance(kind, AnyValue) and any(_is_unparsed(target, entry, name) for entry in entries):
                     continue

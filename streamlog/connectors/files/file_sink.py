@@ -35,6 +35,7 @@ from streamlog.connectors.files.output_formats import (
 )
 from streamlog.connectors.files.parquet_sink import ParquetFormat
 from streamlog.connectors.files.stores import PLACES, S3, store_at
+from streamlog.connectors.running.missing_columns import MissingColumns
 from streamlog.connectors.running.refusals import Refused
 from streamlog.connectors.running.schema_headers import key_schema, key_spellings, value_schema
 from streamlog.connectors.running.sink import Batches, Sink
@@ -183,7 +184,13 @@ class FileSink(Sink):
         self._output = OutputFile(path)
         self._named, self._earlier = named, earlier
         self._spellings = MixedSpellings()
+        self._missing_columns = MissingColumns()
         self.include_keys = named.include_keys
+
+    def column_kinds(self, record: Record) -> Mapping[str, str]:
+        if self._format.name not in _SEPARATORS or not os.path.exists(self._output.path):
+            return {}
+        return dict.fromkeys(map(str.lower, _header(self._format, self._output.path)), "")
 
     def has_key_as_text(self, record: Record) -> bool:
         return _has_keys(self._format, [record]) and not self._lacks_key_column
@@ -224,7 +231,8 @@ class FileSink(Sink):
         with self._output.locked() as file:
             start = self._output.recover(file)
             _check_encoding(path, COMPRESSIONS.get(self._format.compression))
-            content = _encoded(self._format, records, path, start == 0)
+            missing = self._missing_columns if self.omits_unknown_fields else None
+            content = _encoded(self._format, records, path, start == 0, missing)
             self._output.append(file, start, content, positions, self._format)
         warn_of_exported_history(records)
         self._spellings.check(records)
@@ -257,10 +265,19 @@ def value_of(record: Record) -> Any:
         return record.value.decode("utf-8", "replace")
 
 
-def _encoded(format: OutputFormat, records: list[Record], path: str, is_new: bool) -> bytes:
-    """Return the bytes to append to a file, before their compression. Raises `Refused`."""
+def _encoded(
+    format: OutputFormat,
+    records: list[Record],
+    path: str,
+    is_new: bool,
+    missing: MissingColumns | None = None,
+) -> bytes:
+    """Return the bytes to append to a file, before their compression.
+
+    A field that a CSV file has no column for is reported to `missing`. Without that, it raises `Refused`.
+    """
     if format.name in _SEPARATORS:
-        return _csv_rows(format, records, path, is_new).encode()
+        return _csv_rows(format, records, path, is_new, missing).encode()
     if format.name == "text":
         return b"".join((record.value or b"") + b"\n" for record in records)
     if format.include_keys:
@@ -292,7 +309,9 @@ def _header(format: OutputFormat, path: str) -> list[str]:
         return next(filter(None, csv.reader(file, delimiter=_SEPARATORS[format.name][0])), [])
 
 
-def _csv_rows(format: OutputFormat, records: list[Record], path: str, is_new: bool) -> str:
+def _csv_rows(
+    format: OutputFormat, records: list[Record], path: str, is_new: bool, missing: MissingColumns | None
+) -> str:
     (delimiter, end), header = _SEPARATORS[format.name], [] if is_new else _header(format, path)
     # The deletion of a database row has no cells. The sink warns that the file keeps the row.
     records = [record for record in records if record.value is not None or not is_change(record.headers)]
@@ -313,9 +332,14 @@ def _csv_rows(format: OutputFormat, records: list[Record], path: str, is_new: bo
         if header and title not in header
         for row in cells.rows_with(fields[title])
     }
-    if unknown:
+    advice = "To continue with the new column, rename the file and create an empty one in its place"
+    if unknown and missing is not None:
+        names = [name for title, name in fields.items() if title not in header and name in cells.columns]
+        missing.report(
+            path, (name for name in names if cells.columns[name].count(None) < len(records)), advice
+        )
+    elif unknown:
         titles = ", ".join(header)
-        advice = "To continue with the new column, rename the file and create an empty one in its place"
         raise Refused(
             (records[row], ValueError(f"{path} has no column {unknown[row]!r}; it has {titles}. {advice}"))
             for row in sorted(unknown)

@@ -36,6 +36,7 @@ from streamlog import pitfalls
 from streamlog.connectors.files.stores import Store
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.sink import BatchLimits, Sink, Written
+from streamlog.files.arrow_types import ARROW_TYPES
 from streamlog.files.change_headers import warn_of_exported_history
 from streamlog.record import Record
 
@@ -44,6 +45,7 @@ POSITIONS: Final = "_positions"
 
 NAME_MAX: Final = 180
 """The maximum length of the topic part of a file name. File systems limit names to 255 bytes."""
+_KINDS: Final = {"string": "string", **{stored: kind for kind, stored in ARROW_TYPES.items()}}
 FILES: Final = BatchLimits(records_max=100_000, bytes_max=64 * 1024 * 1024, ms_max=60_000)
 """The default limits for one file."""
 
@@ -127,6 +129,11 @@ class LakeSink(Sink):
 
     def prepare(self, connector: str, written: Written) -> None:
         self._written = written
+
+    def column_kinds(self, record: Record) -> Mapping[str, str]:
+        return {
+            name.lower(): _KINDS.get(kind, "") for name, kind in self._columns.get(record.topic, {}).items()
+        }
 
     def _written_records(self, topic: str, stored: list[LakePosition]) -> Iterator[Record]:
         for records in self._written(positions={progress.place: progress.offset for progress in stored}):

@@ -55,6 +55,8 @@ class Sink:
     """Whether the user has given the format of such a sink, which otherwise follows the name of its target."""
     stops_at_misfits = False
     """Whether a rejected record would stop the connector. The connector sets this."""
+    omits_unknown_fields = False
+    """Whether to leave out a field whose column cannot be added, instead of failing. `parse_logs` sets this."""
     records_max = 2_000
     """The maximum number of records per poll."""
     first_records_max: int | None = None
@@ -79,6 +81,13 @@ class Sink:
 
     def expect_untyped_decimals(self, fields: set[str]) -> None:
         """Note the decimal fields that arrive as strings, because their class gives them no column type."""
+
+    def column_kinds(self, record: Record) -> Mapping[str, str]:
+        """Return the columns that a record's target has, by their names in lower case.
+
+        Each has its kind from `values.inference`, or an empty string if it has no type or another one.
+        """
+        return {}
 
     def check_target(self) -> None:
         """Warn if the target has lost records before `positions`. This is not called after a reset."""

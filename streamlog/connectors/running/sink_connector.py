@@ -82,11 +82,19 @@ class SinkConnector(Connector):
     kind = "sink"
 
     def __init__(
-        self, cluster: Cluster, name: str, options: Options, sink: Any, given: list[str | Handle]
+        self,
+        cluster: Cluster,
+        name: str,
+        options: Options,
+        sink: Any,
+        given: list[str | Handle],
+        start_batch: Callable[[list[Record]], None] | None = None,
     ) -> None:
+        """Create the connector. `start_batch` gets each new batch before the transform gets its records."""
         topics = [name_of(topic) for topic in given]
         super().__init__(cluster, name, options, sink, topics)
         self._sink = sink if isinstance(sink, Sink) else CustomSink(sink)
+        self._start_batch = start_batch
         self._consumer: Consumer | None = None
         self._sql: SqlExport | None = None
         self._appended_rows: list[AppendedRows] = []
@@ -400,6 +408,8 @@ class SinkConnector(Connector):
         """Pass a batch to the sink. Return False if `may_wait` is set and the sink needs more records."""
         own = records_for(self._group_id, records)
         self._own_count = len(own)
+        if self._start_batch is not None:
+            self._start_batch(own)
         made, originals, undecodable, failed = self._conversion.converted(own, self._sql)
         self._refuse(letters, undecodable, CONVERSION)
         self._refuse(letters, failed, TRANSFORMATION)

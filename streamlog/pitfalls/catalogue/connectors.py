@@ -56,7 +56,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "log-not-parsed",
-        "A sink has `parse_logs`, but the layout of its topic's lines or the order in their dates is unknown.",
+        "A sink has `parse_logs`, but the layout of its topic's lines or the order in their dates is unknown, or a value "
+        "does not fit the type that another layout has given its column.",
         "Load the files with `--pattern`, and with `--date-order` if the dates need it.",
     ),
     Pitfall(

@@ -29,7 +29,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "sink-table-incomplete",
-        "A database sink resumes with an empty or missing table, which gets only the new records.",
+        "A database sink resumes with an empty or missing table, which gets only the new records. Or a sink with "
+        "`parse_logs` cannot add a column to its table or file.",
         "To copy all records, empty the table, run `streamlog connect reset` and start the connector again.",
     ),
     Pitfall(

@@ -1,4 +1,4 @@
-"""Find the JSON fields that the sample of an undeclared topic missed.
+"""Find the JSON fields and log columns that the sample of an undeclared topic missed.
 
 A query that names an unknown column triggers a search for that name in the raw bytes, and only the matching
 records are decoded. If the name is one typing error away from a known column, a large topic is only spot-checked.
@@ -82,7 +82,7 @@ def find_unknown_column(
     is_found = False
     unsearched = None
     for topic in topics:
-        if not topic.is_sample or _has_column(topic, name):
+        if not topic.may_lack_columns or _has_column(topic, name):
             continue
         if topic.registered is not None and topic.registered.may_lack_fields:
             is_found |= topic.look_at_all()
@@ -164,7 +164,12 @@ def _partitions(topic: TopicSource) -> list[TopicPartition]:
 def _search(topic: TopicSource, name: str, ranges: Mapping[TopicPartition, Ranges]) -> bool:
     with topic.consumer() as consumer:
         consumer.assign(list(ranges))
-        topic.widen(_candidates(read_ranges(consumer, ranges, {"value", "headers"}), name))
+        if topic.is_sample:
+            topic.widen(_candidates(read_ranges(consumer, ranges, {"value", "headers"}), name))
+    if not _has_column(topic, name):
+        with topic.consumer() as consumer:
+            consumer.assign(list(ranges))
+            topic.add_rare_column(name, read_ranges(consumer, ranges, {"value", "headers"}))
     return _has_column(topic, name)
 
 

@@ -2,7 +2,7 @@
 
     Record value                                                      Columns
     {"level": "INFO", "ms": 4}                                        level, ms
-    [Sun Dec 04 04:47:44 2005] [error] mod_jk child workerEnv ...     time, level, message (see `log_lines`)
+    [Sun Dec 04 04:47:44 2005] [error] mod_jk child workerEnv ...     time, level, message (see `log_values`)
     data with a registered schema                                     its fields (see `schema_values`)
     an instance of a declared class                                   its fields (see `described`)
     anything else                                                     value
@@ -46,6 +46,7 @@ from streamlog.sql.formats import object_keys, typed_json
 from streamlog.sql.formats.column_decoders import Report, ignore_losses
 from streamlog.sql.formats.event_time import ColumnTimeRule, EventTime, milliseconds
 from streamlog.sql.formats.inference import OVERRIDABLE, SAMPLE_RECORDS, Found, Inference
+from streamlog.sql.formats.log_values import JsonLogValues, LineValues
 from streamlog.sql.formats.record_batches import (
     captured_rows,
     header_column,
@@ -54,12 +55,13 @@ from streamlog.sql.formats.record_batches import (
     with_origins,
 )
 from streamlog.sql.formats.sample_warnings import SampleWarnings
-from streamlog.sql.formats.value_formats import JsonValues, LineValues, ValueDecoder
+from streamlog.sql.formats.value_formats import JsonValues, ValueDecoder
 from streamlog.sql.functions.identity import written_out
 from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlType
 from streamlog.sql.functions.zone_marks import is_marking
 from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import Block, Column, RowStruct
+from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.event_time import TimeRule, check_unit
 from streamlog.streams.rows.expressions import col
@@ -138,6 +140,7 @@ class TopicSource:
         cluster: Cluster | None = None,
         value_version: int | None = None,
         reading: Reading | None = None,
+        rare_columns: Mapping[str, SqlType] | None = None,
     ) -> None:
         """Create a source, sampling the topic if it has no declared schema.
 
@@ -153,6 +156,7 @@ class TopicSource:
             event_time: The column that replaces the timestamps of the records.
             cluster: The cluster whose schema registry may determine the columns, and that reports added partitions.
             reading: The topic's description, if it has one and no declared schema.
+            rare_columns: The `rare_columns` that the query had when it was created.
         """
         self.reading = reading
         self.check_times: Callable[[Columns], None] | None = None
@@ -191,7 +195,11 @@ class TopicSource:
         self._text_columns: dict[str, str] = {}
         """The field of each hidden column that holds unparsed CSV cells."""
         self._topic_types = TopicTypes(make_consumer, topic, partitions)
-        self._inference = Inference(self._topic_types, remembered, semantics, reading is not None)
+        read_lines = None
+        if cluster is not None and (reading is None or not reading.has_structured_values):
+            read_lines = partial(read_committed, cluster, topic, fields=("value", "headers"))
+        self._inference = Inference(self._topic_types, remembered, semantics, reading is not None, read_lines)
+        self._inference.rare_columns = dict(rare_columns or {})
         self._is_stored = semantics is not None
         self._warnings = SampleWarnings()
         self.registered: SchemaSample | None = None
@@ -220,6 +228,8 @@ class TopicSource:
             layout.values.topic_types = self._topic_types
             for name in self._in_values:
                 self._spellings.setdefault(name.lower(), []).append(name)
+        if isinstance(layout.values, JsonLogValues):
+            layout.values.with_headers = self._with_headers
         regular = {**self._in_keys, **{name: type for name, (_, type) in layout.headers.items()}}
         columns_win = self.semantics.columns_hide_pseudo_columns
         hidden = filter(self._is_hidden, layout.values.columns) if columns_win else []
@@ -273,7 +283,7 @@ class TopicSource:
         """The columns that `*` expands to."""
         if self.is_declared:
             return list(self._layout.shown)
-        fields = [*self._in_values, *self._renamed]
+        fields = [name for name in (*self._in_values, *self._renamed) if name not in self.rare_columns]
         return [*([self.key_name] if self.has_keys else []), *(fields or ["value"])]
 
     @property
@@ -442,15 +452,30 @@ class TopicSource:
     def found(self) -> Found | None:
         """The inferred schema to store with a query, or None if the schema is declared or empty."""
         values = self._layout.values
-        if self.is_declared or not values.columns:
+        if self.is_declared:
             return None
-        return values.format if isinstance(values, LineValues) else values.columns
+        return values.format if isinstance(values, LineValues) else self._common_columns or None
+
+    @property
+    def rare_columns(self) -> Mapping[str, SqlType]:
+        """The columns that only other log layouts than that of the first records have."""
+        return self._layout.values.rare_columns
+
+    @property
+    def _common_columns(self) -> dict[str, SqlType]:
+        columns = self._layout.values.columns
+        return {name: type for name, type in columns.items() if name not in self.rare_columns}
 
     @property
     def inferred_fields(self) -> Mapping[str, SqlType]:
         """The inferred JSON fields, by their names in the records."""
-        values = self._layout.values
-        return values.columns if isinstance(values, JsonValues) and not self.is_declared else {}
+        is_inferred = isinstance(self._layout.values, JsonValues) and not self.is_declared
+        return self._common_columns if is_inferred else {}
+
+    @property
+    def may_lack_columns(self) -> bool:
+        """Whether a search of the records could find more columns."""
+        return self.is_sample or self._inference.has_text
 
     def _sample(self) -> None:
         seen = 0
@@ -475,6 +500,7 @@ class TopicSource:
             if self.is_sample:
                 self._inference.add_later_files()
                 break
+        self._inference.end_sample()
         self._use_inferred()
 
     def _add(self, part: Columns) -> None:
@@ -512,6 +538,11 @@ class TopicSource:
             self._add(part)
         self._use_inferred()
         return (self.columns, self.shown) != before
+
+    def add_rare_column(self, name: str, parts: Iterable[Columns]) -> None:
+        """Add a column that only another log layout has. The records need their headers."""
+        self._inference.add_rare_column(name, parts)
+        self._use_inferred()
 
     def look_at_all(self) -> bool:
         """Infer the schema from all records, to find fields that the sample missed.
@@ -629,6 +660,20 @@ class TopicSource:
                 yield from parts
                 if added is not None:
                     added.assign(bool(parts))
+
+    def _with_headers(self, part: Columns) -> Columns:
+        """Read the headers of records that were read without them."""
+        if part.partition == NO_PARTITION:
+            return part
+        partition = TopicPartition(self.name, part.partition)
+        found: dict[int, Headers] = {}
+        with self.consumer() as consumer:
+            consumer.assign([partition])
+            consumer.seek(partition, min(part.offsets))
+            while not consumer.at_end and consumer.position(partition) <= max(part.offsets):
+                for polled in consumer.poll_columns(fields={"headers"}):
+                    found.update(zip(polled.offsets, polled.headers or (), strict=False))
+        return replace(part, headers=[found.get(offset, ()) for offset in part.offsets])
 
     def without_copies(self, parts: Iterable[Columns], fields: set[str]) -> Iterator[Columns]:
         """Omit the duplicates among records that were read with `fields` and COPY_HEADERS."""
@@ -789,7 +834,10 @@ class TopicSource:
     def rows_as(self, row: type[RowStruct], names: Sequence[str]) -> Format | None:
         """Return a format that decodes the named fields directly into `row`, if the values allow it."""
         values = self._layout.values
-        if type(values) is not JsonValues or (self.reading is not None and self.reading.has_binary_values):
+        if type(values) not in (JsonValues, JsonLogValues) or not self.rare_columns.keys().isdisjoint(names):
+            return None
+        assert isinstance(values, JsonValues)
+        if self.reading is not None and self.reading.has_binary_values:
             return None
         if not self.is_declared and any(map(values.uses_cell_types, names)):
             return None
@@ -804,7 +852,9 @@ class TopicSource:
             self.name, NO_PARTITION, range(len(values)), batch.timestamps, batch.stored_keys, values
         )
         fields = set(map(self._field, names)) if self._parts_with_schemas else self._fields(names)
-        if not fields.isdisjoint(("headers", "offset", "partition")):
+        is_json = isinstance(self._layout.values, JsonLogValues) and "value" in fields
+        has_lines = is_json and not all(value[:1] == b"{" for value in values if value)
+        if has_lines or not fields.isdisjoint(("headers", "offset", "partition")):
             part = with_origins(part, batch)
 
         def report(what: str, indexes: Sequence[int], given: Sequence[Any]) -> None:

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
-from functools import cache
+from collections.abc import Collection, Iterable
+from functools import cache, cached_property
 from types import NoneType
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from streamlog.client.reading.log_layouts import ReadTopic, TopicLayouts
+from streamlog.client.reading.log_parser import ParsedLines
 from streamlog.client.reading.topic_types import TopicTypes
-from streamlog.files import log_lines
 from streamlog.files.column_types import DECIDES, INHERITED, MISFIT, TEXT, ColumnTypes, types_of
-from streamlog.files.log_lines import line_of
+from streamlog.files.log_lines import format_of, header_of, line_of
 from streamlog.files.number_cells import parse_number
 from streamlog.sql.formats.column_decoders import json_values
-from streamlog.sql.formats.value_formats import NATIVE_KINDS, JsonValues, LineValues, ValueDecoder
+from streamlog.sql.formats.log_values import LOG_TYPES, JsonLogValues, LineValues
+from streamlog.sql.formats.value_formats import NATIVE_KINDS, JsonValues, ValueDecoder
 from streamlog.sql.functions.types import (
     BIGINT,
     BOOLEAN,
@@ -54,6 +56,7 @@ class Inference:
         remembered: Found | None,
         semantics: Semantics | None,
         is_described: bool = False,
+        read_lines: ReadTopic | None = None,
     ) -> None:
         """Start with no records.
 
@@ -62,7 +65,14 @@ class Inference:
             remembered: The schema that was inferred when a stored query was created.
             semantics: The rules of that query, or None if the query is not stored.
             is_described: Whether the topic has a description. Its booleans may then be stored as 0 and 1.
+            read_lines: The function that reads the topic, or None if its records cannot be log lines.
         """
+        self._read_lines = read_lines
+        self.rare_columns: dict[str, SqlType] = {}
+        """The columns of other layouts that a query names; see `add_rare_column`."""
+        self.has_text = False
+        """Whether any record so far may be a log line."""
+        self._is_sampled = False
         self._topic_types = topic_types
         self._headers: set[ColumnTypes] = set()
         """The distinct headers of the CSV records."""
@@ -109,9 +119,15 @@ class Inference:
         if self._has_cell_types:
             self._counts.update((name, type(value)) for row in objects for name, value in row.items())
         present = [value for value in part.values or () if value is not None]
-        self._values = self._values + len(present)
-        self._objects = self._objects + len(objects)
-        self._lines += present[: SAMPLE_RECORDS - len(self._lines)]
+        self.has_text = self.has_text or (self._read_lines is not None and len(objects) < len(present))
+        if not self._is_sampled:
+            self._values = self._values + len(present)
+            self._objects = self._objects + len(objects)
+            self._lines += present[: SAMPLE_RECORDS - len(self._lines)]
+
+    def end_sample(self) -> None:
+        """Let further records add fields, but not decide whether the topic has JSON or log lines."""
+        self._is_sampled = True
 
     def _convert(self, row: dict[str, object], types: ColumnTypes) -> None:
         if not types.is_native:
@@ -162,21 +178,74 @@ class Inference:
 
     def values(self) -> ValueDecoder:
         """Return the decoder for the schema."""
-        if isinstance(self._remembered, str):
-            return LineValues(self._remembered)
-        remembered = self._remembered or {}
+        remembered = self._remembered if isinstance(self._remembered, dict) else {}
         fields = {name: self._type(name) for name in self._fields if self._is_visible(name)} | remembered
-        is_stored = self._semantics is not None
-        # A stored query that remembers no log format did not use one, and reads JSON as it did before.
-        if not is_stored and 2 * self._objects < self._values:
-            line_format = log_lines.format_of(list(map(line_of, self._lines)))
-            if line_format is not None:
-                return LineValues(line_format)
-        if fields:
-            has_cell_types = self._has_cell_types or any(type.is_from_text for type in remembered.values())
-            return JsonValues(fields, has_cell_types=has_cell_types)
-        line_format = log_lines.format_of(list(map(line_of, self._lines))) if is_stored else None
-        return ValueDecoder() if line_format is None else LineValues(line_format)
+        has_cell_types = self._has_cell_types or any(
+            type.is_from_text for type in (remembered | self.rare_columns).values()
+        )
+        if self._read_lines is None or not self._is_sampled:
+            return JsonValues(fields, has_cell_types=has_cell_types) if fields else ValueDecoder()
+        if self._format is None and fields:
+            fields = {name: type for name, type in fields.items() if name not in self.rare_columns}
+            return JsonLogValues(fields, self._layouts, self.rare_columns, has_cell_types, self._has_lines)
+        if self._format is None and not self.rare_columns:
+            return ValueDecoder()
+        values = LineValues(self._format, self._layouts, self.rare_columns, has_cell_types)
+        values.objects.topic_types = self._topic_types
+        return values
+
+    # -- log lines ---------------------------------------------------------------------------------------
+
+    @cached_property
+    def _sampled_format(self) -> str | None:
+        return format_of(list(map(line_of, self._lines)))
+
+    @cached_property
+    def _format(self) -> str | None:
+        """The log format that gives the topic its columns, if any does."""
+        if isinstance(self._remembered, str):
+            return self._remembered
+        if self._semantics is None:
+            return self._sampled_format if 2 * self._objects < self._values else None
+        # A stored query that remembers no log format did not use one, and keeps the columns of JSON.
+        has_fields = self._remembered or any(map(self._is_visible, self._fields))
+        return None if has_fields else self._sampled_format
+
+    @cached_property
+    def _has_lines(self) -> bool:
+        """Whether the sample has a log line."""
+        return self._objects < self._values and any(header_of(line_of(value)) for value in self._lines)
+
+    @cached_property
+    def _layouts(self) -> TopicLayouts:
+        assert self._read_lines is not None
+        is_expired = isinstance(self._remembered, str) and self._remembered != self._sampled_format
+        return TopicLayouts(self._read_lines, self._format, str(self._remembered) if is_expired else "")
+
+    def add_rare_column(self, name: str, parts: Iterable[Columns]) -> None:
+        """Add a column that the topic lacks, if a log line in `parts` or a JSON line so far has it in any case.
+
+        If both have it, and with different types, each value keeps its own.
+        """
+        if self._read_lines is None:
+            return
+        name = name.lower()
+        fields = {field: self._type(field) for field in self._fields if field.lower() == name}
+        if fields and self._format is None:
+            return
+        if name in LOG_TYPES and any(self._has_column(part, name) for part in parts):
+            own = LOG_TYPES[name]
+            is_common = name == "time" or all(type.name == own.name for type in fields.values())
+            fields = {name: own if is_common else UNKNOWN}
+        self.rare_columns = self.rare_columns | fields
+
+    def _has_column(self, part: Columns, name: str) -> bool:
+        if all(not value or value.startswith(b"{") for value in part.values or ()):
+            return False
+        lines = ParsedLines(part, [name], self._layouts, self._format)
+        return any(name in lines.columns_in(row) for row in range(len(part)))
+
+    # -- fields ------------------------------------------------------------------------------------------
 
     def of_schema(self, values: SchemaValues) -> ValueDecoder:
         """Adapt the decoder of a registered schema to a stored query, which keeps the columns that it had."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from datetime import date
 from decimal import Decimal
 from functools import partial
@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog._native import speedups
-from streamlog.files import log_lines
 from streamlog.files.column_types import ColumnTypes
 from streamlog.files.log_lines import line_of
 from streamlog.files.typed_columns import BatchTypes, field_reader, struct_decoder, typed_column
@@ -31,7 +30,7 @@ from streamlog.sql.formats.column_decoders import (
 from streamlog.sql.formats.typed_json import typed_columns
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import to_timestamp
-from streamlog.sql.functions.types import BIGINT, NESTED, STRING, TIMESTAMP, UNKNOWN, SqlType
+from streamlog.sql.functions.types import NESTED, UNKNOWN, SqlType
 from streamlog.sql.functions.zone_marks import without_zone
 from streamlog.sql.typedefs import Column
 
@@ -39,10 +38,7 @@ if TYPE_CHECKING:
     from streamlog.client.reading.topic_types import TopicTypes
     from streamlog.columns import Columns
 
-_AMBIGUOUS_DATE: Final = (
-    "the column time (the order of day, month and year is unclear; use PARSE_TIMESTAMP, or load the file "
-    "with --pattern and --date-order)"
-)
+NOT_AN_OBJECT: Final = "the value (not a JSON object)"
 NATIVE_KINDS: Final = {
     "decimal": "decimal", "double": "double", "date": "date", "time": "time", "timestamp": "timestamp",
     "timestamptz": "timestamp", "binary": "bytes",
@@ -61,6 +57,8 @@ class ValueDecoder:
     """The type of the results of `entire`."""
     is_result = False
     """Whether a query wrote the values. Its quotients can have more digits than their type."""
+    rare_columns: Mapping[str, SqlType] = {}
+    """The columns of log layouts other than that of the first records. They are not part of `*`."""
 
     def __init__(self, columns: dict[str, SqlType] | None = None) -> None:
         self.columns = {} if columns is None else columns
@@ -91,35 +89,6 @@ class ValueDecoder:
         if not (self.is_result and type.name == "DECIMAL" and None not in converted):
             report_losses(name, type, given, converted, report)
         return converted
-
-
-class LineValues(ValueDecoder):
-    """A decoder for log lines in a known format."""
-
-    def __init__(self, format: str) -> None:
-        self.format = format
-        types = {**dict.fromkeys(log_lines.WHOLE, BIGINT), "time": TIMESTAMP}
-        super().__init__({name: types.get(name, STRING) for name in log_lines.columns_of(format)})
-
-    def fields(self, name: str) -> set[str]:
-        return {"value", "timestamp"} if name == "time" else {"value"}
-
-    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
-        times_ms = part.timestamps or [0] * len(part)
-        lines = _lines(part.values or [])
-        return list(log_lines.read(lines, self.format, names, times_ms, partial(report, _AMBIGUOUS_DATE)))
-
-
-def _lines(values: list[bytes | None]) -> Sequence[str | None]:
-    """Decode values as lines of text, without line endings or color codes."""
-    try:
-        text = b"\n".join(values).decode()  # type: ignore[arg-type]
-        lines = text.split("\n")
-        if len(lines) == len(values) and "\r" not in text and "\x1b" not in text:
-            return lines
-    except (TypeError, UnicodeDecodeError):  # A value is null or is not UTF-8.
-        pass
-    return [None if value is None else line_of(value) for value in values]
 
 
 class JsonValues(ValueDecoder):
@@ -171,7 +140,7 @@ class JsonValues(ValueDecoder):
             if some:
                 columns = _fields(values, tuple(some), is_exact, report)
                 if self._is_declared:
-                    _match_in_any_case(values, some, columns, is_exact, self.columns)
+                    match_in_any_case(values, some, columns, is_exact, self.columns)
                 block |= zip(some, columns, strict=True)
         for name in names:
             # A declared type, or one that a stored query inferred without the header, suffices for native JSON.
@@ -267,11 +236,11 @@ def _objects(
         index for index, value in zip(indexes, decoded, strict=True) if not isinstance(value, dict | None)
     ]
     if failed and report is not None:
-        report("the value (not a JSON object)", failed, values)
+        report(NOT_AN_OBJECT, failed, values)
     return [value if isinstance(value, dict) else {} for value in decoded]
 
 
-def _match_in_any_case(
+def match_in_any_case(
     values: list[bytes | None],
     names: Sequence[str],
     columns: list[list[Any]],

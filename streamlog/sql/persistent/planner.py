@@ -69,6 +69,7 @@ _KEY_VERSION: Final = " key"
 """The suffix of a topic's name under which `CatalogueEntry.found` has the version of its undeclared keys."""
 _VALUE_VERSION: Final = " value"
 _READING: Final = " reading"
+_RARE_COLUMNS: Final = " rare columns"
 
 
 class _Use(msgspec.Struct, frozen=True):
@@ -127,6 +128,8 @@ class Planner:
         nonce = f"{runtime_of(self._cluster).random.getrandbits(128):032x}"
         remembered = None if before is None else before.found.get(name)
         value_version = None if before is None else before.found.get(name + _VALUE_VERSION)
+        stored = None if before is None else before.found.get(name + _RARE_COLUMNS)
+        rare_columns = None if stored is None else from_text(stored)
         source = TopicSource(
             self._cluster.consumer,
             name,
@@ -141,6 +144,7 @@ class Planner:
             cluster=self._cluster,
             value_version=int(value_version) if isinstance(value_version, str) else None,
             reading=reading,
+            rare_columns=rare_columns if isinstance(rare_columns, dict) else None,
         )
         source.has_definition = known is not None
         source.max_ahead_ms = None if known is None else known.max_ahead_ms
@@ -524,6 +528,8 @@ def _found(sources: Sequence[TopicSource]) -> dict[str, str | dict[str, str]]:
             found[source.name + _KEY_VERSION] = str(source.registered.key_version)
         if source.registered is not None and source.registered.value_version is not None:
             found[source.name + _VALUE_VERSION] = str(source.registered.value_version)
+        if source.rare_columns:
+            found[source.name + _RARE_COLUMNS] = as_text(dict(source.rare_columns))
         if source.reading is not None:
             found[source.name + _READING] = msgspec.json.encode(source.reading).decode()
         if source.output_types is not None:

@@ -159,7 +159,7 @@ class Statement:
             try:
                 return with_file_types(self._query, self._topics, self._new_plan)
             except SqlError:
-                if not self._samples or not self._infer_more():
+                if not any(topic.may_lack_columns for topic in self._topics()) or not self._infer_more():
                     raise
 
     def _new_plan(self) -> PullQuery:
@@ -188,7 +188,7 @@ class Statement:
         try:
             self._planned_statement()
         except SqlError as remaining:
-            return find_unknown_column(self._text, self._query, remaining, self._samples)
+            return find_unknown_column(self._text, self._query, remaining, self._topics())
         finally:
             self._is_dry_run = False
         return any([topic.look_at_all() for topic in self._samples])  # noqa: C419 (each call is needed)

@@ -8,7 +8,10 @@ from datetime import datetime
 import pytest
 
 import streamlog
-from streamlog.files import log_lines
+from streamlog.client.reading.log_layouts import TopicLayouts
+from streamlog.client.reading.log_parser import ParsedLines
+from streamlog.columns import Columns
+from streamlog.files.log_lines import columns_of, format_of
 from streamlog.sql.functions.timestamps import to_ms
 
 SECOND = datetime(2026, 1, 5, 10, 0, 1)
@@ -81,11 +84,14 @@ LAYOUTS = {
 
 
 def parse(*lines: str, read_on: str = "2026-02-01") -> list[dict]:
-    format = log_lines.format_of(lines)
+    format = format_of(lines)
     if format is None:
         return []
-    names = log_lines.columns_of(format)
-    columns = log_lines.read(lines, format, names, [to_ms(read_on)] * len(lines))
+    values = [line.encode() for line in lines]
+    part = Columns("logs", 0, range(len(lines)), [to_ms(read_on)] * len(lines), values=values)
+    names = columns_of(format)
+    parsed = ParsedLines(part, names, TopicLayouts(lambda starts: [] if starts else [part], format), format)
+    columns = [parsed.column(name, lambda *_: None) for name in names]
     return [dict(zip(names, row, strict=True)) for row in zip(*columns, strict=True)]
 
 
@@ -232,6 +238,7 @@ def test_order_of_day_and_month_is_never_guessed() -> None:
     [
         ("Jan  1 00:30:00", "2025-12-31 22:30", datetime(2026, 1, 1, 0, 30)),  # a zone ahead of UTC
         ("Dec 31 23:30:00", "2026-01-01 04:30", datetime(2025, 12, 31, 23, 30)),
+        ("Feb 30 23:59:59", "2026-03-10", None),
         ("Feb 29 12:00:00", "2025-01-10", datetime(2024, 2, 29, 12)),
         ("Feb 29 12:00:00", "2028-01-10", datetime(2024, 2, 29, 12)),
     ],

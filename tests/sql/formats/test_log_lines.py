@@ -7,7 +7,6 @@ from datetime import datetime
 import pytest
 
 import streamlog
-from streamlog.files import log_lines
 from streamlog.sql.functions.timestamps import to_ms
 
 LINES = {
@@ -112,10 +111,6 @@ def test_time_column():
                     producer.send("logs", line.encode(), timestamp=to_ms(written))
             found = cluster.sql("SELECT time FROM logs WHERE time > '2026-01-01' AND HOUR(time) < 12")
             assert [row.time for row in found] == [others.get(name, whole)] * 2, name
-    assert log_lines.read(["Dec 31 23:59:59 a b: c"], "syslog", ["time"], [to_ms("2026-01-01")]) == [
-        [datetime(2025, 12, 31, 23, 59, 59)]
-    ]
-    assert log_lines.read(["Feb 30 23:59:59 a b: c"], "syslog", ["time"], [0]) == [[None]]
 
 
 def test_other_text_has_only_the_value_column():

@@ -87,6 +87,12 @@ class Reading(msgspec.Struct, frozen=True):
         return is_untyped and self.key_format != "schema"
 
     @property
+    def has_structured_values(self) -> bool:
+        """Whether the values are JSON or can be converted to it, as opposed to text or bytes."""
+        value = self.description.value
+        return value is not None and value.format in ("json", *BINARY_FORMATS)
+
+    @property
     def has_binary_values(self) -> bool:
         """Whether `as_json` converts the values."""
         return self.description.value is not None and self.description.value.format in BINARY_FORMATS
@@ -108,7 +114,7 @@ class Reading(msgspec.Struct, frozen=True):
     def values(self, inferred: ValueDecoder) -> ValueDecoder:
         """Return the decoder of the values. Fields that only the records have keep their inferred types."""
         encoding = self.description.value
-        if encoding is None or encoding.format not in ("json", *BINARY_FORMATS):
+        if encoding is None or not self.has_structured_values:
             return inferred
         others = inferred if isinstance(inferred, JsonValues) else JsonValues({})
         if columns := {field.name: self._type(field.shape) for field in encoding.shape.fields}:
