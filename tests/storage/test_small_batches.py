@@ -70,7 +70,7 @@ def test_python_reads_compressed_records_in_runs(environment, monkeypatch):
     use_python(monkeypatch)
     decode = records.records_of
     calls = []
-    monkeypatch.setattr(records, "records_of", lambda *arguments: calls.append(1) or decode(*arguments))
+    monkeypatch.setattr(records, "records_of", lambda **arguments: calls.append(1) or decode(**arguments))
     assert len(read_all(environment, 0, end, 1 << 20, (), ALL)[0][0]) == end
     assert len(calls) == records.SINGLE_BATCHES_MIN
 
