@@ -32,6 +32,7 @@ from streamlog.broker.partitions import maintenance, producing
 from streamlog.broker.partitions.deletion import FAILED_PAUSE_MS, Deletions
 from streamlog.broker.partitions.flushing import Flushing
 from streamlog.broker.partitions.key_indexes import KeyIndexes, ResumeKeyIndexes, is_unfinished
+from streamlog.broker.partitions.leader_minimum import config_to_apply
 from streamlog.broker.partitions.maintenance import (
     TrimHead,
 )
@@ -260,7 +261,7 @@ class Broker(RequestHandler):
         for number in range(len(topic.partitions)):
             partition = self.partitions.get((name, number))
             if partition is not None and partition.topic_id == topic.topic_id:
-                partition.configure(config)
+                partition.configure(config_to_apply(self, topic, partition, config))
         self.key_indexes.review(topic, config)
 
     def configure(self, config: ClusterConfig) -> None:

@@ -9,9 +9,10 @@ import pytest
 
 import streamlog
 from streamlog.backends.local.admin import brokers_of
+from streamlog.broker.requests.api import AlterTopicConfig
 from streamlog.cluster import lifecycle
 from streamlog.cluster.readonly.verification import verify_directory
-from streamlog.errors import LeaderNotAvailableError
+from streamlog.errors import LeaderNotAvailableError, NotEnoughReplicasError
 from streamlog.testing import Simulation
 
 COMMITTED = [[b"a", b"b"], [b"a", b"b"]]
@@ -124,6 +125,43 @@ def test_changing_the_minimum_clears_the_elr(change, elr):
         commit_and_stop_followers(cluster, simulation)
         change(cluster)
         assert states(cluster) == {(0, (0,), elr)}
+
+
+@pytest.mark.parametrize("is_default", [True, False])
+@pytest.mark.parametrize("successor", [0, 1])
+def test_isolated_leader_commits_nothing_under_a_lowered_minimum(successor, is_default):
+    """The minimum changes after the controller has deposed the leader, which does not know that yet."""
+    with opened() as (cluster, simulation):
+        commit_and_stop_followers(cluster, simulation)
+        send(cluster, b"x", acks=1)
+        zombie = brokers_of(cluster).partition("t", 0)
+        cluster.network.partition({0}, {1, 2, "metadata"})
+        cluster.brokers[2].start()  # it becomes the controller
+        simulation.sleep(15)
+        (cluster if is_default else cluster.topic("t")).alter_config({"min.insync.replicas": 1})
+        assert zombie.state.high_watermark == len(COMMITTED[0])
+        if successor:
+            cluster.brokers[successor].start()
+        cluster.network.heal()
+        simulation.sleep(15)
+        for broker in cluster.brokers:
+            if broker.state != "running":
+                broker.start()
+        assert_recovers(cluster, simulation, COMMITTED if successor else [[b"a", b"b", b"x"]] * 2)
+
+
+def test_leader_applies_a_raised_minimum_as_soon_as_it_has_eligible_replicas():
+    with opened(min_isr=1) as (cluster, simulation):
+        cluster.create_topic("t", 2, 3)
+        send(cluster, b"a")
+        # This is the first half of `alter_config`. Another thread can stop brokers before the second.
+        brokers_of(cluster).ask_controller(AlterTopicConfig("t", {"min.insync.replicas": "2"}))
+        cluster.brokers[2].stop()
+        cluster.brokers[1].stop()
+        simulation.sleep(1)
+        assert states(cluster) == {(0, (0,), (1,))}
+        with cluster.producer(retries=0) as producer, pytest.raises(NotEnoughReplicasError):
+            producer.send("t", b"b", partition=0).result(30)
 
 
 def test_dynamic_default_of_the_minimum_decides_who_is_eligible():

@@ -236,7 +236,7 @@ def clear_elrs(topics: Iterable[TopicImage]) -> list[MetadataRecord]:
     """Clear the ELRs of topics whose `min.insync.replicas` changes, since their leaders may commit more now.
 
     Kafka also clears those of leaderless partitions, which then need an unclean election. That is
-    unnecessary, because they commit nothing, and their next election applies the new minimum.
+    unnecessary, because a deposed leader keeps its old minimum, and the next election applies the new one.
     """
     changes = ChangedPartitions()
     for topic in topics:

@@ -2,8 +2,8 @@
 
     PartitionImage + requested changes --change_partition--> PartitionImage with updated epochs
 
-Every decision about leaders, ISRs and assignments uses `change_partition`, except `broker_states.new_terms`,
-which only starts a new leader epoch. `change_partition` takes these steps in order:
+Every decision about leaders, ISRs and assignments uses `change_partition`, except `new_terms` and
+`clear_elrs` in `broker_states`, which elect no leader. `change_partition` takes these steps in order:
  1. It completes a reassignment whose target replicas are all in the ISR.
  2. It chooses the leader (`choose_leader`; see the table in `tests/core/cluster/test_partition_changes.py`).
  3. Without eligible leader replicas, it keeps the last member of an ISR that would become empty, because only
