@@ -167,10 +167,12 @@ class Adversary:
         self.is_losing_data = False
 
     def _only_in_sync(self, broker_id: int) -> list[tuple[str, int]]:
-        """Return the partitions whose ISR has no member but this broker."""
+        """Return the partitions whose only in-sync replica is this broker, or was until the ISR became empty."""
         partitions = self._image().partitions()
         return [
-            (topic.name, number) for topic, number, partition in partitions if partition.isr == (broker_id,)
+            (topic.name, number)
+            for topic, number, partition in partitions
+            if partition.isr == (broker_id,) or partition.last_known_leader == broker_id
         ]
 
     def _is_at_risk(self) -> bool:
