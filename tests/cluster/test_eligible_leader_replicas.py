@@ -219,18 +219,23 @@ def test_directory_with_an_empty_isr_is_readable_and_gets_a_leader(tmp_path, his
 
 
 KILLED = """
-import os, sys
-from tests.cluster.test_eligible_leader_replicas import *
-with opened(sys.argv[1]) as (cluster, simulation):
-    commit_and_stop_followers(cluster, simulation)
-    leader_returns_without_its_records(cluster.brokers)
-    assert states(cluster) == {(-1, (), (1,))}
-    os._exit(9)
+import os, sys, streamlog
+cluster = streamlog.open(sys.argv[1], brokers=3, sync="off", eligible_leader_replicas=True, flush_ms=3_600_000)
+topic = cluster.create_topic("t", 2, 3, {"min.insync.replicas": 2})
+for value in (b"a", b"b"):
+    for number in range(2):
+        topic.write(value, partition=number)
+cluster.brokers[2].stop()
+cluster.brokers[1].stop()
+cluster.brokers[0].crash(lose_unsynced=True)
+cluster.brokers[0].start()
+assert [partition.isr for partition in topic] == [(), ()]
+os._exit(9)
 """
 
 
-def test_directory_with_an_empty_isr_gets_a_leader_after_its_process_was_killed(tmp_path, pytestconfig):
-    killed = subprocess.run([sys.executable, "-c", KILLED, tmp_path / "data"], cwd=pytestconfig.rootpath)
+def test_directory_with_an_empty_isr_gets_a_leader_after_its_process_was_killed(tmp_path):
+    killed = subprocess.run([sys.executable, "-c", KILLED, tmp_path / "data"])
     assert killed.returncode == 9
     for is_enabled in (True, False):
         path = shutil.copytree(tmp_path / "data", tmp_path / str(is_enabled))
