@@ -19,6 +19,8 @@ pytestmark = pytest.mark.usefixtures("without_gc")  # It would traverse the synt
 
 ROOT = Path(__file__).resolve().parent.parent
 FUNCTION_LINES_MAX = 70
+CIRCLE_MODULES_MAX = 35
+"""The most modules outside `streams/` that may import each other in a circle, counting imports for types."""
 
 # For each module, the files or folders (ending in "/") that may import it, and the reason for the limit.
 IMPORT_ONLY_IN = {
@@ -248,6 +250,14 @@ def client_points_one_way(path: str, tree: ast.Module, source: str) -> Iterator[
             yield f"{path}:{line}: Cluster is built on this module: import from cluster_core or cluster_clients"
 
 
+def typed_clusters(path: str, tree: ast.Module, source: str) -> Iterator[str]:
+    for node in nodes_of(tree):
+        if isinstance(node, (ast.arg, ast.AnnAssign)) and getattr(node.annotation, "id", "") == "Any":
+            name = node.arg if isinstance(node, ast.arg) else ast.unparse(node.target)
+            if name.endswith(("cluster", "backend")):
+                yield f"{path}:{node.lineno}: {name} is Any: name a class or a protocol of client/backend.py"
+
+
 def mirrored(path: str, tree: ast.Module, source: str) -> Iterator[str]:
     folder = Path(path).parent
     if not any((ROOT / "tests" / folder).glob("test_*.py")):
@@ -255,7 +265,8 @@ def mirrored(path: str, tree: ast.Module, source: str) -> Iterator[str]:
 
 
 RULES: list[Rule] = [
-    banned_imports, banned_calls, no_leftovers, sizes, documented, privacy, client_points_one_way, mirrored
+    banned_imports, banned_calls, no_leftovers, sizes, documented, privacy, client_points_one_way,
+    typed_clusters, mirrored,
 ]  # fmt: skip
 FILES = sorted((ROOT / "streamlog").rglob("*.py"))
 
@@ -329,6 +340,56 @@ def test_modules_have_no_import_cycles() -> None:
     assert not (cycle := find_cycle(import_graph(sources))), " -> ".join(cycle)
 
 
+def graph_with_types(sources: dict[str, str]) -> dict[str, set[str]]:
+    """Map each module and package to those from which it imports names, at run time or only for types."""
+    names = {path: f"streamlog/{path[:-3]}".removesuffix("/__init__").replace("/", ".") for path in sources}
+    graph: dict[str, set[str]] = {name: set() for name in names.values()}
+    for path, source in sources.items():
+        for target, *_ in imports(path, parsed(source)):
+            module = target if target in graph else target.rpartition(".")[0]
+            if module in graph:
+                graph[names[path]].add(module)
+    return graph
+
+
+def circles(graph: dict[str, set[str]]) -> list[list[str]]:
+    """Return the strongly connected components of a graph, by Kosaraju's algorithm."""
+
+    def finished(node: str, edges: dict[str, set[str]], seen: set[str]) -> Iterator[str]:
+        if node not in seen:
+            seen.add(node)
+            for other in sorted(edges[node]):
+                yield from finished(other, edges, seen)
+            yield node
+
+    importers: dict[str, set[str]] = {node: set() for node in graph}
+    for node, others in graph.items():
+        for other in others:
+            importers[other].add(node)
+    seen: set[str] = set()
+    order = [node for start in graph for node in finished(start, graph, seen)]
+    seen.clear()
+    return [circle for start in reversed(order) if (circle := sorted(finished(start, importers, seen)))]
+
+
+def test_circles_through_types_are_small() -> None:
+    sources = {
+        file.relative_to(ROOT / "streamlog").as_posix(): file.read_text(encoding="utf-8") for file in FILES
+    }
+    for circle in circles(graph_with_types(sources)):
+        if not all(module.startswith("streamlog.streams.") for module in circle):
+            assert len(circle) <= CIRCLE_MODULES_MAX, f"name a base class or a protocol in one of {circle}"
+
+
+def test_circles_through_types_are_detected() -> None:
+    sources = {
+        "a.py": "if TYPE_CHECKING:\n    from streamlog.b import X",
+        "b/__init__.py": "def f():\n    from streamlog import a, c",
+        "c.py": "import os",
+    }
+    assert circles(graph_with_types(sources)) == [["streamlog.a", "streamlog.b"], ["streamlog.c"]]
+
+
 def folder_graph(graph: dict[str, set[str]]) -> dict[str, set[str]]:
     """Reduce the import graph to the folders within each layer. Modules outside them stay as they are."""
 
@@ -387,6 +448,8 @@ BAD = [
     (privacy, "core/group/group_machine.py", "def f(cluster):\n    cluster._backend.close()"),
     (client_points_one_way, "client/topics/topic.py", "from streamlog.client.cluster.cluster import Cluster"),
     (client_points_one_way, "client/serde.py", "from streamlog.client.services.internals import backend_of"),
+    (typed_clusters, "cli/opening.py", "def f(cluster: Any): ..."),
+    (typed_clusters, "client/topics/topic.py", "self._backend: Any = backend_of(cluster)"),
     (mirrored, "no_such_folder/module.py", DOC),
 ]
 GOOD = [

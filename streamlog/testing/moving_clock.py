@@ -13,13 +13,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import TYPE_CHECKING, cast
 
 from streamlog.config.durations import Seconds, parse_duration
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import ConfigError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import SystemClock
+
+if TYPE_CHECKING:
+    from streamlog.cluster.cluster import BrokerCluster
 
 
 class MovingClock:
@@ -41,7 +44,7 @@ class MovingClock:
         self._system = SystemClock()
         self._ahead_ns = 0
         self._wall_ahead_ns = 0
-        self.clusters: list[Any] = []
+        self.clusters: list[BrokerCluster] = []
         """The open clusters that use this clock."""
 
     def __repr__(self) -> str:
@@ -144,7 +147,7 @@ class MovingRuntime(ThreadedRuntime):
         self._moving = clock
 
     def attach(self, cluster: object) -> None:
-        self._moving.clusters.append(cluster)
+        self._moving.clusters.append(cast("BrokerCluster", cluster))
 
     def detach(self, cluster: object) -> None:
         self._moving.clusters = [other for other in self._moving.clusters if other is not cluster]
@@ -160,7 +163,7 @@ def restoring_wall_time(clock: MovingClock) -> Iterator[None]:
         clock._wall_ahead_ns = ahead_ns - clock._ahead_ns
 
 
-def _expire_silent_brokers(cluster: Any, now_ms: int) -> None:
+def _expire_silent_brokers(cluster: BrokerCluster, now_ms: int) -> None:
     """Send the other brokers' heartbeats now, so that a failover that is due has happened when `advance` returns."""
     if silent := cluster.metadata.controller.leases.silent:
         for broker in cluster.brokers:
@@ -168,7 +171,7 @@ def _expire_silent_brokers(cluster: Any, now_ms: int) -> None:
                 cluster.peers.keep_lease(broker, now_ms)
 
 
-def _wake(cluster: Any) -> None:
+def _wake(cluster: BrokerCluster) -> None:
     """Wake the cluster's threads that sleep until a deadline, so that they read the clock again."""
     cluster.housekeeping.wake()
     cluster.heartbeats.wake()

@@ -506,10 +506,10 @@ class SharedDirectory:
         self.check_usable()
         return self.local is not None
 
-    def for_clients(self) -> Any:
+    def for_clients(self) -> BrokerCluster | Guest:
         """Return the backend for a client that cannot be moved to another."""
         guest = self.connect()
-        return self.local if self.role.must_own else guest
+        return cast("BrokerCluster", self.local) if self.role.must_own else guest
 
     def plain_producer(self, config: ProducerConfig, loop: CallersLoop | None) -> RecordAccumulator:
         """Create the backend of a producer without transactions."""

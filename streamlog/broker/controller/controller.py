@@ -19,19 +19,18 @@ Sources: KIP-500, KIP-631 (broker registration and heartbeats); Kafka QuorumCont
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
-from streamlog.broker.requests.replica_requests import AlterPartition
 from streamlog.core.cluster import broker_states, elections, isr_changes, reassignment
-from streamlog.core.cluster.cluster_image import MetadataRecord, TopicImage
+from streamlog.core.cluster.cluster_image import ClusterImage, MetadataRecord, TopicImage
 from streamlog.core.cluster.leases import LeaseTable
 from streamlog.core.cluster.partition_changes import ElectionRules
 from streamlog.errors import NotControllerError
 
 if TYPE_CHECKING:
-    from streamlog.broker.controller.metadata import MetadataLog
+    from streamlog.broker.metrics.counters import ControllerCounts
     from streamlog.broker.turns.turn import Turn
     from streamlog.config import ClusterConfig
 
@@ -105,10 +104,19 @@ class Reassign(msgspec.Struct, frozen=True):
     targets: Mapping[int, Sequence[int] | None]
 
 
+class Metadata(Protocol):
+    """The part of the `MetadataLog` that its controller reads."""
+
+    image: ClusterImage
+    controller_counts: ControllerCounts | None
+
+    def min_isr_for_elr(self, topic: TopicImage) -> int | None: ...
+
+
 class Controller:
     """The lease table, and the decisions that the metadata log makes on behalf of the controller."""
 
-    def __init__(self, metadata: MetadataLog, config: ClusterConfig) -> None:
+    def __init__(self, metadata: Metadata, config: ClusterConfig) -> None:
         self._metadata = metadata
         self._config = config
         self.leases = LeaseTable(config.broker_session_timeout_ms, config.broker_heartbeat_interval_ms)
@@ -199,7 +207,7 @@ class Controller:
                 ), None
         self.check_controller(turn.now_ms)
         match request:
-            case AlterPartition():
+            case isr_changes.Proposal():  # an `AlterPartition` request
                 altered = isr_changes.alter_partition(image, request, rules)
                 return altered.records, altered
             case ShutDownBroker():

@@ -9,14 +9,24 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.coordinators.coordinator_shard import HostedMachine
+from typing import Any, Final, Protocol
 
 LATE_MS_MAX: Final = 2_000
 """A tick later than this means the process was paused (debugger, SIGSTOP), not that a client died."""
+
+
+class Sleeper(Protocol):
+    """The broker, whose thread sleeps until the earliest deadline."""
+
+    has_earlier_deadline: bool
+
+
+class Scheduled(Protocol):
+    """The part of a `HostedMachine` that has to do with its deadline."""
+
+    name: str
+    machine: Any
+    scheduled_ms: int | None
 
 
 class Deadlines:
@@ -24,7 +34,7 @@ class Deadlines:
 
     __slots__ = ("_broker", "_heap")
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: Sleeper) -> None:
         self._heap: list[tuple[int, str]] = []
         self._broker = broker
 
@@ -38,7 +48,7 @@ class Deadlines:
     def next_ms(self) -> int | None:
         return self._heap[0][0] if self._heap else None
 
-    def note(self, hosted: HostedMachine) -> None:
+    def note(self, hosted: Scheduled) -> None:
         """Schedule a machine after it has changed. Only an earlier deadline needs a new entry."""
         deadline_ms = hosted.machine.next_deadline_ms()
         if deadline_ms is None or (hosted.scheduled_ms is not None and hosted.scheduled_ms <= deadline_ms):
@@ -58,7 +68,7 @@ class Deadlines:
                 yield heap[index][1]
                 indexes += (2 * index + 1, 2 * index + 2)
 
-    def reschedule(self, now_ms: int, machines: Mapping[str, HostedMachine]) -> None:
+    def reschedule(self, now_ms: int, machines: Mapping[str, Scheduled]) -> None:
         """Remove the due entries, and schedule each of their machines for its next deadline."""
         due: dict[str, None] = {}
         while self._heap and self._heap[0][0] <= now_ms:

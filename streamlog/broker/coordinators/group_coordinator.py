@@ -19,7 +19,7 @@ import msgspec
 from streamlog.broker.coordinators.coordinator import Coordinator, not_coordinator
 from streamlog.broker.coordinators.coordinator_shard import CoordinatorShard, MachineDraft, ShardDraft
 from streamlog.broker.coordinators.hosted_group import HostedGroup
-from streamlog.broker.coordinators.offset_commits import check_epoch, check_stable, of_known_partitions
+from streamlog.broker.coordinators.offset_commits import check_stable, of_known_partitions
 from streamlog.broker.requests.api import GroupRequest
 from streamlog.broker.turns.pending import DEFER, Pending, Turn, wait_until_processed
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
@@ -29,11 +29,12 @@ from streamlog.core.group.group_machine import GroupMachine
 from streamlog.core.group.group_records import decode_key
 from streamlog.core.group.group_state import GroupLimits, State
 from streamlog.core.machine import Decision
-from streamlog.errors import StreamlogError
+from streamlog.errors import InvalidProducerEpochError, StreamlogError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
+    from streamlog.broker.partitions.partition import Partition
 
 MEMBER_NAME_CHARACTERS_MAX: Final = 1_000
 
@@ -174,7 +175,7 @@ class GroupCoordinator(Coordinator):
     ) -> tuple[events.OffsetCommit, dict[TopicPartition, StreamlogError | None]]:
         """Add topic ids to a commit and remove unknown partitions. Also return an error for each of them."""
         if type(commit) is events.TxnOffsetCommit:
-            check_epoch(turn, staged.hosted.partition, commit)
+            _check_epoch(turn, staged.hosted.partition, commit)
         member = staged.machine.group.consumers.get(commit.member_id)
         if member is not None:  # its offsets belong to the assigned topics, even if they have been recreated
             assigned_ids = {topic: topic_id for topic, _, topic_id in member.held}
@@ -248,3 +249,20 @@ class GroupCoordinator(Coordinator):
                 self._broker.force_enqueue(GroupRequest(hosted.name, events.TopicsDeleted(tuple(gone))))
             hosted.publish()
             hosted.stable_generation = machine.generation
+
+
+def _check_epoch(turn: Turn, partition: Partition, event: events.TxnOffsetCommit) -> None:
+    """Raise InvalidProducerEpochError or InvalidTxnStateError if the commit's transaction has ended."""
+    from streamlog.broker.partitions.producer_states import check_verified, state_of
+
+    known = state_of(turn, partition, event.producer_id)
+    if known is not None and known.producer_epoch > event.producer_epoch:
+        raise InvalidProducerEpochError(
+            f"producer {event.producer_id} cannot commit offsets with stale epoch {event.producer_epoch}: "
+            f"its current epoch in {partition.name} is {known.producer_epoch}",
+            producer_id=event.producer_id,
+            producer_epoch=event.producer_epoch,
+            current_epoch=known.producer_epoch,
+        )
+    if event.keeps_epoch:
+        check_verified(known, partition, event.verified)

@@ -1,4 +1,4 @@
-"""Checks for offset commits: the partitions must exist, and a commit's transaction must still be open.
+"""Checks for offset commits: the partitions must exist, and offsets that are read must be stable.
 
 Transactional offsets carry the producer's id and epoch, and take effect with its commit marker (KIP-447):
 
@@ -17,7 +17,6 @@ import msgspec
 
 from streamlog.core.group.group_events import TxnOffsetCommit
 from streamlog.errors import (
-    InvalidProducerEpochError,
     StreamlogError,
     UnknownTopicOrPartitionError,
     UnstableOffsetCommitError,
@@ -25,8 +24,6 @@ from streamlog.errors import (
 from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.turns.pending import Turn
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.core.group.group_events import OffsetCommit
     from streamlog.core.group.group_machine import GroupMachine
@@ -37,23 +34,6 @@ def transactional(commit: OffsetCommit, producer_id: int, producer_epoch: int) -
     return TxnOffsetCommit(
         producer_id=producer_id, producer_epoch=producer_epoch, **msgspec.structs.asdict(commit)
     )
-
-
-def check_epoch(turn: Turn, partition: Partition, event: TxnOffsetCommit) -> None:
-    """Raise InvalidProducerEpochError or InvalidTxnStateError if the commit's transaction has ended."""
-    from streamlog.broker.partitions.producer_states import check_verified, state_of
-
-    known = state_of(turn, partition, event.producer_id)
-    if known is not None and known.producer_epoch > event.producer_epoch:
-        raise InvalidProducerEpochError(
-            f"producer {event.producer_id} cannot commit offsets with stale epoch {event.producer_epoch}: "
-            f"its current epoch in {partition.name} is {known.producer_epoch}",
-            producer_id=event.producer_id,
-            producer_epoch=event.producer_epoch,
-            current_epoch=known.producer_epoch,
-        )
-    if event.keeps_epoch:
-        check_verified(known, partition, event.verified)
 
 
 def check_stable(machine: GroupMachine, partitions: Iterable[TopicPartition]) -> None:
