@@ -1,6 +1,10 @@
-"""Log aggregation: collect log files in one topic and count their lines by level.
+"""Log aggregation: collect the logs of several services in one topic, and count each service's errors.
 
-    files --connector "logs"--> topic "log-lines" --SQL--> table "log_levels": file, level, lines
+    files --connector "logs"--> topic "log-lines" --persistent query--> table "log_levels": file, level, lines
+                                                  --pull query--------> errors by file
+
+The samples are an access log, a text log and a JSON log. SQL parses each line by its own layout, so one query
+can use the `status` of a request and the `level` of a message.
 
 With --data, each run resumes where the previous one stopped, even after a crash. Every line is copied and
 counted exactly once, even if the files are rotated, truncated or compressed.
@@ -14,6 +18,7 @@ counted exactly once, even if the files are rotated, truncated or compressed.
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import sys
 import tempfile
@@ -25,7 +30,7 @@ from typing import Any
 
 import streamlog
 from streamlog import Record, connectors
-from streamlog.errors import StreamlogError
+from streamlog.errors import SqlError, StreamlogError
 
 LINES_TOPIC = "log-lines"
 LEVELS = ("trace", "debug", "info", "notice", "warn", "error", "severe", "fatal", "critical", "other")
@@ -37,6 +42,10 @@ STATEMENTS = f"""
         SELECT file, IFNULL(LCASE(REGEXP_EXTRACT('{LEVEL_PATTERN}', line, 1)), 'other') AS level, COUNT(*) AS lines
         FROM log_lines GROUP BY file, level;
 """
+ERROR_CONDITIONS = {
+    "level": "UCASE(CAST(level AS STRING)) IN ('ERROR', 'SEVERE', 'FATAL', 'CRITICAL')",
+    "status": "TRY_CAST(status AS INT) >= 500",
+}
 
 
 def aggregate(
@@ -55,6 +64,26 @@ def aggregate(
             worker.run(stop_at_end=not follow)
             print(f"copied {worker.copied} new lines")
         return list(cluster.sql("SELECT file, level, lines FROM log_levels"))
+
+
+def count_errors(data: str) -> dict[str, int]:
+    """Return the number of error messages and failed requests in each file."""
+    with streamlog.open(data) as cluster:
+        conditions = [condition for name, condition in ERROR_CONDITIONS.items() if has_column(cluster, name)]
+        rows = cluster.sql(f"""
+            SELECT headers['file'] AS service, COUNT(*) FILTER (WHERE {" OR ".join(conditions) or "false"}) AS errors
+            FROM TOPIC '{LINES_TOPIC}' GROUP BY service ORDER BY service
+        """)
+        return {row.service: row.errors for row in rows}
+
+
+def has_column(cluster: streamlog.Cluster, name: str) -> bool:
+    """Return whether any line has a column. Without an access log, there may be no `status`."""
+    try:
+        cluster.sql(f"SELECT {name} FROM TOPIC '{LINES_TOPIC}' LIMIT 0")
+    except SqlError:
+        return False
+    return True
 
 
 def crash_after(lines: int) -> Callable[[Record], Record]:
@@ -88,17 +117,18 @@ def print_counts(rows: Any) -> None:
 
 
 def write_sample_logs(folder: Path) -> list[Path]:
-    """Write three small log files with fixed contents, and return their paths."""
-    messages_by_service = {
-        "web": ("INFO GET /cart 200", "WARN GET /pay 503", "INFO GET / 200", "ERROR upstream timed out"),
-        "db": ("INFO checkpoint done", "INFO vacuum", "ERROR deadlock detected"),
-        "auth": ("NOTICE session opened", "WARN bad password", "NOTICE session closed"),
-    }
-    for name, messages in messages_by_service.items():
-        lines = [
-            f"2026-05-01T12:{n // 60:02}:{n % 60:02} {messages[n % len(messages)]}\n" for n in range(400)
-        ]
-        (folder / f"{name}.log").write_text("".join(lines), newline="")
+    """Write an access log, a text log and a JSON log with fixed contents, and return their paths."""
+    logs: dict[str, list[str]] = defaultdict(list)
+    for number in range(400):
+        clock = f"12:{number // 60:02}:{number % 60:02}"
+        status = 503 if number % 20 == 0 else 200
+        logs["web"].append(f'10.0.0.7 - - [01/May/2026:{clock} +0000] "GET /cart HTTP/1.1" {status} 512')
+        message = ("INFO checkpoint done", "WARN slow query", "INFO vacuum", "ERROR deadlock")[number % 4]
+        logs["db"].append(f"2026-05-01 {clock} {message}")
+        level = "error" if number % 10 == 0 else "info"
+        logs["auth"].append(json.dumps({"time": f"2026-05-01T{clock}Z", "level": level, "message": "login"}))
+    for name, lines in logs.items():
+        (folder / f"{name}.log").write_text("".join(f"{line}\n" for line in lines), newline="")
     return sorted(folder.glob("*.log"))
 
 
@@ -135,6 +165,8 @@ def main(arguments: list[str] | None = None) -> int:
         try:
             transform = crash_after(options.crash_after)
             print_counts(aggregate(paths, data, options.follow, options.complete, transform=transform))
+            for path, errors in count_errors(data).items():
+                print(f"{Path(path).stem}: {errors} errors")
         except (OSError, StreamlogError) as error:
             print(error, file=sys.stderr)
             return 1

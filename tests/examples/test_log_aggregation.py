@@ -27,9 +27,9 @@ def test_sample(example: ModuleType, capsys: pytest.CaptureFixture[str]) -> None
     assert example.main([]) == 0
     output = capsys.readouterr().out.splitlines()
     assert output[0] == "copied 1200 new lines"
-    assert output[1].split() == ["file", "lines", "info", "notice", "warn", "error"]
-    assert output[2].split()[1:] == ["400", "0", "267", "133", "0"]
-    assert output[-1] == "1200 lines in total"
+    assert output[1].split() == ["file", "lines", "info", "warn", "error", "other"]
+    assert output[2].split()[1:] == ["400", "360", "0", "40", "0"]
+    assert output[-4:] == ["1200 lines in total", "auth: 40 errors", "db: 100 errors", "web: 20 errors"]
 
 
 def test_only_new_lines_are_copied(
@@ -47,6 +47,7 @@ def test_only_new_lines_are_copied(
     assert levels(found) == {"info": 1, "warn": 1, "error": 1, "other": 1}
     output = capsys.readouterr().out.splitlines()
     assert output == ["copied 2 new lines"] * 2
+    assert sum(example.count_errors(data).values()) == 1
 
 
 @pytest.mark.parametrize("lines", [1, 401, 1000])
