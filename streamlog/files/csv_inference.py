@@ -212,7 +212,7 @@ class Inference:
                 self._check_centuries(name, values[name])
         for name, cell in missing.items():
             if cell and self.columns[name] != _STRING and name not in self._text_columns:
-                self._warn(f"missing {cell}", f"has {cell!r} in column {name!r}, which is read as null")
+                self._warn(missing_problem(cell), f"has {cell!r} in column {name!r}, which is read as null")
         self._check_decimal_marks(values, misfits)
         return misfits
 
@@ -423,6 +423,11 @@ class Inference:
     def _warn_of(self, name: str, problem: str) -> None:
         if name not in self._text_columns:
             self._warn(f"column {name}", f"has a column {name!r} {problem}")
+
+
+def missing_problem(marker: str) -> str:
+    """Return the key of the warning that a marker is read as null."""
+    return f"missing {marker}"
 
 
 def _spread(cells: Sequence[str]) -> Sequence[str]:

@@ -20,12 +20,14 @@ from streamlog.connectors.files.file_records import Split
 from streamlog.errors import ConfigError
 from streamlog.files.column_types import HEADER
 from streamlog.files.continued_inference import inference_for
-from streamlog.files.csv_inference import Column
+from streamlog.files.csv_inference import Column, missing_problem
 from streamlog.files.csv_options import CsvOptions
 from streamlog.files.log_times import needs_order, parse_timestamp
 from streamlog.record import Headers, Record
 
 _PCRE_GROUP: Final = re.compile(r"(?<!\\)\(\?<(?=\w+>)")
+_NO_VALUE: Final = "-"
+"""The null marker of nginx, Apache and syslog. Reading it as null is not a guess in a log, so it is not reported."""
 _COLOURS: Final = re.compile(r"\x1b\[[\d;]*m")
 
 
@@ -78,7 +80,7 @@ class PatternRecords:
         self._is_multiline = bool(pattern.flags & re.DOTALL) or "\\n" in pattern.pattern
         self._warn = warn
         self._reports_unmatched = reports_unmatched
-        self._warned: set[str] = set()
+        self._warned = {missing_problem(_NO_VALUE)}
         self._today: date = datetime.fromtimestamp(modified_ms / 1000, timezone.utc).date()
 
     def __call__(

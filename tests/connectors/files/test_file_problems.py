@@ -290,3 +290,11 @@ def test_finished_archives_outside_the_pattern_are_not_opened_again(copy, monkey
     monkeypatch.setattr(file_content, "open_binary", lambda *all: opened.add(all[0]) or open_binary(*all))
     assert copy(source) == ([], [])
     assert opened == {"logs/app.log"}
+
+
+@pytest.mark.parametrize(("marker", "warnings"), [("-", 0), ("n/a", 1)])
+def test_dash_in_a_log_is_null_without_a_warning(cluster, copy, caplog, marker: str, warnings: int) -> None:
+    save("access.log", f"GET 512\nHEAD {marker}\n".encode())
+    copy(connectors.files("logs", pattern=r"(?P<method>\w+) (?P<size>\S+)"))
+    assert [row.size for row in cluster.sql("SELECT size FROM t ORDER BY method")] == [512, None]
+    assert caplog.text.count("[file-misread]") == warnings
