@@ -1,14 +1,16 @@
 """Find the types that CSV columns have in a topic, for imports, SQL, Arrow and sinks; see `files.column_states`.
 
 The newest records normally describe every column. Older ones are read for a column that those lack, or that an
-earlier release left blank.
+earlier release left blank, however far back it is.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from functools import cached_property, reduce
+from itertools import groupby, islice, takewhile
+from operator import attrgetter
+from sys import maxsize
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -39,8 +41,11 @@ if TYPE_CHECKING:
     from streamlog.client.services.cluster_clients import ClusterClients
 
 SEARCHED_OFFSETS: Final = (8, 512, 16_384)
-"""The number of offsets at the end of each partition that successive searches cover."""
+"""The number of offsets at the end of each partition that the first searches cover."""
+SEARCH_GROWTH: Final = 4
+"""The factor by which each further search reaches back."""
 POLL_SECONDS: Final = 0.25
+_RUN_RECORDS_MAX: Final = 2_000
 _NO_TYPES: Final = ColumnTypes({})
 _decode_row: Final = msgspec.json.Decoder(dict[str, str | None]).decode
 
@@ -59,7 +64,12 @@ class TopicTypes:
     def __init__(self, make_consumer: Callable[..., Consumer], topic: str, partitions: int) -> None:
         self._make_consumer = make_consumer
         self._partitions = [TopicPartition(topic, number) for number in range(partitions)]
-        self._searches = list(SEARCHED_OFFSETS)
+        self._ends: dict[TopicPartition, int] = {}
+        self._searched = 0
+        """The number of offsets before `_ends` that have been searched."""
+        self._has_older_records = True
+        self._reached_ms: dict[TopicPartition, int] = {}
+        """The lowest timestamp that was searched in each partition that has older records."""
         self._findings: dict[str, dict[TopicPartition, _Finding]] = {}
         self._orders: dict[str, set[str]] = {}
         self._first_orders: dict[str, str | None] = {}
@@ -82,7 +92,8 @@ class TopicTypes:
     def date_order(self, name: str) -> str | None:
         """Return the order of day and month that a column has in the newest records, if they agree on one."""
         if self.state(name).is_typed:
-            self._search_until(lambda: name in self._orders)
+            # A column of ISO dates never has an order, so this search must not read the whole topic.
+            self._search_until(lambda: name in self._orders or self._searched >= SEARCHED_OFFSETS[-1])
         orders = self._orders.get(name, set())
         return min(orders) if len(orders) == 1 else None
 
@@ -107,33 +118,52 @@ class TopicTypes:
 
     def _newest(self, name: str) -> list[_Finding]:
         """Return the findings that count. A partition may have received no rows since a column was decided."""
-        self._search_until(lambda: name in self._findings)
+        self._search_until(lambda: self._has_newest_finding(name))
         findings = list(self._findings.get(name, {}).values())
         decided = [finding for finding in findings if finding.state.is_decided]
         latest = max((finding.timestamp for finding in decided), default=None)
         return [finding for finding in decided if finding.timestamp == latest] or findings
 
+    def _has_newest_finding(self, name: str) -> bool:
+        """Return whether a column was found, and no partition can have a newer finding that was not reached."""
+        findings = self._findings.get(name)
+        if not findings:
+            return False
+        latest = max(finding.timestamp for finding in findings.values())
+        return all(tp in findings or reached < latest for tp, reached in self._reached_ms.items())
+
     def _search_until(self, is_found: Callable[[], bool]) -> None:
-        while self._searches and not is_found():
-            with suppress(AuthorizationError):  # an import may only be allowed to write
-                self._search(self._searches.pop(0))
+        while self._has_older_records and not is_found():
+            larger = (count for count in SEARCHED_OFFSETS if count > self._searched)
+            try:
+                self._search(next(larger, SEARCH_GROWTH * self._searched))
+            except AuthorizationError:  # an import may only be allowed to write
+                self._has_older_records = False
 
     def _search(self, count: int) -> None:
-        """Note the last finding for each column among the last offsets of each partition."""
+        """Extend the search to the last `count` offsets of each partition."""
+        # Beyond the newest records, a date order counts only for a column that those lack.
+        is_older = self._searched >= SEARCHED_OFFSETS[-1]
+        known = set(self._findings) if is_older else set()
         with self._consumer() as consumer:
             firsts = consumer.beginning_offsets(self._partitions)
-            ends = consumer.end_offsets(self._partitions)
-            self._note(consumer, _tail_starts(firsts, ends, count))
-        if all(end - count <= firsts[tp] for tp, end in ends.items()):
-            self._searches.clear()
-
-    def _note(self, consumer: Consumer, starts: dict[TopicPartition, int]) -> None:
-        for tp, start in starts.items():
-            for record in _records(consumer, tp, start):
-                for name, finding in _findings_in(record):
-                    self._findings.setdefault(name, {})[tp] = finding
-                    if finding.state.kind in DATES and (order := _order_in(_cell_types(record), name)):
-                        self._orders.setdefault(name, set()).add(order)
+            self._ends = self._ends or consumer.end_offsets(self._partitions)
+            for tp, end in self._ends.items():
+                last: dict[str, _Finding] = {}
+                reached_ms = self._reached_ms.pop(tp, maxsize)
+                for run in _runs(consumer, tp, max(firsts[tp], end - count), end - self._searched):
+                    reached_ms = min(reached_ms, run[0].timestamp)
+                    for name, finding in _findings_in(run):
+                        last[name] = finding
+                        is_date = finding.state.kind in DATES and name not in known
+                        if is_date and (order := _order_in(_cell_types(run[0]), name)):
+                            self._orders.setdefault(name, set()).add(order)
+                for name, finding in last.items():
+                    self._findings.setdefault(name, {}).setdefault(tp, finding)
+                if end - count > firsts[tp]:
+                    self._reached_ms[tp] = reached_ms
+        self._searched = count
+        self._has_older_records = bool(self._reached_ms)
 
     @cached_property
     def _oldest_types(self) -> list[ColumnTypes]:
@@ -161,19 +191,22 @@ class TopicTypes:
         return self._make_consumer(stop_at_end=True, isolation_level="read_committed")
 
 
-def _tail_starts(
-    firsts: dict[TopicPartition, int], ends: dict[TopicPartition, int], count: int
-) -> dict[TopicPartition, int]:
-    """Return the first of the last `count` offsets of each partition that is not empty."""
-    return {tp: max(firsts[tp], end - count) for tp, end in ends.items() if end > firsts[tp]}
-
-
 def _records(consumer: Consumer, tp: TopicPartition, start: int) -> Iterator[Record]:
     consumer.assign([tp])
     consumer.seek(tp, start)
     while not consumer.at_end:
         check_cancelled()
         yield from consumer.poll(POLL_SECONDS)
+
+
+def _runs(consumer: Consumer, tp: TopicPartition, start: int, end: int) -> Iterator[list[Record]]:
+    """Yield the records in a range of offsets, in lists of limited size whose records have equal headers."""
+    records = takewhile(
+        lambda record: record.offset < end, _records(consumer, tp, start) if start < end else ()
+    )
+    for _, run in groupby(records, attrgetter("headers")):
+        while some := list(islice(run, _RUN_RECORDS_MAX)):
+            yield some
 
 
 def _cell_types(record: Record) -> ColumnTypes | None:
@@ -186,19 +219,21 @@ def _order_in(types: ColumnTypes | None, name: str) -> str | None:
     return spelling if spelling in DATE_ORDERS else None
 
 
-def _findings_in(record: Record) -> Iterator[tuple[str, _Finding]]:
-    """Yield the columns whose state a CSV record shows. An unmarked blank or null marker shows none."""
-    types = types_of(record.headers) or _NO_TYPES
+def _findings_in(run: list[Record]) -> Iterator[tuple[str, _Finding]]:
+    """Yield the last finding for each column of a run. An unmarked blank or null marker shows no state."""
+    types = types_of(run[0].headers) or _NO_TYPES
     if types.is_native:
         return
-    described = types.specs.keys() | types.marks.keys()
-    for name in described:
+    found = types.specs.keys() | types.marks.keys()
+    for name in found:
         if (state := state_in(types, name)) is not None:
-            yield name, _Finding(record.timestamp, state, True)
-    try:
-        row = _decode_row(record.value or b"")
-    except (msgspec.DecodeError, UnicodeError):
-        return
-    for name, cell in row.items():
-        if name not in described and cell and not is_missing(cell):
-            yield name, _Finding(record.timestamp, TEXT_COLUMN, False)
+            yield name, _Finding(run[-1].timestamp, state, True)
+    for record in reversed(run):
+        try:
+            row = _decode_row(record.value or b"")
+        except (msgspec.DecodeError, UnicodeError):
+            continue
+        for name in row.keys() - found:
+            if (cell := row[name]) and not is_missing(cell):
+                found.add(name)
+                yield name, _Finding(record.timestamp, TEXT_COLUMN, False)
