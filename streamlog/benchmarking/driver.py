@@ -74,14 +74,18 @@ class Driver:
     """
 
     def __init__(
-        self, cluster: Cluster, load: Load, numbers: range, rate: float | None, is_atomic: bool
+        self, cluster: Cluster, load: Load, numbers: range, rate: float | None, is_atomic: bool, acks: str
     ) -> None:
-        """With `is_atomic`, one transaction releases all records together, so that writing them is not timed."""
+        """With `is_atomic`, one transaction releases all records together, so that writing them is not timed.
+
+        A transaction requires acks="all", so `acks` then has no effect.
+        """
         self._cluster = cluster
         self._load = load
         self._numbers = numbers
         self._rate = rate
         self._is_atomic = is_atomic
+        self._acks = ACKS if is_atomic else acks
         self._waiter = runtime_of(cluster).waiter()
         self._is_stopping = False
         self.started = self.seconds = 0.0
@@ -94,7 +98,7 @@ class Driver:
             explaining_sizes(self._cluster),
             internal_producer(
                 self._cluster,
-                acks=ACKS,
+                acks=self._acks,
                 linger_ms=LINGER_MS,
                 transactional_id=name,
                 **any_size(self._cluster),

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from streamlog.benchmarking.completion import Stage
 from streamlog.benchmarking.omissions import SetupCounts
-from streamlog.benchmarking.pipelines import Pipeline
+from streamlog.benchmarking.pipelines import AT_LEAST_ONCE, Pipeline, transactional_note
 from streamlog.benchmarking.threads import Background
 from streamlog.client.groups.handling import check_blocking
 from streamlog.client.queues.share_group import ShareGroup
@@ -60,6 +60,17 @@ class Handler(Pipeline):
             check_blocking(handler)
         except ConfigError:
             self._is_async = True
+
+    def use_acks(self, acks: str) -> str:
+        if self.output is None:
+            return f"acks={acks} applies only to the input, and not to any records that the handler writes itself"
+        if self._options.get("exactly_once", True):
+            return f"{transactional_note(acks)}; {AT_LEAST_ONCE}"
+        producer = self._options.get("producer") or {}
+        if {"acks", "request.required.acks"} & {*producer, *(producer.get("config") or ())}:
+            return f"acks={acks} applies only to the input, because the option producer sets the acks of the output"
+        self._options["producer"] = {**producer, "acks": acks}
+        return f"acks={acks} applies to the input and the output"
 
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
         self._cluster, self._group = cluster, None

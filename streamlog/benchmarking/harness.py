@@ -6,6 +6,7 @@ import os
 import platform
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -16,15 +17,23 @@ from streamlog.benchmarking.outside_writes import OutsideWrites
 from streamlog.benchmarking.pipelines import Applications, Command, Pipeline
 from streamlog.benchmarking.results import BenchmarkResult
 from streamlog.benchmarking.search import estimate, highest_rate
-from streamlog.benchmarking.settings import BACKLOG_RECORDS, Settings, check_number
+from streamlog.benchmarking.settings import (
+    ACKS,
+    BACKLOG_RECORDS,
+    PARTITIONS,
+    Settings,
+    acks_name,
+    check_number,
+)
 from streamlog.benchmarking.trial import Trials
 from streamlog.client.handles import Handle, formats_of, name_of
-from streamlog.errors import BenchmarkError, ConfigError
+from streamlog.errors import BenchmarkError, ConfigError, StreamlogError
 from streamlog.runtime.platform import load_average
 from streamlog.streams.app import Streams
 
 if TYPE_CHECKING:
     from streamlog.benchmarking.figures import Trial
+    from streamlog.benchmarking.inputs import Inputs
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.connectors.files.file_source import FileSource
     from streamlog.files import FilePath
@@ -42,8 +51,9 @@ def benchmark_pipeline(
     repeats: int = 5,
     topic: str | Handle | None = None,
     output: str | Handle | None = None,
-    partitions: int = 2,
+    partitions: int = PARTITIONS,
     brokers: int = 1,
+    acks: str | int = "all",
     sync: str = "off",
     setup: Callable[[Cluster], object] | None = None,
     timeout: float = 30.0,
@@ -77,9 +87,13 @@ def benchmark_pipeline(
         output: For a handler, the topic to which `Cluster.process` writes its results. For a command, the
             topic to measure up to, instead of its commits. It must then write one record per input with the
             same key; inputs without a key get one.
-        partitions: The number of partitions of each topic.
+        partitions: The number of partitions of each topic. The default of two gives way to a declared number
+            that would conflict with it, such as that of a joined table that `setup` creates.
         brokers: The number of brokers. Topics get as many replicas, up to three, unless `setup` creates them
-            with another number. The input is written with `acks="all"`.
+            with another number.
+        acks: `"all"`, 1 or 0, for the input and for outputs that are not transactional: those of an application
+            or of a handler with `output`, if it has `exactly_once=False`. A backlog is written before the timing
+            starts, so only `rate` and `p99_ms` show the effect on the input.
         sync: The durability of the cluster, as for `streamlog.open`. It is stored in the temporary directory.
         setup: A function that is called with each new cluster, for example to fill a table.
         timeout: How many seconds the pipeline may take to start, to make progress, and to catch up with a
@@ -105,9 +119,10 @@ def benchmark_pipeline(
         p99_ms=p99_ms,
         seconds=seconds,
         warmup=warmup,
-        partitions=partitions,
+        partitions=int(partitions) if partitions is PARTITIONS else partitions,
         sync=sync,
         brokers=brokers,
+        acks=acks_name(acks),
     )
     check_number("repeats", repeats)
     check_number("timeout", timeout)
@@ -117,34 +132,85 @@ def benchmark_pipeline(
             f"output={subject.output!r} is also the input topic; choose another", option="output"
         )
     subject.use_formats(formats_of(topic) or formats_of(records), formats_of(output))
+    if settings.acks != ACKS:
+        subject.notes.append(subject.use_acks(settings.acks))
     with closing(subject), open_inputs(records, subject.formats) as inputs, OutsideWrites() as outside:
         settings = replace(settings, warmup=inputs.fitting(0, warmup))
         if backlog is not None:
             settings = replace(settings, backlog=inputs.fitting(settings.warmup, backlog))
-        runner = Trials(subject, inputs, settings, setup, timeout)
-        try:
-            trials, capacities = _repeat(runner, settings, repeats)
-        except BenchmarkError as error:
-            if not isinstance(error.__cause__, NeedsEventLoop):
-                raise
-            trials, capacities = _repeat(runner, settings, repeats)  # now with the asyncio API
+        measure = partial(_measure, subject, inputs, setup, timeout, repeats)
+        if partitions is PARTITIONS:
+            result = _with_fitting_partitions(measure, settings, subject.required_partitions)
+        else:
+            result = measure(settings)
     notes = [
         *outside.notes,
         *inputs.notes,
         *subject.notes,
-        *(note for trial in trials for note in trial.notes),
+        *(note for trial in result.trials for note in trial.notes),
     ]
     if load_average() > 1.5 * (os.cpu_count() or 1):
         notes.append("the machine was busy: its load average exceeded its number of CPUs")
+    return replace(result, notes=tuple(dict.fromkeys(notes)))
+
+
+def _measure(
+    subject: Pipeline,
+    inputs: Inputs,
+    setup: Callable[[Cluster], object] | None,
+    timeout: float,
+    repeats: int,
+    settings: Settings,
+) -> BenchmarkResult:
+    """Run all trials, and return their result without its notes."""
+    runner = Trials(subject, inputs, settings, setup, timeout)
+    try:
+        trials, capacities = _repeat(runner, settings, repeats)
+    except BenchmarkError as error:
+        if not isinstance(error.__cause__, NeedsEventLoop):
+            raise
+        trials, capacities = _repeat(runner, settings, repeats)  # now with the asyncio API
     return BenchmarkResult(
         name=subject.name,
         settings=settings,
         machine=f"{platform.system()} {platform.machine()}, {os.cpu_count()} CPUs, Python {platform.python_version()}",
         trials=tuple(trials),
         replicas=runner.replicas,
+        acks=settings.acks,
         capacities=tuple(capacities),
-        notes=tuple(dict.fromkeys(notes)),
     )
+
+
+def _with_fitting_partitions(
+    measure: Callable[[Settings], BenchmarkResult], settings: Settings, required: int | None
+) -> BenchmarkResult:
+    """Measure with the default number of partitions, or with the declared number if that rejects the default.
+
+    Only starting the pipeline shows what `setup` declares, and which of those topics are joined with the input.
+    """
+    if required is not None:
+        return measure(replace(settings, partitions=required))
+    try:
+        return measure(settings)
+    except StreamlogError as error:
+        declared = _conflicting_counts(error) - {settings.partitions}
+        if len(declared) != 1:
+            raise
+        conflict = error
+    try:
+        return measure(replace(settings, partitions=declared.pop()))
+    except StreamlogError as error:
+        if settings.partitions in _conflicting_counts(error):
+            # The input is declared with the default number, so the first conflict was between the user's topics.
+            raise conflict from None
+        raise
+
+
+def _conflicting_counts(error: BaseException | None) -> set[int]:
+    """Return the numbers of partitions whose difference caused an error, if any."""
+    if error is None:
+        return set()
+    return set(getattr(error, "partition_counts", ())) or _conflicting_counts(error.__cause__)
 
 
 def _pipeline_of(

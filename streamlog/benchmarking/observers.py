@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.backends.local.admin import brokers_of
 from streamlog.benchmarking.completion import History
+from streamlog.benchmarking.settings import ACKS
 from streamlog.broker.turns.watching import Watcher
 from streamlog.client.listings import describe_listed
 from streamlog.errors import BenchmarkError, OffsetOutOfRangeError
@@ -46,8 +47,9 @@ def high_watermarks(cluster: Cluster) -> dict[TopicPartition, int]:
 class CommitObserver:
     """Records the offsets that `completion.py` needs. Each commit wakes it."""
 
-    def __init__(self, cluster: Cluster, pipeline: Pipeline, load: Load) -> None:
+    def __init__(self, cluster: Cluster, pipeline: Pipeline, load: Load, acks: str) -> None:
         self._cluster, self._pipeline, self._load = cluster, pipeline, load
+        self._acks = acks
         self._brokers = brokers_of(cluster)
         self._watcher = Watcher(self._brokers.runtime, self._brokers.watch_lock)
         self._history = History(load.topic)
@@ -86,7 +88,12 @@ class CommitObserver:
         if not self._has_reader():
             self.discover()
         committed = [(group.group_id, group.offsets()) for group in self._groups]
-        watermarks = [partition.high_watermark for partition in self._between]
+        # With `acks` 0 or 1, a stage commits before its output is replicated. The high watermark would then miss
+        # records that the next stage has yet to process.
+        watermarks = [
+            partition.high_watermark if self._acks == ACKS else partition.log_end_offset
+            for partition in self._between
+        ]
         now, history = monotonic_seconds(), self._history
         for group, offsets in committed:
             for tp, offset in offsets.items():
@@ -97,7 +104,13 @@ class CommitObserver:
                 continue
             if watermark > (known := self._watermarks.get(tp, 0)):
                 self._watermarks[tp] = watermark
+                self._wait_until_readable(partition, watermark)
                 history.ends[tp].add(now, _records_end(partition, known, watermark))
+
+    def _wait_until_readable(self, partition: Partition, end: int) -> None:
+        while partition.high_watermark < end:
+            self._pipeline.check()
+            self._brokers.runtime.waiter().wait(1)
 
     def has_finished(self, count: int) -> bool:
         """Return whether the first `count` records are finished."""

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from streamlog.backends.local.admin import brokers_of
 from streamlog.benchmarking.completion import Stage
 from streamlog.benchmarking.omissions import SetupCounts, setup_counts_of
+from streamlog.benchmarking.settings import ACKS
 from streamlog.benchmarking.threads import STOP_SECONDS, Background
 from streamlog.client import handles, serde
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from streamlog.streams.program import Program
 
 LOG_BYTES_SHOWN: Final = 400
+AT_LEAST_ONCE: Final = "set exactly_once=False to apply it to them too"
 
 
 class Pipeline(ABC):
@@ -43,6 +45,7 @@ class Pipeline(ABC):
         declared: The formats of the input and the output, if they were given as declared topics.
         handles: Those topics in the current trial.
         schema_clusters: The clusters whose schema registries it uses outside a benchmark.
+        required_partitions: The number of partitions that its own definition gives the input, if any.
     """
 
     offsets_topic = CONSUMER_OFFSETS_TOPIC
@@ -56,6 +59,7 @@ class Pipeline(ABC):
         self.declared: dict[str, handles.Formats] = {}
         self.handles: dict[str | None, handles.Handle] = {}
         self.schema_clusters: list[Cluster] = []
+        self.required_partitions: int | None = None
         self.notes: list[str] = []
         self._threads: list[Background] = []
 
@@ -69,6 +73,10 @@ class Pipeline(ABC):
                 own = self.formats.get(part)
                 if codec is not serde.BYTES and (own is None or own.name == written_format().name):
                     self.formats[part] = format_of(codec, part, nonce="")
+
+    @abstractmethod
+    def use_acks(self, acks: str) -> str:
+        """Write the outputs that are not transactional with `acks`, and return a note on what it applies to."""
 
     @abstractmethod
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
@@ -109,6 +117,7 @@ class Applications(Pipeline):
 
     def __init__(self, programs: Sequence[Program], topic: str | None) -> None:
         self._originals = programs
+        self._acks = ACKS
         self._written = {name for program in programs for name in program.outputs}
         read = {name for program in programs for name in program.topology.inputs}
         if topic is None and len(read - self._written) == 1:
@@ -132,12 +141,26 @@ class Applications(Pipeline):
                     self.formats[part] = formats[topic]
             self.notes += holding_notes(program)
 
+    def use_acks(self, acks: str) -> str:
+        self._acks = acks
+        transactional = [repr(program.name) for program in self._originals if program.options.exactly_once]
+        if not transactional:
+            return f"acks={acks} applies to the input and the outputs"
+        if len(transactional) == len(self._originals):
+            return f"{transactional_note(acks)}; {AT_LEAST_ONCE}"
+        return (
+            f"acks={acks} applies to the input and the outputs, except the transactional outputs of "
+            f"{', '.join(transactional)}, which need acks=all"
+        )
+
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
         self._programs: list[Program] = []
         for program in self._originals:
             state_dir = None if program.options.state_dir is None else str(directory / "state")
             # A backlog needs read_committed; see `Driver`.
             options = replace(program.options, state_dir=state_dir, isolation_level="read_committed")
+            if not options.exactly_once:
+                options = replace(options, output_acks=self._acks)
             self._programs.append(stack.enter_context(program.substituted(cluster, options)))
         counts = {name: count for program in self._programs for name, count in program.outputs.items()}
         for name in (name for program in self._programs for name in input_topics(program)):
@@ -163,6 +186,11 @@ class Applications(Pipeline):
 
     def setup_counts(self) -> list[SetupCounts]:
         return list(map(setup_counts_of, self._programs))
+
+
+def transactional_note(acks: str) -> str:
+    """Return the note for a pipeline that writes all of its outputs in transactions."""
+    return f"acks={acks} applies only to the input, because the outputs are transactional and need acks=all"
 
 
 def holding_notes(program: Program) -> Iterator[str]:
@@ -193,6 +221,9 @@ class Command(Pipeline):
         named = [os.path.basename(word) for word in words[:2] if "=" not in word and ":" not in word]
         super().__init__(" ".join(named), topic, output)
         self._words = words
+
+    def use_acks(self, acks: str) -> str:
+        return f"acks={acks} applies only to the input, because the command configures its own producers"
 
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
         import subprocess

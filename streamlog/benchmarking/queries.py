@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final
 
 from streamlog.benchmarking.omissions import SetupCounts
-from streamlog.benchmarking.pipelines import Pipeline, holding_notes, stages_of
+from streamlog.benchmarking.pipelines import Pipeline, holding_notes, stages_of, transactional_note
 from streamlog.client.services.internals import stop_queries
 from streamlog.errors import BenchmarkError, ConfigError, SqlError
 from streamlog.sql import syntax
@@ -47,7 +47,11 @@ class Queries(Pipeline):
         if not names and self._select is None:
             raise ConfigError("the SQL needs a CREATE ... AS SELECT, or a final SELECT", option="pipeline")
         super().__init__(", ".join(names) or "query", topic or _input_of(statements, names), None)
+        self.required_partitions = _declared_partitions(statements, self.topic)
         self._workers: list[QueryWorker] = []
+
+    def use_acks(self, acks: str) -> str:
+        return transactional_note(acks)
 
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
         stack.callback(stop_queries, cluster)
@@ -93,6 +97,20 @@ class Queries(Pipeline):
         return [SetupCounts() for _ in self._workers]
 
 
+def _topic_of(statement: syntax.Create) -> str:
+    return str(dict(statement.options).get("kafka_topic", statement.name))
+
+
+def _declared_partitions(statements: list[syntax.Statement], topic: str) -> int | None:
+    """Return the number of partitions with which a statement declares a topic, if it gives a valid one."""
+    for statement in statements:
+        if isinstance(statement, syntax.Create) and _topic_of(statement) == topic:
+            count = str(dict(statement.options).get("partitions"))
+            if count.isdecimal() and int(count):
+                return int(count)
+    return None
+
+
 def _input_of(statements: list[syntax.Statement], results: list[str]) -> str:
     """Return the only topic that queries read but do not write, apart from tables. Raise ConfigError."""
     declared = {part.name.upper(): part for part in statements if isinstance(part, syntax.Create)}
@@ -105,12 +123,7 @@ def _input_of(statements: list[syntax.Statement], results: list[str]) -> str:
         if source.name.upper() not in map(str.upper, results)
     }
     streams = [key for key in sources if key not in declared or declared[key].kind != "TABLE"]
-    topics = [
-        str(dict(declared[key].options).get("kafka_topic", declared[key].name))
-        if key in declared
-        else sources[key]
-        for key in streams or sources
-    ]
+    topics = [_topic_of(declared[key]) if key in declared else sources[key] for key in streams or sources]
     if len(topics) != 1:
         allowed = ", ".join(map(repr, topics)) or "nothing"
         raise ConfigError(

@@ -30,7 +30,7 @@ class BenchmarkResult(msgspec.Struct, frozen=True, kw_only=True):
         capacities: For a search, the highest rate that each repeat found.
         notes: Anything that qualifies the figures, such as skipped records.
         replicas: The replication factor of the input topic.
-        acks: The acknowledgements with which the input was written.
+        acks: The `acks` of the input and of outputs that are not transactional: `"all"`, `"1"` or `"0"`.
     """
 
     name: str

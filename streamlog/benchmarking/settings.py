@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog.config import ProducerConfig
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import invalid_argument
 
@@ -33,6 +34,13 @@ _NUMBERS: Final = {
 }
 
 
+class _UnlessRejected(int):
+    """A default number of partitions. Unlike the same number from the caller, a declared one can replace it."""
+
+
+PARTITIONS: Final[int] = _UnlessRejected(2)
+
+
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The arguments of `benchmark_pipeline` that must be equal for two results to be comparable."""
 
@@ -44,6 +52,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     partitions: int
     sync: str
     brokers: int = 1
+    acks: str = ACKS
 
     def __post_init__(self) -> None:
         loads = [name for name in ("rate", "backlog", "p99_ms") if getattr(self, name) is not None]
@@ -64,6 +73,12 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     def records_at(self, rate: float) -> int:
         """Return the number of records in a trial at a fixed rate."""
         return round(rate * self.seconds)
+
+
+def acks_name(value: object) -> str:
+    """Return "all", "1" or "0" for any value that a producer accepts as `acks`, or raise ConfigError."""
+    acks = ProducerConfig.from_options({}, {"acks": value}).acks
+    return ACKS if acks == -1 else str(acks)
 
 
 def check_number(option: str, value: Any) -> None:

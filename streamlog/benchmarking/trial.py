@@ -18,7 +18,7 @@ from streamlog.benchmarking.omissions import omission_notes
 from streamlog.benchmarking.outside_writes import TRIAL_PREFIX
 from streamlog.benchmarking.pipelines import Command, Pipeline
 from streamlog.benchmarking.registries import InputSchemas
-from streamlog.benchmarking.settings import REPLICAS_MAX
+from streamlog.benchmarking.settings import ACKS, REPLICAS_MAX
 from streamlog.benchmarking.threads import Background
 from streamlog.client.producing.write_hooks import unobserved
 from streamlog.client.services.internals import runtime_of
@@ -84,6 +84,11 @@ class Trials:
             trial = backlog_figures(count, driver.seconds, max(finished))
         else:
             trial = rate_figures(rate, driver.sent, finished, ended)
+        if is_atomic and self._settings.backlog and self._settings.acks != ACKS:
+            notes.append(
+                "a backlog is released by a transaction with acks=all, and writing it is not timed; use rate or "
+                "p99_ms to measure the acks of the input"
+            )
         if not all(self._load.numbers):
             notes.append("some input partitions got no records, which idles workers and keeps windows open")
         reports = self._pipeline.reports()
@@ -120,8 +125,8 @@ class Trials:
                 for n, record in enumerate(records)
             ]
         self._load = Load(pipeline.topic, records, settings.partitions)
-        if pipeline.needs_samples:
-            Driver(cluster, self._load, range(settings.warmup), None, is_atomic=False).run()
+        if pipeline.needs_samples:  # They must be readable when the pipeline starts, whatever `acks` is.
+            Driver(cluster, self._load, range(settings.warmup), None, is_atomic=False, acks=ACKS).run()
         pipeline.start(cluster, directory, stack, self._timeout)
         self._wait_until(pipeline.awaited)
         if paired:
@@ -129,7 +134,7 @@ class Trials:
             reader.assign([partition.topic_partition for partition in cluster.topic(paired)])
             self._observer = OutputObserver(reader, self._load)
         else:
-            self._observer = CommitObserver(cluster, pipeline, self._load)
+            self._observer = CommitObserver(cluster, pipeline, self._load, settings.acks)
             if self._is_command:
                 self._observer.exempt_existing_records()
             else:
@@ -153,7 +158,8 @@ class Trials:
         if len(topic) != self._settings.partitions:
             raise BenchmarkError(
                 f"setup created the topic {topic.name!r} with {plural(len(topic), 'partition')}, but the "
-                f"benchmark has partitions={self._settings.partitions}; pass partitions={len(topic)}"
+                f"benchmark has partitions={self._settings.partitions}; pass partitions={len(topic)}",
+                partition_counts=(self._settings.partitions, len(topic)),
             )
         if any(partition.high_watermark for partition in topic):
             raise BenchmarkError(
@@ -179,7 +185,7 @@ class Trials:
             runtime_of(self._cluster).waiter().wait(POLL_MS)
 
     def _feed(self, numbers: range, rate: float | None, is_atomic: bool = False) -> Driver:
-        driver = Driver(self._cluster, self._load, numbers, rate, is_atomic)
+        driver = Driver(self._cluster, self._load, numbers, rate, is_atomic, self._settings.acks)
         with Background("the driver", driver.run, driver.stop, self._timeout) as sending:
             self._observe_until(lambda: sending.has_ended)
         self._drain(numbers.stop, inf if rate is None else monotonic_seconds() + self._timeout)

@@ -69,6 +69,8 @@ class Options(Struct, frozen=True, kw_only=True):
     idle_timeout_ms: int | None
     input_delay_ms: int
     skip_idle_partitions: bool | None
+    output_acks: str = "all"
+    """The `acks` of outputs and repartition topics without `exactly_once`. Only a benchmark changes it."""
 
 
 class Program:

@@ -173,13 +173,6 @@ def test_values_are_not_encoded_with_a_guessed_schema():
         received(str, value_deserializer="schema")
 
 
-def test_input_with_another_partition_count_names_the_setting():
-    run = partial(received, str, setup=lambda cluster: cluster.create_topic("input", partitions=4))
-    with pytest.raises(BenchmarkError, match="pass partitions=4"):
-        run()
-    assert {record.partition for record in run(partitions=4)[0]} == {0, 1, 2, 3}
-
-
 @pytest.mark.parametrize(("kind", "store"), [("global_table", "memory"), ("table", "disk")])
 def test_steps_read_the_stores_of_their_trial(streamlog_cluster, kind, store):
     versions, seen = iter(range(4)), set()

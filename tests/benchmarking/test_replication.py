@@ -39,6 +39,6 @@ def test_baseline_without_brokers_has_one(tmp_path):
     result = measure()
     result.save(path)
     saved = json.loads(path.read_text())
-    del saved["replicas"], saved["acks"], saved["settings"]["brokers"]
+    del saved["replicas"], saved["acks"], saved["settings"]["brokers"], saved["settings"]["acks"]
     path.write_text(json.dumps(saved))
     assert BenchmarkResult.load(path) == result

@@ -241,7 +241,7 @@ class Shown:
         value = self.value
         if isinstance(value, (list, tuple)):
             return repr(type(value)(map(Shown, value)))
-        is_plain = value is None or type(value) in (bool, int, float, dict) or isinstance(value, str)
+        is_plain = value is None or type(value) in (float, dict) or isinstance(value, (str, int))
         return repr(value) if is_plain else type(value).__name__
 
 

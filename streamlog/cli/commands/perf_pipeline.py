@@ -40,7 +40,7 @@ Examples:
   streamlog perf pipeline --exec 'node app.js {bootstrap}' --topic in --output out --from-topic orders"""
 _SETTINGS: Final = (
     *("rate", "backlog", "p99_ms", "seconds", "warmup", "repeats"),
-    *("topic", "output", "partitions", "brokers", "sync", "timeout", "queue", "batches"),
+    *("topic", "output", "partitions", "brokers", "acks", "sync", "timeout", "queue", "batches"),
 )
 
 
@@ -66,12 +66,22 @@ def add_parsers(perf: Commands) -> None:
     add("--output", metavar="TOPIC", help="a handler's output, or a command's if it keeps each record's key")
     add("--queue", action="store_true", default=None, help="run the handler in a job queue")
     add("--batches", action="store_true", default=None, help="call the handler with lists of records")
-    add("--partitions", type=whole(1), metavar="N", help="partitions of each topic (default 2)")
+    add(
+        "--partitions",
+        type=whole(1),
+        metavar="N",
+        help="partitions of each topic (default 2, or a declared number that conflicts with it)",
+    )
     add(
         "--brokers",
         type=whole(1),
         metavar="N",
         help="brokers, with up to 3 replicas of each topic (default 1)",
+    )
+    add(
+        "--acks",
+        choices=("all", "1", "0"),
+        help="acks of the input, and of outputs that are not transactional (default all)",
     )
     add("--sync", choices=SYNC_MODES, help="durability of the temporary cluster (default off)")
     add("--setup", metavar="FILE.py:NAME", help="call this function with each new cluster")

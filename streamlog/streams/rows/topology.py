@@ -428,6 +428,7 @@ class Topology:
                 option="partitions",
                 value=listing,
                 allowed="equally many partitions",
+                partition_counts=tuple(sorted(fixed)),
             )
         if not fixed:  # all inputs are repartitioned: keep their count, or use the highest of their sources
             known = (origin.known_partitions for origin in origins if isinstance(origin, RepartitionNode))

@@ -245,7 +245,10 @@ class Engine:
                 "transactional_id": f"{program.name}-0",
                 "transaction_timeout_ms": program.options.session_timeout_ms,
             }
-        self._producer = processing_producer(cluster, **options)
+        self._producer = self._output_producer = processing_producer(cluster, **options)
+        if program.options.output_acks != "all":
+            # Changelogs keep the other producer, because a store needs the offsets that acks=0 does not report.
+            self._output_producer = processing_producer(cluster, acks=program.options.output_acks, **options)
         self._recovery = Recovery.NONE
 
     def _on_read(self, columns: Columns) -> None:
@@ -297,6 +300,7 @@ class Engine:
         self._reader.close()
         self._scheduler.close()
         self._producer.close()
+        self._output_producer.close()
         self._globals.close()
         for context in self._lookups.values():
             context.close()
@@ -667,6 +671,7 @@ class Engine:
                 transaction.commit_offsets(self._consumer, offsets)
         else:
             self._send(producer)
+            self._output_producer.flush()
             producer.flush()
             self._consumer.commit(offsets)
 
@@ -693,7 +698,7 @@ class Engine:
             )
         for send in combined(sends):
             for routed in self._copartitioning.route(send):
-                _write(producer, routed)
+                _write(self._output_producer, routed)
         # A store without a stream time gives its changes the timestamp 0, which librdkafka cannot send.
         earliest_ms = producer_backend_of(producer).timestamp_ms_min
         for task in self.tasks.values():

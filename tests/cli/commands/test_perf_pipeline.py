@@ -62,3 +62,12 @@ def test_mistakes_are_explained(cli):
     run("timed.py:handle").failed(1, "the handler failed: TypeError")
     run("timed.py", "--save", "missing/a.json").failed(2, "existing directory")
     run("--exec", "./missing", "--topic", "in").failed(1, "cannot start './missing'")
+
+
+def test_acks_applies_to_a_handlers_output(cli):
+    handler = ("timed.py:handle", "--option", "value_deserializer=json", "--option", "exactly_once=false")
+    result = cli(
+        *QUICK, *handler, "--from-file", "orders.csv", "--output", "out", "--brokers", "3", "--acks", "1"
+    )
+    assert "3 replicas, acks=1" in result.text
+    assert "acks=1 applies to the input and the output" in result.text
