@@ -181,7 +181,8 @@ class Controller:
 
     def decide(self, turn: Turn, request: object) -> tuple[Sequence[MetadataRecord], object]:
         """Handle a request, and return the records to append and the reply. Errors propagate."""
-        image, rules = self._metadata.image, self.rules
+        image = self._metadata.image
+        rules = self.rules
         match request:
             case RenewLease():
                 turn.effects.append(lambda: self.leases.renew(request.broker_id, turn.now_ms))
@@ -243,7 +244,8 @@ class Controller:
         self._elects_leaderless = False
 
     def _count_timeouts(self, gone: list[int]) -> None:
-        counts, brokers = self._metadata.controller_counts, self._metadata.image.brokers
+        counts = self._metadata.controller_counts
+        brokers = self._metadata.image.brokers
         if counts is not None:
             counts.timeouts += sum([not brokers[broker_id].fenced for broker_id in gone])
 

@@ -152,7 +152,8 @@ class MetadataLog(RequestHandler):
         self.saved_offset = 0  # the offset that the image's checkpoint covers
         self._requested_offset = 0  # the end offset when a checkpoint was last requested
         self._requested_bytes = 0  # the log's size at that time
-        self._given_config = self._config = config  # as opened, and with the dynamic options applied
+        self._given_config = config  # as the cluster was opened
+        self._config = config  # with the dynamic options applied
         self._controller: Controller | None = None
         self.on_records: Callable[[list[Any], int], None] | None = None
         """Called outside the turn with the appended records and the new log end offset."""
@@ -172,7 +173,8 @@ class MetadataLog(RequestHandler):
         end = self.state.log_end_offset
         with self.environment.snapshot() as snapshot:
             begun = fold_image(snapshot, self.image, self.state.log_start_offset, end)
-        self.saved_offset = self._requested_offset = begun
+        self.saved_offset = begun
+        self._requested_offset = begun
         self._requested_bytes = self.state.size_bytes - self.bytes_behind(begun)
 
     @property
@@ -183,7 +185,8 @@ class MetadataLog(RequestHandler):
             from streamlog.broker.controller.controller import Controller
 
             assert self._config is not None
-            controller = self._controller = Controller(self, self._config)
+            controller = Controller(self, self._config)
+            self._controller = controller
         return controller
 
     def min_isr_for_elr(self, topic: TopicImage) -> int | None:
@@ -401,7 +404,8 @@ class MetadataLog(RequestHandler):
             state.log_end_offset - self._requested_offset >= CHECKPOINT_EVERY_RECORDS
             or state.size_bytes - self._requested_bytes >= CHECKPOINT_EVERY_BYTES
         ):
-            self._requested_offset, self._requested_bytes = state.log_end_offset, state.size_bytes
+            self._requested_offset = state.log_end_offset
+            self._requested_bytes = state.size_bytes
             self.on_checkpoint_due()
 
     # -- the checkpoint --------------------------------------------------------------------------------------
@@ -436,7 +440,8 @@ class MetadataLog(RequestHandler):
             transaction.abort()
             raise
         self.state = state
-        self.saved_offset = self._requested_offset = state.log_end_offset
+        self.saved_offset = state.log_end_offset
+        self._requested_offset = state.log_end_offset
         self._requested_bytes = state.size_bytes
 
     def bytes_behind(self, offset: int) -> int:

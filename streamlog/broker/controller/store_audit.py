@@ -104,7 +104,8 @@ def open_existing(
     directory: ClusterDirectory, broker_ids: Iterable[int], open_store: Callable[[str], Environment]
 ) -> tuple[dict[int, Environment], dict[int, Fault]]:
     """Open the stores that exist. Return them, and the faults of those that cannot be opened."""
-    opened, faults = {}, {}
+    opened = {}
+    faults = {}
     for broker_id in broker_ids:
         path = directory.broker_path(broker_id)
         try:
@@ -135,9 +136,11 @@ def audit_stores(
     """
     if stores and not image.brokers:
         raise metadata_lost(directory)
-    faults, durable = dict(unopened), set()
+    faults = dict(unopened)
+    durable = set()
     for broker_id in sorted({*image.brokers, *stores}) if only is None else [only]:
-        path, recorded = directory.broker_path(broker_id), read_stamp(metadata, recorded_kind(broker_id))
+        path = directory.broker_path(broker_id)
+        recorded = read_stamp(metadata, recorded_kind(broker_id))
         if broker_id not in stores:
             if not has_data(path) and (recorded is not None or _is_electable(image, broker_id)):
                 faults[broker_id] = Fault(FaultKind.MISSING, f"{path}/{DATA_FILE} is missing or empty")
@@ -232,9 +235,11 @@ def _compare_replicas(
         }
         high_watermark = max((mark for _, mark in positions.values()), default=0)
         truncated = {broker_id for broker_id, (end, _) in positions.items() if end < high_watermark}
-        leader, epoch = partition.leader, partition.leader_epoch
+        leader = partition.leader
+        epoch = partition.leader_epoch
         if not partition.isr and partition.last_known_leader not in durable:
-            leader, epoch = partition.last_known_leader, epoch - 1  # losing the leader began a new epoch
+            leader = partition.last_known_leader
+            epoch -= 1  # losing the leader began a new epoch
         # A leader that does not sync every commit may lose records in a power loss and still lead, as the
         # last in-sync replica. An out-of-sync replica with more records therefore proves the leader stale
         # only if the leader syncs every commit.
@@ -264,7 +269,8 @@ def _compare_replicas(
 def _position(store: Snapshot, log_id: int) -> tuple[int, int] | None:
     """Return a log's end offset and high watermark, or None if its checkpoint is corrupt."""
     try:
-        checkpoint, newest = log.load_checkpoint(store, log_id), log.newest_batch_end(store, log_id)
+        checkpoint = log.load_checkpoint(store, log_id)
+        newest = log.newest_batch_end(store, log_id)
     except (CorruptRecordError, CorruptStoreError):
         return None
     if checkpoint is None:

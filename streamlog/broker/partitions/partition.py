@@ -191,8 +191,10 @@ class Partition(Watched):
 
     def take_role(self, leader_id: int, role_epoch: int, serves: bool, has_one_replica: bool) -> None:
         """Become a leader or a follower, and notify the readers."""
-        self.leader_id, self.role_epoch = leader_id, role_epoch
-        self.serves, self.has_one_replica = serves, has_one_replica
+        self.leader_id = leader_id
+        self.role_epoch = role_epoch
+        self.serves = serves
+        self.has_one_replica = has_one_replica
         self.caught_up_with = None
         self.configure(self.config)
         self.notify()

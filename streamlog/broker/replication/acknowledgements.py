@@ -120,7 +120,8 @@ class Acknowledgements:
         for entry in produce.undecided:
             queue = self._queues.get(entry.partition)
             if queue is None:
-                queue = self._queues[entry.partition] = deque()
+                queue = deque()
+                self._queues[entry.partition] = queue
             # The queue is sorted, so an entry that ends after the last one cannot be in it already.
             if not queue or queue[-1].end_offset < entry.end_offset:
                 queue.append(entry)
@@ -197,7 +198,8 @@ class Acknowledgements:
     def _answer_if_done(self, produce: ParkedProduce) -> None:
         if produce.is_answered or produce.undecided:
             return
-        pending, times = produce.pending, self._broker.request_times
+        pending = produce.pending
+        times = self._broker.request_times
         if times is not None and not pending.done and type(pending.request) is Produce:
             times.replicated(produce.parked_ns)
         self._broker.answer(pending, None if produce.error else produce.reply, produce.error)

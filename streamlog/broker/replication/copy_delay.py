@@ -139,7 +139,8 @@ class CopyDelay:
 
     def _is_being_copied(self, partition: Partition) -> bool:
         """Return whether a partition has delayed records that are unreadable, and that the ISR can copy promptly."""
-        leadership, state = partition.leadership, partition.state
+        leadership = partition.leadership
+        state = partition.state
         if leadership is None or partition.view is None:
             return False
         if state.high_watermark >= min(partition.delayed_end_offset, state.log_end_offset):

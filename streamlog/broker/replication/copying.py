@@ -55,7 +55,8 @@ def append_as_follower(
 ) -> None:
     """Apply the fetched data of all partitions in this turn's transaction."""
     for part in request.parts:
-        partition, position = part.partition, part.position
+        partition = part.partition
+        position = part.position
         draft = partition.draft(turn)
         if (
             draft.leadership is not None
@@ -86,7 +87,9 @@ def _log_ends_at(draft: PartitionDraft, position: FetchPosition) -> bool:
 def _cut(
     broker: Broker, replication: Replication, turn: Turn, draft: PartitionDraft, part: CopiedPart
 ) -> None:
-    partition, state, epochs = draft.partition, draft.state, draft.epochs
+    partition = draft.partition
+    state = draft.state
+    epochs = draft.epochs
     if part.restart_at is not None and part.restart_at > state.log_end_offset:
         target = 0  # the leader's log starts after this one ends, so discard everything
     elif part.restart_at is not None:
@@ -127,7 +130,8 @@ def _cut(
 
         def count_truncation() -> None:
             if partition.truncations < truncations:  # an effect is repeated after an interrupt
-                partition.truncations, key = truncations, (partition.topic, partition.number)
+                partition.truncations = truncations
+                key = (partition.topic, partition.number)
                 record_truncation(
                     broker.metrics.events, broker.id, key, removed, "the new leader had not copied"
                 )
@@ -140,10 +144,15 @@ def _cut(
 def _append(
     broker: Broker, replication: Replication, turn: Turn, draft: PartitionDraft, part: CopiedPart
 ) -> None:
-    partition, state, epochs = draft.partition, draft.state, draft.epochs
-    end_offset, size_bytes, newest_ms = state.log_end_offset, state.size_bytes, state.max_timestamp
+    partition = draft.partition
+    state = draft.state
+    epochs = draft.epochs
+    end_offset = state.log_end_offset
+    size_bytes = state.size_bytes
+    newest_ms = state.max_timestamp
     for batch in part.batches:
-        base_offset, next_offset = batch.base_offset, batch.base_offset + batch.last_offset_delta + 1
+        base_offset = batch.base_offset
+        next_offset = batch.base_offset + batch.last_offset_delta + 1
         if next_offset <= end_offset:
             continue  # already appended by another fetch
         # The leader's log may start in the middle of its first batch. A follower that starts there takes the
@@ -153,7 +162,8 @@ def _append(
             break
         if newest_ms < batch.max_timestamp:
             newest_ms = batch.max_timestamp
-        transaction, epoch = turn.transaction or broker.transaction(turn), batch.leader_epoch
+        transaction = turn.transaction or broker.transaction(turn)
+        epoch = batch.leader_epoch
         size_bytes += log.append(transaction, partition.log_id, batch, base_offset, epoch, newest_ms)
         if batch.producer_id < 0:
             if partition.producers is not None:
@@ -173,13 +183,13 @@ def _append(
     if mark > end_offset:
         mark = end_offset
     draft.state = ReplicaState(
-        state.log_start_offset,
-        mark if mark > state.high_watermark else state.high_watermark,
-        end_offset,
-        state.leader_epoch,
-        size_bytes,
-        newest_ms,
-        state.truncation_count,
+        log_start_offset=state.log_start_offset,
+        high_watermark=mark if mark > state.high_watermark else state.high_watermark,
+        log_end_offset=end_offset,
+        leader_epoch=state.leader_epoch,
+        size_bytes=size_bytes,
+        max_timestamp=newest_ms,
+        truncation_count=state.truncation_count,
     )
     if part.log_start_offset > state.log_start_offset:
         start = min(part.log_start_offset, draft.state.high_watermark)

@@ -171,7 +171,8 @@ class FetchScheduler:
         return None
 
     def _wake_unattended(self) -> None:
-        before, self._waiting = self._waiting, {}
+        before = self._waiting
+        self._waiting = {}
         for fetcher in self._with_marks():
             if not fetcher.is_left_to_callers:
                 continue  # it was woken when it was marked

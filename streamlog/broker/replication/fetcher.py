@@ -159,7 +159,8 @@ class ReplicaFetcher:
         if not followed:
             self._keys = []
             return None
-        follower, peers = self._follower, self._peers
+        follower = self._follower
+        peers = self._peers
         source = peers.running(self.source_id)
         if source is None:
             raise _lost(self.source_id)
@@ -187,7 +188,8 @@ class ReplicaFetcher:
             if known is None or bytes_left <= 0:
                 continue
             leader, position, leader_replica = known
-            view, offset = leader_replica.view, position.fetch_offset
+            view = leader_replica.view
+            offset = position.fetch_offset
             if (
                 leader is not source
                 or view is None
@@ -202,7 +204,8 @@ class ReplicaFetcher:
                 and newest.base_offset == offset
                 and newest.leader_epoch == position.leader_epoch
             ):
-                batches, size_bytes = [newest], newest.size_bytes
+                batches = [newest]
+                size_bytes = newest.size_bytes
             else:
                 try:
                     batches = self._read(
@@ -218,7 +221,8 @@ class ReplicaFetcher:
 
     def _finish(self, fetch: _Fetch, answers: list[FetchAnswer], wait_ms: int, reads: Reads) -> None:
         """Apply the leader's responses, reading any new batches from its store."""
-        source, is_caller = fetch.source, wait_ms == CALLER_WAIT_MS
+        source = fetch.source
+        is_caller = wait_ms == CALLER_WAIT_MS
         parts: list[CopiedPart] = []
         part: CopiedPart | None
         bytes_left = self._follower.config.replica_fetch_response_max_bytes
@@ -262,7 +266,8 @@ class ReplicaFetcher:
                     part = self._copied(partition, position, answer, batches)
                     self.marks[key] = None  # the next fetch acknowledges this append
             else:
-                part, self.marks[key] = None, None
+                part = None
+                self.marks[key] = None
             if part is not None:
                 parts.append(part)
         if parts:
@@ -333,7 +338,8 @@ class ReplicaFetcher:
     def _followed(self) -> list[Partition]:
         """Clear the marks for one fetch, and return the marked replicas that follow this leader."""
         # Save the keys before clearing their marks, so that they can be restored after an interrupt.
-        self._keys = keys = list(self.marks)[:FETCH_PARTITIONS_MAX]
+        keys = list(self.marks)[:FETCH_PARTITIONS_MAX]
+        self._keys = keys
         followed: list[Partition] = []
         for key in keys:
             self.marks.pop(key, None)
@@ -386,7 +392,8 @@ class ReplicaFetcher:
                 # Records were deleted after the response, so the remaining ones would leave a gap.
                 raise out_of_range(leader_replica, view, self._follower.id, offset)
             end = min(end, view.log_end_offset)
-            reads[request] = batches = log.read(snapshot, leader_replica.log_id, offset, end, bytes_max)
+            batches = log.read(snapshot, leader_replica.log_id, offset, end, bytes_max)
+            reads[request] = batches
             return batches
 
     def _copied(
@@ -404,12 +411,20 @@ class ReplicaFetcher:
         """
         if isinstance(error, OffsetOutOfRangeError):
             facts: dict[str, Any] = error.facts
-            start, end = facts["log_start_offset"], facts["log_end_offset"]
+            start = facts["log_start_offset"]
+            end = facts["log_end_offset"]
             if not start <= position.fetch_offset <= end:
                 restart_at = end if end < position.fetch_offset else start
                 self.marks[position.topic, position.number] = None
                 mark = partition.state.high_watermark
-                return CopiedPart(partition, position, [], mark, -1, None, restart_at)
+                return CopiedPart(
+                    partition,
+                    position,
+                    batches=[],
+                    high_watermark=mark,
+                    log_start_offset=-1,
+                    restart_at=restart_at,
+                )
             # The leader's log covers our offset, but it does not know our last epoch. The point of divergence
             # is unknown, so retry instead of truncating.
         elif isinstance(error, UnknownTopicIdError):
@@ -544,14 +559,18 @@ def _is_reentered(fetcher: ReplicaFetcher) -> bool:
 
 def _ask(source: Broker, together: list[_Fetch], wait_ms: int, reads: Reads) -> bool:
     """Send one request to a leader and apply the responses. Return whether any fetcher succeeded."""
-    is_caller, worked, end = wait_ms == CALLER_WAIT_MS, False, 0
+    is_caller = wait_ms == CALLER_WAIT_MS
+    worked = False
+    end = 0
     positions: list[FetchPosition] = []
     for fetch in together:
         positions += fetch.positions
     request = Pending(FollowerFetch(positions))
     source.put(request)
     for fetch in together:
-        fetcher, begin, end = fetch.fetcher, end, end + len(fetch.positions)
+        fetcher = fetch.fetcher
+        begin = end
+        end = end + len(fetch.positions)
         try:
             answers = fetcher._await_answers(source, request, wait_ms)
             # The leader recorded the request time only for the first follower.
@@ -582,15 +601,15 @@ def _position_of(partition: Partition, follower: Broker) -> FetchPosition:
     end = state.log_end_offset
     last_epoch = partition.epochs.epoch_of(end - 1) if end else UNDEFINED
     return FetchPosition(
-        follower.id,
-        follower.epoch,
-        partition.topic,
-        partition.number,
-        partition.topic_id,
-        end,
-        last_epoch,
-        partition.role_epoch,
-        state.log_start_offset,
+        follower_id=follower.id,
+        broker_epoch=follower.epoch,
+        topic=partition.topic,
+        number=partition.number,
+        topic_id=partition.topic_id,
+        fetch_offset=end,
+        last_fetched_epoch=last_epoch,
+        leader_epoch=partition.role_epoch,
+        log_start_offset=state.log_start_offset,
     )
 
 

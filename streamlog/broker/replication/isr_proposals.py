@@ -176,7 +176,8 @@ class IsrProposals:
         level: list[Partition] = []
         for partition in list(self.behind):
             draft = partition.draft(turn)
-            leadership, state = draft.leadership, draft.state
+            leadership = draft.leadership
+            state = draft.state
             if leadership is None:
                 level.append(partition)
                 continue

@@ -176,7 +176,9 @@ class Network:
 
     def heal(self) -> None:
         """Remove all network faults: the partition, delays and message loss. Delayed messages arrive now."""
-        self._groups, self._delays, self._drops = (), {}, {}
+        self._groups = ()
+        self._delays = {}
+        self._drops = {}
         self._changed()
 
     # -- messages --------------------------------------------------------------------------------------------
@@ -193,7 +195,8 @@ class Network:
         """
         if self.is_perfect:
             return False
-        of_a = of_b = None
+        of_a = None
+        of_b = None
         for group in self._groups:
             if a in group:
                 of_a = group

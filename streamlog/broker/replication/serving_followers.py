@@ -49,7 +49,8 @@ def serve_follower(
 
 
 def _fetch_one(broker: Broker, replication: Replication, turn: Turn, position: FetchPosition) -> FetchAnswer:
-    follower, broker_epoch = position.follower_id, position.broker_epoch
+    follower = position.follower_id
+    broker_epoch = position.broker_epoch
     known = broker.metadata.image.brokers.get(follower)
     if known is None or -1 < broker_epoch < known.broker_epoch:
         raise _stale(position)  # sent before the follower restarted, when its log may have differed
@@ -71,7 +72,8 @@ def _fetch_one(broker: Broker, replication: Replication, turn: Turn, position: F
             topic=partition.topic,
             partition=partition.number,
         )
-    state, offset = draft.state, position.fetch_offset
+    state = draft.state
+    offset = position.fetch_offset
     if position.last_fetched_epoch != leadership.leader_epoch or offset > state.log_end_offset:
         diverging = diverging_end(draft.epochs, state.log_end_offset, position.last_fetched_epoch, offset)
         if diverging is not None and diverging.end_offset >= 0:
@@ -83,13 +85,13 @@ def _fetch_one(broker: Broker, replication: Replication, turn: Turn, position: F
     if offset < state.log_start_offset:
         raise out_of_range(partition, state, follower, offset)
     noted = rules.fetched(
-        leadership,
-        follower,
-        offset,
-        position.log_start_offset,
-        state.log_end_offset,
-        turn.now_ms,
-        broker_epoch,
+        leadership=leadership,
+        follower=follower,
+        fetch_offset=offset,
+        follower_start_offset=position.log_start_offset,
+        leader_end_offset=state.log_end_offset,
+        now_ms=turn.now_ms,
+        broker_epoch=broker_epoch,
     )
     draft.leadership = noted
     replication.move_high_watermark(turn, draft)

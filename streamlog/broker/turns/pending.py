@@ -104,7 +104,8 @@ def chain(replies: list[tuple[Pending, Any, BaseException | None]]) -> None:
     for pending, _, _ in replies:
         if pending.waiter is not None:
             if before is not None:
-                before.following, pending.is_chained = pending.waiter, True
+                before.following = pending.waiter
+                pending.is_chained = True
             before = pending
 
 

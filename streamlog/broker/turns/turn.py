@@ -102,12 +102,14 @@ class RequestHandler:
         self.wall_ns = runtime.clock.wall_ns
         self.inbox: deque[Pending] = deque()
         self.outbox: deque[Callable[[], None]] = deque()
-        self._lock = self.turn_lock = runtime.turn_lock()
+        self._lock = runtime.turn_lock()
+        self.turn_lock = self._lock
         self.unfinished: Turn | None = None
         self.closed = False  # accepts no more requests
         self.stopped = False  # closed, and the requests still in the inbox fail with `_refusal`
         self._broken: BaseException | None = None
-        self.on_checkpoint_due: Callable[[], object] = bool  # wakes the thread that saves checkpoints
+        self.on_checkpoint_due: Callable[[], object] = _do_nothing
+        """The callback that wakes the thread which saves checkpoints. The cluster sets it."""
         self.paused = False  # runs no turns and sends no replies, so callers time out
         # Injected faults: failing or slow commits.
         self.disk_is_full = False
@@ -226,7 +228,8 @@ class RequestHandler:
         try:
             if not pending.done:
                 self.check_may_wait(pending)
-            waiter = pending.waiter = pending.waiter or self.runtime.waiter()
+            waiter = pending.waiter or self.runtime.waiter()
+            pending.waiter = waiter
             while True:
                 if not pending.done:
                     self.advance()
@@ -424,7 +427,8 @@ class RequestHandler:
         if transaction is None:
             if self.disk_is_full:
                 raise DiskFullError(f"{self.name}: the disk is full (injected fault)")
-            transaction = turn.transaction = self.environment.write(reclaiming=reclaiming)
+            transaction = self.environment.write(reclaiming=reclaiming)
+            turn.transaction = transaction
             if reclaiming:
                 turn.reclaiming = True
         return transaction
@@ -516,7 +520,8 @@ class RequestHandler:
 
     def _stop(self) -> None:
         """Fail all remaining requests. Called by the runner when no turn is unfinished. Idempotent."""
-        self.closed = self.stopped = True
+        self.closed = True
+        self.stopped = True
         refusal = self._refusal()
         self._on_stop(refusal)
         while self.inbox:
@@ -534,7 +539,8 @@ class RequestHandler:
     def _run_turn(self) -> None:
         turn = self.unfinished
         if turn is None or not self._is_committed(turn):
-            turn = self.unfinished = Turn(self.monotonic_ns() // 1_000_000, self.wall_ns() // 1_000_000)
+            turn = Turn(self.monotonic_ns() // 1_000_000, self.wall_ns() // 1_000_000)
+            self.unfinished = turn
             try:
                 self._decide_all(turn)
                 self._before_commit(turn)
@@ -655,7 +661,8 @@ class RequestHandler:
         self.turns_total += 1  # after publishing: a thread that sees the new count sees the new views
         if turn.counts:
             # Cleared first, so that an interrupt loses counts instead of doubling them.
-            counts, turn.counts = turn.counts, []
+            counts = turn.counts
+            turn.counts = []
             for count in counts:
                 count()
         for pending in turn.requests:
@@ -682,8 +689,10 @@ class RequestHandler:
     def answer(self, pending: Pending, value: object, error: BaseException | None = None) -> None:
         """Reply to a request that is not part of a running turn. Idempotent."""
         if not pending.done:
-            pending.reply, pending.error = value, error
-            pending.taken = pending.done = True
+            pending.reply = value
+            pending.error = error
+            pending.taken = True
+            pending.done = True
             if self.request_times is not None and pending.posted_us:
                 self.request_times.count(pending)
         self._notify(pending)
@@ -737,6 +746,10 @@ class RequestHandler:
                 self.outbox.appendleft(callback)  # a second interrupt: leave it for the next caller
                 raise
         return isinstance(exc, Exception)
+
+
+def _do_nothing() -> None:
+    pass
 
 
 def _is_transient_internal(error: BaseException) -> bool:

@@ -86,7 +86,8 @@ class Watcher:
         ready = self.ready
         while ready:
             try:
-                self._taken = watch = next(iter(ready))
+                watch = next(iter(ready))
+                self._taken = watch
             except RuntimeError:
                 continue  # another thread changed `ready` between `iter` and `next`
             del ready[watch]
