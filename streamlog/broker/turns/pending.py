@@ -50,7 +50,7 @@ class Pending(msgspec.Struct, eq=False, weakref=True):
     following: Waiter | None = None  # the next waiter in the wake-up chain (see `chain`)
     is_chained: bool = False  # whether the previous waiter in the chain wakes this one
     sent_items: Any = None
-    """The items that make up the request, if the dispatcher sent it."""
+    """The dispatcher's record of each batch in this Produce request, or None if the request did not come from it."""
     on_retry: Callable[[str, int], None] | None = None
     """Called with the topic and the record count whenever the dispatcher retries a batch."""
 
@@ -66,7 +66,10 @@ class Pending(msgspec.Struct, eq=False, weakref=True):
 
 
 class Turn(msgspec.Struct, eq=False):
-    """The changes of a turn in progress, as new values rather than deltas, so applying them is idempotent."""
+    """The staged changes and replies of one round of request processing, which share one LMDB transaction.
+
+    The changes are new values rather than deltas, so applying them twice after an interrupt is harmless.
+    """
 
     now_ms: int
     wall_ms: int
@@ -75,7 +78,7 @@ class Turn(msgspec.Struct, eq=False):
     """A `PartitionDraft` for each partition. The metadata log keeps its own staged changes here."""
     replies: list[tuple[Pending, Any, BaseException | None]] = []
     effects: list[Callable[[], object]] = []
-    """Idempotent callbacks that run when the turn is applied."""
+    """Callbacks that update the state in memory once the turn has been committed. They must be idempotent."""
     counts: list[Callable[[], object]] = []
     """Metric updates that run at most once, after the turn has been applied."""
     shard_drafts: dict[Any, Any] = {}
@@ -96,7 +99,7 @@ class Turn(msgspec.Struct, eq=False):
 
 
 def chain(replies: list[tuple[Pending, Any, BaseException | None]]) -> None:
-    """Link the waiters so that the turn wakes only the first, and each wakes the next.
+    """Link the threads that wait for a turn's replies, so that the turn wakes only the first, and each wakes the next.
 
     If they were all woken together, they would contend for the GIL and the losers would go back to sleep.
     """

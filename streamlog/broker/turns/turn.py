@@ -78,7 +78,11 @@ FINISHING_POLL_MS: Final = 1  # polling interval for a reader that waits for a c
 
 
 class RequestHandler:
-    """An inbox, and state that only turns change. Subclasses define how to decide and apply requests."""
+    """The base class of a broker and of the metadata log: an inbox of requests that callers' threads process in turns.
+
+    A turn handles the queued requests in one LMDB transaction, and only turns change the handler's state.
+    Subclasses define how each request is validated and applied.
+    """
 
     # With these in its `__dict__` too, a broker would exceed the 30 attributes that CPython accesses quickly.
     __slots__ = (
@@ -115,53 +119,71 @@ class RequestHandler:
         self.disk_is_full = False
         self.commit_delay_ms = 0
         self.busy: dict[RequestHandler, bool] = {}
-        """The handlers that are running a turn. Handlers whose turns must not nest share this dict.
+        """The handlers that are running a turn right now. Handlers whose turns must not be nested in each other share
+        this dict.
 
         The value is True for a turn in the C extension, which has no Python frame.
         """
 
         self.deciders: dict[type, Decide] = defaultdict(lambda: self._decide)
-        """The function that decides each type of request. The default is `_decide`."""
+        """For each type of request, the function that validates it and stages its changes and reply. The default is
+        `_decide`.
+        """
 
     # -- hooks for subclasses --------------------------------------------------------------------------------
 
     def _decide(self, turn: Turn, pending: Pending, request: Any) -> object:
-        """Decide a request: stage changes, write to `self.transaction(turn)`, then reply or park it.
+        """Process one request in a turn: validate it, stage its changes, and either stage its reply or keep it to
+        answer later.
 
-        Raise only before writing. Return DEFER to postpone the request to a later turn. Other return values
-        are ignored.
+        Writes go to `self.transaction(turn)`, and errors may be raised only before the first one. Return DEFER to
+        postpone the request to a later turn. Other return values are ignored.
         """
         raise NotImplementedError
 
     def _frees(self, request: object) -> bool:
-        """Return whether a request may free space. Such a request is retried if another one's write fails."""
+        """Return whether a request may free disk space, as a deletion does.
+
+        When a storage error fails a turn, such a request stays queued for a retry instead of failing with the
+        others.
+        """
         return False
 
     def _on_dropped(self, turn: Turn) -> None:
         """Clean up after a turn that is discarded without being committed."""
 
     def _on_stop(self, refusal: StreamlogError) -> None:
-        """Fail the parked requests, because no more turns will run."""
+        """Fail with `refusal` the requests that are waiting for a later reply, because the handler is stopping."""
 
     def _before_commit(self, turn: Turn) -> None:
-        """Write the staged changes that have not been written yet."""
+        """Write the turn's remaining staged changes, such as checkpoints, to its transaction just before it is
+        committed.
+        """
 
     def _may_defer_sync(self, turn: Turn) -> bool:
-        """Return whether a turn neither acknowledges nor publishes anything, so that it need not be durable."""
+        """Return whether a turn's disk sync can be left to a later turn, because it neither acknowledges nor publishes
+        anything.
+        """
         return False
 
     def _on_slow_commit(self) -> None:
-        """Arrange for a call of `advance` at `commit_due_ms`."""
+        """Schedule a call of `advance` for `commit_due_ms`, to finish a turn that an injected slow-disk fault is
+        delaying.
+        """
 
     def _apply(self, turn: Turn) -> None:
-        """Apply and publish the staged changes. Must be idempotent."""
+        """Apply a committed turn's changes to the state in memory, and make them visible to readers. Must be
+        idempotent.
+        """
 
     # -- callers ---------------------------------------------------------------------------------------------
 
     def post(
         self, request: object, cost_bytes: int = 0, on_done: Callable[[Pending], None] | None = None
     ) -> Pending:
-        """Enqueue a request and run turns unless another thread does. Do not wait for the reply."""
+        """Enqueue a request and process the inbox in this thread, unless another thread is doing so. Do not wait for
+        the reply.
+        """
         pending = self.enqueue(request, cost_bytes, on_done)
         self.advance()
         return pending
@@ -169,7 +191,9 @@ class RequestHandler:
     def enqueue(
         self, request: object, cost_bytes: int = 0, on_done: Callable[[Pending], None] | None = None
     ) -> Pending:
-        """Enqueue a request, running turns only while the inbox is full. Raises ClosedError."""
+        """Add a request to the inbox without processing it. If the inbox is full, first make space.
+        Raises ClosedError.
+        """
         if self.closed or len(self.inbox) >= self.requests_max:
             self.admit()
         pending = Pending(request, cost_bytes, on_done)
@@ -177,7 +201,7 @@ class RequestHandler:
         return pending
 
     def admit(self) -> None:
-        """Prepare for `put` by running turns while the inbox is full. Raises ClosedError."""
+        """Make sure that the inbox has space for `put`, by processing requests while it is full. Raises ClosedError."""
         if self.closed:
             raise self._refusal()
         if len(self.inbox) >= self.requests_max:
@@ -262,9 +286,10 @@ class RequestHandler:
             raise
 
     def wait_until_finished(self, turn: Turn) -> None:
-        """Block until a committed turn has published all of its changes.
+        """Block until a turn that has been committed to LMDB has also made its changes visible to readers.
 
-        Do not wait if the turn may be unable to continue, because this thread or a pause is holding it up.
+        Return immediately if waiting could deadlock: if this thread is itself in a turn or holds a lock, or the
+        handler is paused.
         """
         if self.is_runner or interrupts_lock_holder():
             return
@@ -277,7 +302,9 @@ class RequestHandler:
     # -- running turns ---------------------------------------------------------------------------------------
 
     def advance(self) -> None:
-        """Run turns while there is work to do and no other thread is running them."""
+        """Process the inbox in the calling thread, one turn after another, unless another thread is
+        already doing so.
+        """
         if self.paused and not self.has_slow_commit():
             return
         if self.busy and (runner := self._own_turn(sys._getframe(1))) is not None:
@@ -324,7 +351,9 @@ class RequestHandler:
             self._empty_outbox()
 
     def commit_due_ms(self) -> int | None:
-        """Return the time at which the current slow commit ends, or None if no commit is being delayed."""
+        """Return the time until which an injected slow-disk fault delays the current turn, or None if
+        it delays none.
+        """
         turn = self.unfinished
         if turn is None or turn.slow_commit_ms is None or self.paused or self.closed:
             return None
@@ -332,12 +361,16 @@ class RequestHandler:
         return due_ms if due_ms > self.clock.monotonic_ms() else None
 
     def has_slow_commit(self) -> bool:
-        """Return whether a slow commit has left a turn unfinished, even if its delay is over by now."""
+        """Return whether an injected slow-disk fault has left a committed turn unfinished, even if its delay is over by
+        now.
+        """
         turn = self.unfinished
         return turn is not None and turn.slow_commit_ms is not None
 
     def pause(self) -> None:
-        """Start no more turns, and return when the current one has finished. This ends a slow commit."""
+        """Stop starting turns, and return when the current one has finished. An injected commit delay
+        is ended early.
+        """
         self.paused = True
         with self._lock:
             pass
@@ -347,10 +380,10 @@ class RequestHandler:
                 pass
 
     def _run_again(self, exc: BaseException) -> bool:
-        """Recover from an exception in a turn by running the turn again.
+        """Rerun a turn that raised `exc`, and return whether the caller must re-raise `exc`.
 
-        A failure that recurs on every attempt is a bug, either in deciding a request or in applying the turn.
-        Return whether `exc` came from outside (a signal handler) and must be raised.
+        If a rerun succeeds, `exc` normally came from a signal handler, such as Ctrl-C, and must be re-raised. A
+        failure that recurs on every attempt is a bug, and `_blame` handles it.
         """
         self.busy[self] = False  # the interrupt may have come before this was set
         failure = exc
@@ -367,7 +400,11 @@ class RequestHandler:
         return type(failure) is not type(exc)
 
     def _blame(self, turn: Turn, failure: Exception) -> None:
-        """Handle a turn that fails on every attempt: fail the responsible requests, or stop the handler."""
+        """Handle a turn that raises an exception on every attempt.
+
+        If it is not committed, fail the request that raised, or all its requests if that is unknown. If it is
+        committed, stop the handler, whose state in memory is then uncertain.
+        """
         if self._is_committed(turn):
             self._break(turn, failure)
         else:
@@ -476,16 +513,19 @@ class RequestHandler:
             call()
 
     def _own_turn(self, frame: FrameType) -> RequestHandler | None:
-        """Return the handler whose turn this thread is inside, if any. `frame` is the caller's frame."""
+        """Return the handler for which the calling thread is in the middle of a turn, or None. `frame` is the caller's
+        frame.
+        """
         for handler in list(self.busy):
             if handler._lock._is_owned() and (self.busy.get(handler) or handler._is_inside(frame)):
                 return handler
         return None
 
     def _is_inside(self, frame: FrameType | None) -> bool:
-        """Return whether a turn of this handler is on the call stack, starting at `frame`.
+        """Return whether the call stack from `frame` outward shows this thread running a turn of this handler.
 
-        This thread must own the lock. If no turn is on the stack, interrupts leaked the lock, so release it.
+        The thread must hold the turn lock. If no turn is on the stack, an interrupt has leaked the lock, and this
+        method releases it.
         """
         inside = (RequestHandler.advance.__code__, RequestHandler.stop.__code__)
         while frame is not None:
@@ -497,7 +537,7 @@ class RequestHandler:
         return False
 
     def _wait_for_inbox_space(self) -> None:
-        """Run turns, or wait for the runner, until the inbox has space.
+        """Block until the inbox has space, processing requests in this thread unless another thread is doing so.
 
         Do not wait inside a turn or while the handler is paused, since the inbox would never drain.
         """
@@ -519,7 +559,10 @@ class RequestHandler:
         return refusal
 
     def _stop(self) -> None:
-        """Fail all remaining requests. Called by the runner when no turn is unfinished. Idempotent."""
+        """Mark the handler as stopped, and fail all its unanswered requests. Idempotent.
+
+        The caller holds the turn lock, and no turn is unfinished.
+        """
         self.closed = True
         self.stopped = True
         refusal = self._refusal()
@@ -529,7 +572,9 @@ class RequestHandler:
             self.inbox.popleft()  # last, so that an interrupt repeats the reply instead of losing it
 
     def _hand_over(self) -> bool:
-        """Wake the first waiting caller in the inbox to run the next turn. Return whether there was one."""
+        """Wake the first thread that waits for a queued request, so that it runs the next turn. Return whether there
+        was one.
+        """
         for pending in list(self.inbox):
             if pending.waiter is not None and not pending.taken:
                 pending.waiter.set()
@@ -564,14 +609,19 @@ class RequestHandler:
         self.finish(turn)
 
     def _has_released_pages(self, turn: Turn, error: StorageError) -> bool:
-        """Return whether a turn that found the disk full may now succeed with pages that the journal kept."""
+        """After a DiskFullError, abort the turn and free the LMDB pages that the journal was retaining.
+
+        Return whether any were freed, in which case the turn is worth running again.
+        """
         if self.journal is None or not isinstance(error, DiskFullError) or turn.transaction is None:
             return False
         turn.transaction.abort()
         return self.journal.release_pages()
 
     def _is_committed(self, turn: Turn) -> bool:
-        """Return whether an interrupted turn was committed. If it was not, release its resources."""
+        """Return whether the transaction of an interrupted turn was committed. If it was not, abort it and discard the
+        turn.
+        """
         if turn.committed:
             return True
         transaction = turn.transaction
@@ -583,7 +633,9 @@ class RequestHandler:
         return turn.committed
 
     def _decide_all(self, turn: Turn) -> None:
-        """Decide the requests in the inbox, up to the limits of one turn."""
+        """Validate the queued requests and stage their changes and replies, until a turn's limit on size, count or
+        time.
+        """
         requests = turn.requests
         bytes_taken = 0
         for pending in list(self.inbox):
@@ -617,7 +669,9 @@ class RequestHandler:
                 raise
 
     def _commit(self, turn: Turn, transaction: WriteTransaction) -> None:
-        """Commit a transaction, and begin the injected delay or record the duration of its sync."""
+        """Commit a turn's transaction and record how long its disk sync took, or start the delay of an injected slow
+        disk.
+        """
         transaction.may_defer_sync = self.journal is not None and self._may_defer_sync(turn)
         if self.commit_delay_ms:
             transaction.commit()
@@ -645,7 +699,10 @@ class RequestHandler:
         return self._refuse(turn, at_fault or turn.requests, error)
 
     def _refuse(self, turn: Turn, requests: list[Pending], error: Exception) -> Turn:
-        """Replace a discarded turn with one that fails `requests`. Other requests stay in the inbox."""
+        """Return a replacement for a failed turn, which writes nothing and answers `requests` with `error`.
+
+        The failed turn's other requests stay in the inbox, and are processed again.
+        """
         failed_turn = Turn(turn.now_ms, turn.wall_ms, requests)
         for pending in requests:
             failed_turn.fail(pending, error)
@@ -687,7 +744,9 @@ class RequestHandler:
         self.unfinished = None
 
     def answer(self, pending: Pending, value: object, error: BaseException | None = None) -> None:
-        """Reply to a request that is not part of a running turn. Idempotent."""
+        """Give a request its reply or error outside the normal end of a turn, as for one that waited for replication.
+        Idempotent.
+        """
         if not pending.done:
             pending.reply = value
             pending.error = error
@@ -698,7 +757,9 @@ class RequestHandler:
         self._notify(pending)
 
     def _notify(self, pending: Pending) -> None:
-        """Wake the request's waiter and queue its callback. Idempotent."""
+        """Wake the thread that waits for a finished request, and queue its `on_done` callback to run after the turn.
+        Idempotent.
+        """
         if pending.waiter is not None and not pending.is_chained:
             pending.waiter.set()
         on_done = pending.on_done
@@ -707,7 +768,9 @@ class RequestHandler:
             pending.on_done = None  # last, so that an interrupt repeats the callback instead of losing it
 
     def _break(self, turn: Turn, error: Exception) -> None:
-        """Stop the handler, whose state is uncertain because a committed turn cannot be applied."""
+        """Stop the handler for good and fail its requests, because a committed turn could not be applied to its state
+        in memory.
+        """
         self._broken = error
         for pending in turn.requests:
             self.answer(pending, None, self._refusal())
@@ -732,9 +795,11 @@ class RequestHandler:
                 # best-effort wake-up and is unrelated to this caller, so ignore the error.
 
     def _fails_on_retry(self, callback: Callable[[], None], exc: BaseException) -> bool:
-        """Retry an idempotent callback that raised `exc`.
+        """Call a callback again after it raised `exc`, to find out whether the callback or a signal handler caused
+        that.
 
-        Return True if the callback itself keeps failing, or False if `exc` was an interrupt to re-raise.
+        Return True if the callback keeps failing, so that the error is ignored. Return False if `exc` was an
+        interrupt, such as Ctrl-C, which the caller must re-raise.
         """
         for _ in range(ATTEMPTS_MAX - 1):
             try:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from streamlog.format.batch import Batch
 
 Entry: TypeAlias = tuple[str, int, "Batch", str | None, bool]
-"""The fields of `frames.Entry`, with the batch parsed."""
+"""The fields of a `frames.ProduceEntry`: topic, partition, parsed batch, transactional ID and `joins_transaction`."""
 OnReply: TypeAlias = Callable[[Any, StreamlogError | None], None]
 
 
@@ -34,7 +34,10 @@ def produce(
     timeout_ms: int,
     on_results: Callable[[list[api.Produced]], None],
 ) -> list[Pending]:
-    """Enqueue one Produce for each leader and transaction, and return them."""
+    """Put a guest's batches into their leaders' inboxes, as one Produce request for each leader and transaction.
+
+    Return those requests. `on_results` is called with the result of each entry once all have one.
+    """
     results: list[Any] = [None] * len(entries)
     shares: dict[tuple[Broker, str | None, bool], list[int]] = {}
     for index, (topic, number, _, transactional_id, joins) in enumerate(entries):
@@ -69,7 +72,11 @@ def produce(
 def end_transaction(
     brokers: BrokerCluster, request: api.CoordinatorRequest, produces: list[Pending], on_reply: OnReply
 ) -> None:
-    """Enqueue an EndTxn that commits in the same turn as its transaction's requests among `produces`."""
+    """Enqueue an EndTxn so that it is committed together with the requests in `produces` that belong to its
+    transaction.
+
+    If that is impossible, as with replicas, `on_reply` receives a NetworkError.
+    """
     after = tuple(produce for produce in produces if produce.request.transactional_id == request.name)  # type: ignore[attr-defined]
     if brokers.is_replicated or type(request.event) is not api.EndTxn or not after:
         on_reply(None, NetworkError("the transaction cannot end together with its records"))
@@ -91,7 +98,9 @@ def coordinate(brokers: BrokerCluster, request: api.CoordinatorRequest, on_reply
 
 
 def advance(brokers: BrokerCluster) -> None:
-    """Run the turns for the enqueued requests, and the fetches that their replies depend on."""
+    """Make the brokers process their enqueued requests in this thread, along with the replica fetches that replies wait
+    for.
+    """
     if not brokers.is_replicated:
         brokers.broker.advance()
     elif brokers.runtime.may_help():
@@ -104,7 +113,11 @@ def advance(brokers: BrokerCluster) -> None:
 
 
 def for_guest(error: BaseException | None) -> StreamlogError | None:
-    """Translate a broker's error. A guest's cluster stays open when a broker or the owner closes."""
+    """Convert a broker's exception to the error that a guest should receive.
+
+    ClosedError becomes a retriable NetworkError, because the guest's cluster stays open when a broker or the owner
+    closes.
+    """
     if isinstance(error, ClosedError):
         return NetworkError("the broker went down")
     if error is None or isinstance(error, StreamlogError):
