@@ -212,3 +212,17 @@ def test_idle_time_before_a_fault_does_not_count_as_lag(fault):
         assert SLOW in isr_of(cluster)
         simulation.sleep(0.7 * LAG_SECONDS)
         assert SLOW not in isr_of(cluster)
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_lagging_follower_stays_out_of_an_isr_that_is_below_its_minimum(fault):
+    simulation = Simulation(1)
+    with streamlog.open(":memory:", runtime=simulation, broker_session_timeout_ms=600_000, **OPTIONS) as cluster:
+        trips = cluster.create_topic("trips", replication_factor=3, min_insync_replicas=3)
+        trips.write(b"first")
+        FAULTS[fault][0](cluster)
+        cluster.producer(acks=1).send(trips, b"x").result()
+        simulation.sleep(5 * LAG_SECONDS)
+        assert [event.message for event in cluster.events() if event.kind == "isr"] == [
+            f"broker {SLOW} left the ISR of trips-0"
+        ]

@@ -331,9 +331,14 @@ class Replication:
             turn.effects.append(lambda: self.isr_proposals.changed(partition, leadership.isr, updated.isr))
         self.move_high_watermark(turn, draft)
         # A follower that was ineligible at its last fetch may be eligible now, but it will not fetch
-        # again while the partition is idle, so check here.
+        # again while the partition is idle, so check here. It must not be lagging: below the minimum ISR the
+        # high watermark stands still, so a follower that was just removed would otherwise qualify again.
+        end_offset, limits = draft.state.log_end_offset, self.isr_proposals.limits
         joining = [
-            follower for follower in updated.followers if rules.may_join(updated, draft.state, follower)
+            follower
+            for follower, progress in updated.followers.items()
+            if rules.may_join(updated, draft.state, follower)
+            and rules.is_caught_up(progress, end_offset, turn.now_ms, limits)
         ]
         if joining:
             self.isr_proposals.propose(turn, draft, updated, (*updated.isr, *joining))
