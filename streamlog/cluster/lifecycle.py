@@ -170,8 +170,6 @@ def _finish_leaving(cluster: BrokerCluster, broker_id: int) -> bool:
     if broker_id not in peers.leaving:
         return False
     broker, abruptly = peers.leaving[broker_id]
-    if abruptly:
-        peers.crashed.add(broker_id)
     ends = peers.left(broker)
     broker.close(down(broker.id), abruptly=abruptly)
     cluster.set_running_brokers(peers.brokers())
@@ -242,7 +240,6 @@ def start(cluster: BrokerCluster, broker_id: int) -> None:
         peers.lost_tails.pop(broker_id, None)
     # Register first, so that all of the broker's messages carry its new broker epoch.
     metadata.call(RegisterBroker(broker_id, cluster.incarnation, broker_id in peers.crashed), CONTROL_WAIT_MS)
-    peers.crashed.discard(broker_id)
     _join(cluster, broker)
     metadata.call(RenewLease(broker_id), CONTROL_WAIT_MS)
     peers.keep_lease(broker, cluster.runtime.clock.monotonic_ms())

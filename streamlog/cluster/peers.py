@@ -114,8 +114,6 @@ class Peers:
         """By broker and log id, the end offsets with which a broker last went down."""
         self.lost_tails: dict[int, dict[int, int]] = {}
         """By broker and log id, the offset to truncate to on restart, after `crash(lose_unsynced=True)`."""
-        self.crashed: set[int] = set()
-        """The brokers whose last run ended without a clean shutdown."""
 
     def __repr__(self) -> str:
         return f"<Peers {sorted(self._running)} of {sorted(self.image.brokers)}, {self.network!r}>"
@@ -166,6 +164,11 @@ class Peers:
         self.has_members = True
         self.clear_fetcher_cache()
         self._leases[broker.id].wake()
+
+    @property
+    def crashed(self) -> set[int]:
+        """The brokers that have crashed, and have not been started since."""
+        return {broker_id for broker_id, departure in self.departures.copy().items() if departure.has_crashed}
 
     def note_departure(self, broker_id: int, *, has_crashed: bool) -> None:
         """Record the time at which a broker goes down. Kafka clients may see it for one more session."""

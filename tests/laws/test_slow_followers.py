@@ -217,7 +217,9 @@ def test_idle_time_before_a_fault_does_not_count_as_lag(fault):
 @pytest.mark.parametrize("fault", FAULTS)
 def test_lagging_follower_stays_out_of_an_isr_that_is_below_its_minimum(fault):
     simulation = Simulation(1)
-    with streamlog.open(":memory:", runtime=simulation, broker_session_timeout_ms=600_000, **OPTIONS) as cluster:
+    with streamlog.open(
+        ":memory:", runtime=simulation, broker_session_timeout_ms=600_000, **OPTIONS
+    ) as cluster:
         trips = cluster.create_topic("trips", replication_factor=3, min_insync_replicas=3)
         trips.write(b"first")
         FAULTS[fault][0](cluster)

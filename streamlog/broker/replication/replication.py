@@ -352,6 +352,8 @@ class Replication:
         with self._broker.environment.snapshot() as snapshot:
             epochs = load_epochs(snapshot, partition.log_id, partition.state)
         partition.epochs = epochs
+        # The broker's previous run wrote these records, and synced them when it closed its store.
+        self._broker.flushing.synced_ends.setdefault(partition.log_id, partition.state.log_end_offset)
         is_sole_leader = of.replicas == (self._broker.id,) and of.leader == self._broker.id
         if is_sole_leader and epochs.latest_epoch in (of.leader_epoch, UNDEFINED) and of.leader_epoch == 0:
             return

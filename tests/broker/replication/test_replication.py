@@ -262,6 +262,19 @@ def test_power_loss_on_one_broker_loses_no_acknowledged_record(opened: Opened) -
     assert {end for _, end in logs(cluster).values()} == {7}
 
 
+def test_power_loss_keeps_the_records_from_before_a_restart(opened: Opened) -> None:
+    cluster, _ = opened
+    topic = cluster.create_topic("one", replication_factor=1)
+    topic.write(b"synced")
+    broker = cluster.brokers[topic[0].leader]
+    broker.stop()
+    broker.start()
+    topic.write(b"unsynced")
+    broker.crash(lose_unsynced=True)
+    broker.start()
+    assert [record.value for record in topic.read()] == [b"synced"]
+
+
 def test_broker_that_was_down_catches_up_after_reopening(tmp_path: Any) -> None:
     with streamlog.open(tmp_path / "c", brokers=3, sync="off", runtime=Simulation(1)) as cluster:
         cluster.create_topic("t", replication_factor=3)
