@@ -57,6 +57,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="make the clusters that tests open guests of a shared directory (see tests/support/through_guest.py)",
     )
+    parser.addoption(
+        "--with-index",
+        action="store_true",
+        help="give every topic that tests create `index=true` (see tests/support/with_index.py)",
+    )
 
 
 def names_tests(config: pytest.Config) -> bool:
@@ -194,6 +199,8 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.import_plugin("tests.support.windows")
     if config.option.through_guest:
         config.pluginmanager.import_plugin("tests.support.through_guest")
+    if config.option.with_index:
+        config.pluginmanager.import_plugin("tests.support.with_index")
     if hasattr(config, "workerinput"):
         config.option.markexpr = config.workerinput["markexpr"]
     elif names_tests(config) and config.option.markexpr == DEFAULT:

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator, Mapping
 from contextvars import copy_context
 from functools import partial
 from inspect import isawaitable
 from pathlib import Path
 from re import Pattern
-from typing import TYPE_CHECKING, Any, Final, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, cast, overload
 from weakref import WeakKeyDictionary
 
 from streamlog.aio.consumer import Consumer
@@ -31,6 +31,7 @@ from streamlog.aio.schemas import SchemaRegistry
 from streamlog.aio.share_consumer import ShareConsumer
 from streamlog.aio.share_group import ShareGroup
 from streamlog.aio.sql import Statement
+from streamlog.aio.topic_reading import Adopt, FollowedRecords, read_records
 from streamlog.aio.waiting import Workers, listener_thread
 from streamlog.aio.writes import WriteQueue
 from streamlog.backends.connecting import connect as blocking_connect
@@ -76,7 +77,7 @@ from streamlog.client.suggestions import SuggestsNames
 from streamlog.client.topic_metadata import TopicInfo
 from streamlog.client.topics.topic import Topic as BlockingTopic
 from streamlog.client.topics.topic import records_of
-from streamlog.client.topics.topic_reading import DecodingPolicy
+from streamlog.client.topics.topic_reading import DecodingPolicy, check_follow
 from streamlog.metrics import Metrics
 from streamlog.record import HeadersLike, Record, RecordMetadata
 from streamlog.runtime.nonblocking import NeedsThread, attempt
@@ -94,9 +95,6 @@ if TYPE_CHECKING:
     from streamlog.config.keywords import OpenOptions, TopicOptions
     from streamlog.runtime.activity import Event
     from streamlog.storage.cleaner_report import CleanerReport
-
-READ_RECORDS: Final = 500
-"""The number of records that `Topic.read` gets from a thread together, as many as a consumer's default poll."""
 
 
 def connect(url: str, **options: Any) -> Opening:
@@ -264,6 +262,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
             self._blocking.consumer,
             self._blocking,
             formats_of(blocking),
+            self._adopt,
         )
 
     @typed_as(signatures.aio_declare_topic)
@@ -755,7 +754,7 @@ class Topic(TopicInfo[K, V]):
     `len(topic)` is the number of partitions.
     """
 
-    __slots__ = ("_blocking", "_make_partition", "_workers")
+    __slots__ = ("_adopt", "_blocking", "_make_partition", "_workers")
 
     def __init__(
         self,
@@ -765,11 +764,13 @@ class Topic(TopicInfo[K, V]):
         make_consumer: Callable[..., BlockingConsumer],
         cluster: BlockingCluster | None = None,
         formats: Formats | None = None,
+        adopt: Adopt | None = None,
     ) -> None:
         """Create the handle. `make_consumer` is the blocking `Cluster.consumer` method."""
         super().__init__(backend, name, formats)
         self._blocking = BlockingTopic(backend, name, make_consumer, cluster, formats)
         self._make_partition = partial(Partition, workers, backend, name)
+        self._adopt = adopt or (lambda make: Consumer(workers, make, bool))
         self._workers = workers
 
     def __repr__(self) -> str:
@@ -810,27 +811,50 @@ class Topic(TopicInfo[K, V]):
         write = partial(records.write, value, key, headers, partition, timestamp)
         return await self._workers.submit(partial(copy_context().run, write), waits=True)
 
-    async def read(
+    @overload
+    def read(
         self,
         *,
         key: K | None = None,
         since: datetime | timedelta | str | int | None = None,
         last: int | None = None,
+        follow: Literal[True],
         on_error: str | Callable[[Record, Exception], Any] = "raise",
-    ) -> AsyncIterator[Record[K, V]]:
+    ) -> FollowedRecords[K, V]: ...
+    @overload
+    def read(
+        self,
+        *,
+        key: K | None = None,
+        since: datetime | timedelta | str | int | None = None,
+        until: datetime | timedelta | str | int | Record[Any, Any] | tuple[int, int, int] | None = None,
+        last: int | None = None,
+        follow: bool = False,
+        on_error: str | Callable[[Record, Exception], Any] = "raise",
+    ) -> AsyncGenerator[Record[K, V], None]: ...
+    def read(
+        self,
+        *,
+        key: K | None = None,
+        since: datetime | timedelta | str | int | None = None,
+        until: datetime | timedelta | str | int | Record[Any, Any] | tuple[int, int, int] | None = None,
+        last: int | None = None,
+        follow: bool = False,
+        on_error: str | Callable[[Record, Exception], Any] = "raise",
+    ) -> AsyncGenerator[Record[K, V], None]:
         """Iterate with `async for` over the committed records that the topic has now. See `streamlog.Topic.read`.
+
+        With `follow=True`, `records = await topic.read(...)` fixes the start: every record that is written after
+        that await is yielded. Without the await, the first step of the iteration fixes it. Close with `aclose()`.
 
         An `on_error` function runs in the event loop, and may be a coroutine function.
         """
-        prepare = partial(copy_context().run, records_of(self._blocking).reading, key, since, last, on_error)
-        reading = await self._workers.submit(prepare, waits=True)  # the key's schema may have to be looked up
-        batches = reading.batches(READ_RECORDS)
-        while (batch := await self._workers.submit(partial(next, batches, None), waits=True)) is not None:
-            if isinstance(batch, list):
-                for record in batch:
-                    yield record
-            elif isawaitable(result := reading.policy.give_up(batch)):
-                await result
+        check_follow(follow, until)
+        arguments = key, since, until, last, on_error
+        prepare = partial(records_of(self._blocking).reading, *arguments)
+        if follow:
+            return FollowedRecords(self._workers, prepare, self._adopt)
+        return read_records(self._workers, prepare)
 
     @overload
     async def get(self, key: K) -> V | None: ...

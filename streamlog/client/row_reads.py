@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from weakref import ref
 
     from streamlog.client.topics.overwrites import Overwrites
-    from streamlog.client.topics.table_replica import Found
+    from streamlog.client.topics.stored_rows import Found
 
 RECENT_MS: Final = 1_000
 RECENT_READS_MAX: Final = 16

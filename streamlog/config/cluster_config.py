@@ -584,7 +584,12 @@ class TopicConfig(Role, frozen=True, kw_only=True):
         "Index the records by key and keep all of them, whatever the cluster's defaults are. "
         "`cluster.event_store` sets this, and it cannot be unset.",
     ] = None
-    index: ClassVar[bool | None] = None
+    index: Annotated[
+        bool | None,
+        Maybe(Flag()),
+        "Index the records by key, so that a lookup takes the same time in a topic of any size. Writes are "
+        "slower and take more space. It has no effect on Apache Kafka.",
+    ] = None
 
     @classmethod
     def with_overrides(cls, overrides: Mapping[str, str], defaults: ClusterConfig) -> TopicConfig:

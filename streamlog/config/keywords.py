@@ -325,6 +325,9 @@ class TopicOptions(_IgnoredByTopics, total=False):
     event_store: bool | None
     """Index the records by key and keep all of them, whatever the cluster's defaults are. `cluster.event_store` sets
     this, and it cannot be unset."""
+    index: bool | None
+    """Index the records by key, so that a lookup takes the same time in a topic of any size. Writes are slower and take
+    more space. It has no effect on Apache Kafka."""
 
 
 class ProducerOptions(_IgnoredByClients, total=False):

@@ -45,7 +45,7 @@ from streamlog.storage.checkpoints import load_checkpoint as load_checkpoint
 from streamlog.storage.checkpoints import put_checkpoint as put_checkpoint
 from streamlog.storage.checkpoints import put_extra as put_extra
 from streamlog.storage.env_transactions import EngineError, WriteTransaction
-from streamlog.storage.key_entries import EVENT_INDEX, KEY_INDEXES, EntryChanges
+from streamlog.storage.key_entries import KEY_INDEXES, EntryChanges
 from streamlog.storage.keys import (
     BATCH_START,
     BATCH_VALUE_PREFIX,
@@ -121,11 +121,6 @@ def append(
     )
     transaction.put(pack_key(log_id, base_offset + batch.last_offset_delta), head + batch.payload)
     return size_bytes
-
-
-def indexed_end(reader: Reader, log_id: int) -> int:
-    """Return the offset below which all batches are in an event store's `key_index`, or 0 if it has none."""
-    return EVENT_INDEX.end(reader, log_id)
 
 
 # -- reading ---------------------------------------------------------------------------------------

@@ -39,6 +39,7 @@ def assert_no_anomalies(sync, layout, count, seed, *more):
         "normal one",
         "normal grown",
         "full one --guests",
+        "full three --index",
         "normal three --during-recovery",
         "full one --journal=default",
     ],

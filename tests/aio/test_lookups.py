@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from streamlog import aio, serde
-from streamlog.aio.cluster import READ_RECORDS
+from streamlog.aio.topic_reading import READ_RECORDS
 from streamlog.aio.waiting import QUICK_CALLS_MAX
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.errors import ClosedError, UnknownTopicOrPartitionError

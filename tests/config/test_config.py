@@ -122,6 +122,7 @@ ROWS: dict[str, tuple[object, object, object, object, tuple[object, ...]]] = {
     "topic.flush_ms": (INT64_MAX, 0, 0, None, (-1, INT64)),
     "topic.flush_messages": (INT64_MAX, 1, 1, None, (0, INT64)),
     "topic.event_store": (None, "true", True, 1, ("yes",)),
+    "topic.index": (None, "true", True, 1, ("yes",)),
     "cluster.num_partitions": (1, 8, 8, None, (0, INT32)),
     "cluster.default_replication_factor": (1, 3, 3, None, (0, 32_768)),
     "cluster.auto_create_topics": (False, "true", True, 1, ("on",)),
@@ -540,7 +541,7 @@ def test_topic_inherits_unset_options_from_the_cluster() -> None:
 def test_every_topic_option_has_a_matching_cluster_default() -> None:
     topic = {option.name: option for option in describe("topic")}
     cluster = {option.name: option for option in describe("cluster")}
-    assert set(TOPIC_DEFAULTS) == set(topic) - {"event_store"}
+    assert set(TOPIC_DEFAULTS) == set(topic) - {"event_store", "index"}
     for name, source in TOPIC_DEFAULTS.items():
         assert cluster[source].default == topic[name].default
         assert cluster[source].rule == topic[name].rule

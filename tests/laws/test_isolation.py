@@ -172,7 +172,12 @@ def test_bounds_of_an_export_apply_after_an_open_transaction(cluster):
         assert len(table.to_arrow(latest=True, start=4)) == len(table.to_arrow()) == 0
 
 
-def test_row_that_is_compacted_during_a_lookup_is_found(cluster, monkeypatch):
+def test_row_that_is_compacted_during_a_lookup_is_found(cluster, monkeypatch, pytestconfig):
+    if pytestconfig.option.with_index:
+        pytest.skip(
+            "it interrupts the loading of a copy; test_indexed_lookups.py has the same case for an index"
+        )
+
     def compact_meanwhile(rows, part):
         monkeypatch.undo()
         table.write(Row(2), key="a", partition=1)

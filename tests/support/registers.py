@@ -7,11 +7,13 @@ and each `update` has replaced the value that its function was given.
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
 from math import inf
 from unittest import mock
 
 from streamlog.broker.partitions import row_updates
+from tests.support.with_index import VARIABLE
 
 KEYS = ("a", "b", "d")
 ABSENT = "absent"
@@ -47,6 +49,7 @@ def declare(cluster, replicas):
         table=True,
         partitions=2,
         replication_factor=replicas,
+        index=VARIABLE in os.environ,
         min_compaction_lag_ms=86_400_000,  # the check reads every version
     )
 

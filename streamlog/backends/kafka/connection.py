@@ -38,7 +38,7 @@ from streamlog.backends.kafka.options import socket_timeout_ms
 from streamlog.backends.kafka.own_commits import OwnCommits
 from streamlog.backends.kafka.partitions import KafkaPartitionLog, PartitionReader
 from streamlog.backends.kafka.propagation import wait_for_options, wait_for_partitions, wait_until
-from streamlog.backends.kafka.topic import image_of, overrides_in
+from streamlog.backends.kafka.topic import image_of, overrides_in, without_index
 from streamlog.config import ClusterConfig, TopicConfig
 from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
 from streamlog.core.replica.replica import ReplicaState
@@ -419,7 +419,9 @@ class Connection:
                 topic=name,
                 value=partitions,
             )
-        new_topic = _admin["NewTopic"](name, partitions, max(replication_factor, -1), config=dict(config))
+        new_topic = _admin["NewTopic"](
+            name, partitions, max(replication_factor, -1), config=without_index(config)
+        )
         self.changes.change(
             name,
             lambda client: client.create_topics([new_topic], request_timeout=self.request_seconds)[name],
@@ -435,7 +437,7 @@ class Connection:
         self, name: str, partitions: int, replication_factor: int, config: Mapping[str, str | None]
     ) -> None:
         """Raise the error that `create_topic` would get from the brokers, without creating the topic."""
-        wanted = [_admin["NewTopic"](name, partitions, replication_factor, config=dict(config))]
+        wanted = [_admin["NewTopic"](name, partitions, replication_factor, config=without_index(config))]
         self.admin.ask(
             lambda client: client.create_topics(
                 wanted, validate_only=True, request_timeout=self.request_seconds
@@ -549,6 +551,7 @@ class Connection:
     ) -> None:
         """Set options of a topic, broker or group (KIP-339). A value of None resets an option."""
         self.check_usable()
+        changes = without_index(changes) if kind == "TOPIC" else changes
         operations = administration.AlterConfigOpType
         entries = [
             administration.ConfigEntry(

@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from confluent_kafka.admin import ConfigResource
 
 from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
+from streamlog.core.cluster.topic_changes import INDEX
 from streamlog.errors import UnknownTopicOrPartitionError
 
 if TYPE_CHECKING:
     from streamlog.backends.kafka.connection import Connection
 
+ValueT = TypeVar("ValueT")
 TOPIC_CONFIG_SOURCE: Final = 1
 """The ConfigSource value of an option that was set on the topic itself."""
+
+
+def without_index(options: Mapping[str, ValueT]) -> dict[str, ValueT]:
+    """Omit the topic option `index`, which Kafka would reject. Lookups give the same results without it."""
+    return {option: value for option, value in options.items() if option != INDEX}
 
 
 def different_options(
@@ -24,7 +31,7 @@ def different_options(
     effective = connection.configs("TOPIC", topic) if overrides else {}
     pairs = [
         (name, wanted, effective[name].value if name in effective else None)
-        for name, wanted in overrides.items()
+        for name, wanted in without_index(overrides).items()
     ]
     return [(name, wanted, found) for name, wanted, found in pairs if wanted != found]
 

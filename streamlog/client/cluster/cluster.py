@@ -235,7 +235,8 @@ class Cluster(
         """Create a topic or find it, and store what it holds. Call this at every start of the program.
 
         SQL, sinks, the console and the commands then read the topic with these types, in any process. A topic that
-        this call creates keeps its records unless a retention is given. No option of an existing topic is changed.
+        this call creates keeps its records unless a retention is given. Of an existing topic's options, only `index` is
+        changed. The call then waits until the topic's records are indexed.
 
         Args:
             name: The topic name.
@@ -248,7 +249,9 @@ class Cluster(
             replication_factor: The number of replicas. Defaults to the cluster's `default_replication_factor`.
             config: Topic options under Kafka's names.
             replace: Discard the topic's earlier descriptions. Its records stay as they are.
-            **options: Topic options as keywords, such as `retention_ms="30d"`. See `TopicConfig`.
+            **options: Topic options as keywords, such as `retention_ms="30d"`. See `TopicConfig`. With `index=True`,
+                a lookup by key takes the same time in a topic of any size. It needs `str`, `bytes`, `int`, `UUID` or
+                `"int64"` keys.
 
         Returns:
             The topic. It is accepted wherever a topic's name is, and brings its formats.

@@ -12,12 +12,13 @@ from streamlog.client.declarations.declaration_checks import DeclarationCheck
 from streamlog.client.declarations.declared_reading import bound_formats
 from streamlog.client.declarations.descriptions import declare
 from streamlog.client.declarations.existing_topics import check_declaration
+from streamlog.client.declarations.indexing import apply_index, check_indexable
 from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.handles import Formats
 from streamlog.client.serde import SchemaSerde, TypedSerde
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.transactions.sent_keys import declared_tables
-from streamlog.core.cluster.topic_changes import validate_topic_name
+from streamlog.core.cluster.topic_changes import INDEX, is_indexed, validate_topic_name
 from streamlog.errors import ReadOnlyError, TopicAlreadyExistsError
 from streamlog.errors.wording import invalid_argument
 from streamlog.files.empty_addresses import note_declaration
@@ -53,10 +54,15 @@ def declare_topic(
     description = Description(
         encoding_of(formats.key), encoding_of(formats.value), TABLE if table else EVENTS, True
     )
+    wants_index = is_indexed(overrides) if INDEX in overrides else None
+    if wants_index:
+        check_indexable(name, formats.key)
     existed = validate_topic_name(name) in backend_of(cluster).topics
     if not existed:
         with suppress(TopicAlreadyExistsError):
             cluster.create_topic(name, partitions, replication_factor, _with_defaults(overrides, table))
+    # The index changes no result, so it is the one option that a declaration changes instead of comparing it.
+    overrides = {option: value for option, value in overrides.items() if option != INDEX}
     ignores_limits = table and existed and _ignores_limits(cluster, name, overrides)
     try:
         # The defaults are not compared, because the program has not asked for them.
@@ -83,6 +89,8 @@ def declare_topic(
         pitfalls.warn("declared-topic-expires", f"topic {name!r}", message, count=0)
     elif table and existed and declared.is_new and not (declared.earlier or declared.is_upgrade):
         _warn_of_expiring_rows(cluster, name, overrides)
+    if wants_index is not None:
+        apply_index(cluster, name, wants_index)
     if table:
         declared_tables.add(name)
     return formats

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of, is_reader, is_remote
 from streamlog.client.declarations.declared_reading import bound_formats
 from streamlog.client.declarations.descriptions import describe, description_of
 from streamlog.client.declarations.existing_topics import check_declaration
+from streamlog.client.declarations.indexing import await_index, index_progress
 from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.events.event_store import EventStore, partition_of
-from streamlog.client.events.reading import index_progress
 from streamlog.client.handles import Formats
 from streamlog.client.retrying import TRANSIENT_ERRORS
 from streamlog.client.services.topic_options import topic_overrides
@@ -21,15 +21,12 @@ from streamlog.config import TopicConfig
 from streamlog.core.cluster.topic_changes import EVENT_STORE, is_event_store, validate_topic_name
 from streamlog.errors import ConfigError, StreamlogError, TopicAlreadyExistsError, UnsupportedOperationError
 from streamlog.errors.wording import plural
+from streamlog.storage.key_entries import EVENT_INDEX
 from streamlog.values.descriptions import EVENTS, Description
 
 if TYPE_CHECKING:
     from streamlog.client.backend import LogBackend
     from streamlog.client.services.cluster_clients import ClusterClients
-
-INDEX_POLL_MS: Final = 5
-INDEX_STALLED_MS: Final = 5_000
-"""The longest wait for an index that does not grow. Reads are correct without it, only slower."""
 
 
 def open_event_store(
@@ -86,22 +83,11 @@ def _await_index(backend: LogBackend, name: str, *, is_started: bool) -> None:
     """Wait until the leaders have indexed the existing records. An earlier process may have left that unfinished."""
     for number in range(len(backend.topic(name).partitions)):
         with suppress(*TRANSIENT_ERRORS):
-            indexed, end_offset = index_progress(backend, name, number)
+            indexed, end_offset = index_progress(backend, EVENT_INDEX, name, number)
             if indexed < end_offset and not is_started:
                 backend.alter_topic(name, {EVENT_STORE: "true"})
                 is_started = True
-            _await_partition(backend, name, number, indexed, end_offset)
-
-
-def _await_partition(backend: LogBackend, name: str, number: int, indexed: int, end_offset: int) -> None:
-    """Wait until a partition is indexed up to `end_offset`, or its index stops growing."""
-    clock = backend.runtime.clock
-    deadline_ms = clock.monotonic_ms() + INDEX_STALLED_MS
-    while indexed < end_offset and clock.monotonic_ms() < deadline_ms:
-        backend.runtime.waiter().wait(INDEX_POLL_MS)
-        before, indexed = indexed, index_progress(backend, name, number)[0]
-        if indexed > before:
-            deadline_ms = clock.monotonic_ms() + INDEX_STALLED_MS
+            await_index(backend, EVENT_INDEX, name, number)
 
 
 def _warn_of_missing_events(backend: LogBackend, name: str, *, is_converted: bool) -> None:

@@ -17,7 +17,6 @@ from streamlog.client.retrying import DEFAULT_TIMEOUT_MS, TRANSIENT_ERRORS
 from streamlog.core.replica.leadership import is_readable
 from streamlog.errors import ClosedError, CorruptRecordError, OffsetNotAvailableError
 from streamlog.storage.key_reading import KeyReader
-from streamlog.storage.log import indexed_end
 
 if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
@@ -107,11 +106,3 @@ def records_between(
         return reader.read(key, start, end)[0]
 
     return read_key(cast("LogBackend", backend_of(cluster)), topic, number, key, read, keeps_copies=True)
-
-
-def index_progress(backend: LogBackend, topic: str, number: int) -> tuple[int, int]:
-    """Return the indexed end and the log end offset of a partition. Raises one of TRANSIENT_ERRORS."""
-    partition = backend.partition(topic, number)
-    view, snapshot = backend.leader_of(partition).reader.open(partition)
-    with snapshot:
-        return indexed_end(snapshot, partition.log_id), view.log_end_offset

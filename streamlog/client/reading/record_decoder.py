@@ -8,9 +8,11 @@ from decimal import Decimal
 from itertools import repeat
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from uuid import UUID
 
 from streamlog.client import serde
 from streamlog.client.batch_decoder import BatchDecoder
+from streamlog.client.reading.key_forms import ALL_EXACT, INTEGER_KEYS, UUID_KEYS, KeyForms
 from streamlog.client.reading.latest import selected, selected_records
 from streamlog.client.record_serdes import (
     RecordSerializer,
@@ -40,6 +42,8 @@ class Spelling(NamedTuple):
     """Returns the same bytes for equal keys, and None for unreadable ones."""
     identify: Callable[[Record], bytes]
     """Returns the canonical key of one record, or its stored key if that is unreadable."""
+    forms: KeyForms | None = None
+    """The forms in which an index has the spellings of a key, or None if this rule cannot use an index."""
 
     def select(self, part: Columns, keys: Collection[bytes | None]) -> Columns:
         """Return the records that have one of some distinct canonical keys."""
@@ -49,7 +53,7 @@ class Spelling(NamedTuple):
         return selected(part, sorted(index for key in keys for index in _indexes_of(key, canonical)))
 
 
-AS_STORED: Final = Spelling("bytes", lambda part: part.keys or [], attrgetter("key"))
+AS_STORED: Final = Spelling("bytes", lambda part: part.keys or [], attrgetter("key"), ALL_EXACT)
 """The rule that keys are equal only if their bytes are."""
 
 
@@ -57,6 +61,15 @@ def records_in(part: Columns) -> list[Record]:
     """Convert columns with all fields to records."""
     fields: list[Any] = [part.offsets, part.timestamps, part.keys, part.values, part.headers]
     return list(map(Record, repeat(part.topic), repeat(part.partition), *fields))
+
+
+def key_forms_of(codec: serde.Serde[Any]) -> KeyForms | None:
+    """Return the forms in which an index has the keys of a declared type, or None if they can have any."""
+    if codec is serde.STR or codec is serde.BYTES or codec is serde.INT64:
+        return ALL_EXACT
+    if isinstance(codec, serde.TypedSerde) and codec.format == "text":
+        return {int: INTEGER_KEYS, UUID: UUID_KEYS}.get(codec.of_type)
+    return None
 
 
 class RecordDecoder:
@@ -70,7 +83,7 @@ class RecordDecoder:
         self.topic = topic
         self.formats = formats
         codec = formats.key
-        self._has_one_spelling = codec is serde.STR or codec is serde.BYTES or codec is serde.INT64
+        self._has_one_spelling = key_forms_of(codec) is ALL_EXACT
         self._serialize = RecordSerializer(formats.key, None, cluster, ("key", "value")).serialize
         self.may_block = not (is_built_in(formats.key) and is_built_in(formats.value))
         """Whether a serde is custom or uses the schema registry."""
@@ -88,7 +101,7 @@ class RecordDecoder:
             return AS_STORED
         codec = self.formats.key
         name = codec.name, getattr(codec, "of_type", None) or codec.deserialize
-        return Spelling(name, self._canonical_keys, self.identify)
+        return Spelling(name, self._canonical_keys, self.identify, key_forms_of(codec))
 
     def decoded(self, record: Record, remedy: str) -> Record:
         """Decode one record, or raise a DeserializationError that ends with `remedy`, which may contain `{key}`."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, overload
 
 from streamlog.config import TopicConfig
 from streamlog.config.cluster_config import REMEMBERED_OPTIONS, TOPIC_DEFAULTS
-from streamlog.core.cluster.topic_changes import EVENT_STORE
+from streamlog.core.cluster.topic_changes import EVENT_STORE, INDEX
 from streamlog.errors import ConfigError, InvalidReplicationFactorError
 
 if TYPE_CHECKING:
@@ -62,6 +62,7 @@ def different_options(
         (option, getattr(wanted, field), getattr(effective, field))
         for option, field in fields
         if getattr(wanted, field) not in (getattr(effective, field), getattr(original, field))
+        and not (option == INDEX and bool(wanted.index) in (bool(effective.index), bool(original.index)))
     ]
 
 

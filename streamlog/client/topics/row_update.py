@@ -30,7 +30,8 @@ from streamlog.client.producing.producer import place_alone
 from streamlog.client.services.appender import Appender
 from streamlog.client.services.record_sizes import explained
 from streamlog.client.topics.missing_returns import omits_a_result, returns_nothing
-from streamlog.client.topics.table_replica import Found, replica_of
+from streamlog.client.topics.stored_rows import Found
+from streamlog.client.topics.table_replica import replica_of
 from streamlog.errors import ConfigError, RecordTooLargeError, StreamlogTimeoutError, VersionConflictError
 from streamlog.errors.wording import invalid_argument
 

@@ -6,10 +6,12 @@ Tombstones are kept, because a key can have an older record in another partition
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Hashable, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
 from itertools import islice
 from struct import Struct
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import msgspec
 
 from streamlog.client.reading.record_decoder import AS_STORED, Spelling
 from streamlog.columns import Columns
@@ -17,6 +19,9 @@ from streamlog.files.column_types import HEADER, NATIVE_HEADER
 from streamlog.files.imported_rows import IMPORT_HEADERS
 from streamlog.record import Headers, Record
 from streamlog.runtime.nonblocking import check_may_block
+
+if TYPE_CHECKING:
+    from streamlog.core.replica.replica import ReplicaState
 
 ROW_BYTES: Final = 170
 """The memory of a row apart from its key and value: two objects, the prefix and an entry in a dict."""
@@ -33,6 +38,19 @@ class Check(NamedTuple):
 
     name: Hashable
     accepts: Callable[[Columns], bool]
+
+
+class Found(msgspec.Struct, frozen=True):
+    """The result of a lookup."""
+
+    records: list[Record]
+    """The last record of each spelling of the keys in each partition, including tombstones."""
+    views: Sequence[ReplicaState]
+    is_regular: bool
+    """Whether all records of the table have a key, and pass the lookup's check."""
+    topic_id: str
+    is_undecided: bool
+    """Whether an open transaction has written to the key of an update."""
 
 
 class StoredRows:

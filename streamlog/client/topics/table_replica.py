@@ -1,5 +1,7 @@
 """A process's copy of a table, which `Topic.get` and SQL share. It has no thread, and catches up at each lookup.
 
+If the table has `index=true`, lookups use `IndexedRows` instead, and only a read of all rows loads the copy.
+
 Invariants:
  1. A lookup reads the records that were committed when it began. It never waits for a transaction.
  2. The copy continues only if it cannot have missed a change. Otherwise it is rebuilt (see `stale_copies`).
@@ -23,6 +25,7 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster_core import backend_of, component_of, components_of, runtime_of
 from streamlog.client.reading.committed_records import CommittedRecords
 from streamlog.client.reading.duplicates import without_duplicates
+from streamlog.client.reading.indexed_keys import IncompleteIndexError, has_index
 from streamlog.client.reading.latest import selected_records
 from streamlog.client.reading.log_follower import ALL_FIELDS, LogFollower, Span
 from streamlog.client.reading.record_decoder import AS_STORED, Spelling
@@ -30,11 +33,13 @@ from streamlog.client.reading.retention_limits import RetentionLimits
 from streamlog.client.reading.shared_requests import SharedRequests
 from streamlog.client.reading.stale_copies import LogPosition, may_have_diverged, may_lack_tombstones
 from streamlog.client.topics.hidden_writes import HiddenWrites
-from streamlog.client.topics.stored_rows import Check, StoredRows
+from streamlog.client.topics.indexed_rows import IndexedRows
+from streamlog.client.topics.stored_rows import Check, Found, StoredRows
 from streamlog.columns import columns_of
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.errors.wording import invalid_argument
 from streamlog.runtime.nonblocking import NeedsThread, may_block
+from streamlog.storage.key_finding import TooManyStraysError
 
 if TYPE_CHECKING:
     from streamlog.client.services.cluster_clients import ClusterClients
@@ -51,21 +56,10 @@ GARBAGE_BYTES: Final = 1 << 20
 """A copy with deleted rows is rebuilt when it exceeds twice its initial size by this much."""
 ROUNDS_MAX: Final = 3
 """The number of times that one lookup catches up, if it meets gaps in the offsets."""
+INDEX_CHECK_MS: Final = 1_000
+"""The time within which a process that has a copy notices a new index. A check would slow down each lookup."""
 VISITS_PER_LOAD: Final = 16
 """The average number of other tables that are checked for deletion when one is first loaded."""
-
-
-class Found(Struct, frozen=True):
-    """The result of a lookup."""
-
-    records: list[Record]
-    """The last record of each spelling of the keys in each partition, including tombstones."""
-    views: Sequence[ReplicaState]
-    is_regular: bool
-    """Whether all records of the table have a key, and pass the lookup's check."""
-    topic_id: str
-    is_undecided: bool
-    """Whether an open transaction has written to the key of an update."""
 
 
 class _Ends(Struct, frozen=True):
@@ -101,6 +95,8 @@ class TableReplica:
         self.hidden_writes = HiddenWrites(cluster, topic) if self._follower.is_remote else None
         self._requests = SharedRequests(runtime_of(cluster), self._ends) if self._follower.is_remote else None
         self._newest_response: tuple[int, _Ends] | None = None
+        self._indexed: IndexedRows | None = None
+        self._index_check_ms = 0
 
     def close(self) -> None:
         """Free the rows. The cluster closes the consumer."""
@@ -116,6 +112,14 @@ class TableReplica:
         """Look up some canonical keys. An update also passes its key and ticket."""
         if not may_block() and check is None and update is None:
             return self._find_if_current(keys, spelling)
+        indexed = None if spelling.forms is None else self._indexed_rows()
+        if indexed is not None and (check is None or indexed.passes(check)):
+            try:
+                return indexed.find(keys, spelling, check, update)
+            except IncompleteIndexError:  # a copy would be of no use for long
+                return self._find_by_scan(*self._follower.views(), keys, spelling, check, update)
+            except TooManyStraysError:
+                pass
         response = None if self._requests is None else self._requests.result()
         with self._lock:
             rows = self._updated(response)
@@ -127,17 +131,57 @@ class TableReplica:
                 is_undecided = update is not None and self._progress.is_undecided(*update, spelling)
         if rows is None:
             if self._limit_bytes:
-                message = (
-                    f"its rows need more than {self._limit_bytes >> 20} MB, so each lookup scans its keys"
-                )
-                pitfalls.warn("table-too-large", f"topic {self._topic!r}", message, count=0)
-            rows, passes, progress = self._scanned(views, {*keys, None}, spelling, check)
-            records = rows.find(keys, spelling)
-            is_undecided = update is not None and progress.is_undecided(*update, spelling)
+                self._warn_of_size(is_indexed=indexed is not None)
+            return self._find_by_scan(topic_id, views, keys, spelling, check, update)
         if self.hidden_writes is not None:
             self.hidden_writes.check(views, keys, spelling)
         is_regular = passes and not rows.has_keyless_records
         return Found(_retained(records, views), views, is_regular, topic_id, is_undecided)
+
+    def _indexed_rows(self) -> IndexedRows | None:
+        """Return the reader of the table's index, if it has one."""
+        if self._indexed is None and self._rows is not None and self._updated_ms < self._index_check_ms:
+            return None
+        self._index_check_ms = self._updated_ms + INDEX_CHECK_MS
+        try:
+            is_indexed = has_index(self._cluster, self._topic)
+        except UnknownTopicOrPartitionError:
+            is_indexed = False  # the lookup reports it, and frees the rows
+        if not is_indexed:
+            self._indexed = None
+            return None
+        indexed = self._indexed
+        if indexed is None:
+            indexed = self._indexed = IndexedRows(self._cluster, self._topic)
+            with self._lock:
+                self._rows = None
+        return indexed
+
+    def _warn_of_size(self, is_indexed: bool) -> None:
+        message = f"its rows need more than {self._limit_bytes >> 20} MB, so each lookup scans its keys"
+        remedy = None
+        if is_indexed or self._follower.is_remote:
+            message += " (index=True cannot serve this lookup)"
+            remedy = (
+                f"Set the environment variable {LIMIT_VARIABLE} to a higher limit, or to 0 to scan on purpose"
+            )
+        pitfalls.warn("table-too-large", f"topic {self._topic!r}", message, count=0, remedy=remedy)
+
+    def _find_by_scan(
+        self,
+        topic_id: str,
+        views: Sequence[ReplicaState],
+        keys: Collection[bytes | None],
+        spelling: Spelling,
+        check: Check | None,
+        update: tuple[bytes, Ticket] | None,
+    ) -> Found:
+        rows, passes, progress = self._scanned(views, {*keys, None}, spelling, check)
+        records = _retained(rows.find(keys, spelling), views)
+        is_undecided = update is not None and progress.is_undecided(*update, spelling)
+        if self.hidden_writes is not None:
+            self.hidden_writes.check(views, keys, spelling)
+        return Found(records, views, passes and not rows.has_keyless_records, topic_id, is_undecided)
 
     def _find_if_current(self, keys: Collection[bytes | None], spelling: Spelling) -> Found:
         """Look keys up without blocking. Raise NeedsThread unless the copy is current and its lock is free."""

@@ -29,7 +29,8 @@ from streamlog.client.row_reads import (
 from streamlog.client.topics.class_versions import ClassVersions
 from streamlog.client.topics.overwrites import Change, Overwrites, PartitionChanges
 from streamlog.client.topics.stale_reads import QueryCheck
-from streamlog.client.topics.table_replica import Found, replica_of
+from streamlog.client.topics.stored_rows import Found
+from streamlog.client.topics.table_replica import replica_of
 from streamlog.client.topics.topic_reading import Batch, decoded_singly
 from streamlog.client.transactions.queue import context_transactions
 from streamlog.columns import columns_of

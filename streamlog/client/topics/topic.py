@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast, overload
 
@@ -157,17 +157,23 @@ class Topic(PartitionedTopic[K, V]):
         *,
         key: K | None = None,
         since: datetime | timedelta | str | int | None = None,
+        until: datetime | timedelta | str | int | Record[Any, Any] | tuple[int, int, int] | None = None,
         last: int | None = None,
+        follow: bool = False,
         on_error: str | Callable[[Record, Exception], Any] = "raise",
-    ) -> Iterator[Record[K, V]]:
+    ) -> Generator[Record[K, V], None, None]:
         """Iterate over the committed records that the topic has now. Those of each partition are in order.
 
         Args:
-            key: Read only the records with this key. This scans the keys of all partitions.
+            key: Read only the records with this key. Without `index=True`, this scans the keys of all partitions.
             since: Read only the records with this timestamp or a later one. It is an aware `datetime`, milliseconds
                 since the epoch, or a duration before now, as a `timedelta` or a string such as `"15m"`.
+            until: Read only the records before a time, given like `since`, or before a record or its
+                `(timestamp, offset, partition)`. Pass the first record of a page to get the page before it.
             last: Take this many matching records from the end of each partition, and yield as many of the newest
                 among them. They are ordered by timestamp, oldest first. Skipped records count too.
+            follow: Continue with the records that are committed after this call, until the iterator or the cluster
+                is closed. Any thread may close it. With `last=0`, yield only those records.
             on_error: The policy for a record that cannot be decoded: `"raise"`, `"skip"`, or a function that is
                 called as `on_error(record, exception)` with the key and value as bytes, and may raise to stop.
 
@@ -177,9 +183,17 @@ class Topic(PartitionedTopic[K, V]):
         Raises:
             DeserializationError: A record does not have the declared type, and `on_error` is `"raise"`.
             SerializationError: `key` does not have the declared type.
-            ConfigError: Another argument is invalid.
+            ConfigError: Another argument is invalid, or both `until` and `follow` are given.
         """
-        return records_of(self).reading(key, since, last, on_error).records()
+        from streamlog.client.topics.topic_reading import check_follow
+
+        check_follow(follow, until)
+        reading = records_of(self).reading(key, since, until, last, on_error)
+        if not follow:
+            return reading.records()
+        from streamlog.client.topics.topic_following import FollowedRecords
+
+        return FollowedRecords(reading)
 
     @overload
     def get(self, key: K) -> V | None: ...
@@ -190,7 +204,7 @@ class Topic(PartitionedTopic[K, V]):
 
         The result includes everything that any process has committed, unless the row has expired. On `kafka://`, it
         stops at the first open transaction of each partition. In a `process` handler, it also includes that worker's
-        pending outputs. The first call loads the table into memory.
+        pending outputs. Without `index=True`, the first call loads the table into memory.
 
         Args:
             key: The key, of the declared type.

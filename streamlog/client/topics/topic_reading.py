@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import closing
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import closing, suppress
 from inspect import iscoroutine
+from itertools import repeat
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog import pitfalls
-from streamlog.client.cluster_core import check_open, runtime_of
+from streamlog.client.cluster_core import check_open, component_of, runtime_of
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
 from streamlog.client.reading.record_decoder import RecordDecoder, records_in
+from streamlog.client.reading.stale_copies import LogPosition
+from streamlog.client.reading.time_floors import TimeFloors
 from streamlog.columns import FIELDS, Columns
 from streamlog.config.durations import AWARE_DATETIME, parse_duration, timestamp_ms
 from streamlog.errors import DeserializationError
@@ -23,6 +26,7 @@ from streamlog.runtime import INFO, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.services.cluster_clients import ClusterClients
+    from streamlog.core.replica.replica import ReplicaState
 
 POLL_SECONDS: Final = 1.0
 BATCH_RECORDS: Final = 160
@@ -31,6 +35,9 @@ SECONDS_MAX: Final = 10**10
 """Above any present time in seconds, and below any in milliseconds."""
 Batch = list[Record] | DeserializationError
 """Decoded records, or the error of the record that comes next."""
+Position = tuple[int, int, int]
+"""A record's timestamp, offset and partition, by which `last` sorts and `until` compares."""
+_ORDER: Final = attrgetter("timestamp", "offset", "partition")
 
 
 class DecodingPolicy:
@@ -45,7 +52,7 @@ class DecodingPolicy:
         self._method = method
         self._on_error = on_error
 
-    def records(self, batches: Iterable[Batch]) -> Iterator[Record]:
+    def records(self, batches: Iterable[Batch]) -> Generator[Record, None, None]:
         """Yield the decoded records, and apply the policy to the others."""
         for batch in batches:
             if isinstance(batch, list):
@@ -71,7 +78,7 @@ class DecodingPolicy:
 
 
 class TopicReading:
-    """One call of `Topic.read`."""
+    """One call of `Topic.read`, up to the end that the topic has at its start. See `topic_following` for the rest."""
 
     def __init__(
         self,
@@ -79,6 +86,7 @@ class TopicReading:
         decoder: RecordDecoder,
         key: Any,
         since: object,
+        until: object,
         last: int | None,
         on_error: str | Callable[[Record, Exception], Any],
     ) -> None:
@@ -88,62 +96,131 @@ class TopicReading:
         self.policy = DecodingPolicy("read", on_error)
         if last is not None and (isinstance(last, bool) or not isinstance(last, int) or last < 0):
             raise invalid_argument("last", last, "an integer >= 0")
-        self._cluster = cluster
+        self.cluster = cluster
+        self.topic = decoder.topic
         self._decoder = decoder
         self._last = last
-        self._may_be_seconds = isinstance(since, int) and 0 < since < SECONDS_MAX
+        self._in_seconds = [
+            (name, time)
+            for name, time in (("since", since), ("until", until))
+            if isinstance(time, int) and 0 < time < SECONDS_MAX
+        ]
+        """The arguments that may be in seconds instead of milliseconds."""
         self._keys = None if key is None else [decoder.canonical_key(key)]
-        self._since_ms = 0 if since is None else _since_ms(since, runtime_of(cluster).clock.wall_ms())
+        now_ms = 0 if since is None and until is None else runtime_of(cluster).clock.wall_ms()
+        self._since_ms = 0 if since is None else _time_ms("since", since, now_ms)
+        self._until = None if until is None else _position(until, now_ms)
+        self._start: tuple[str, Sequence[ReplicaState]] | None = None
         if last != 0:
             check_pending_outputs(cluster, decoder.topic, self._keys, decoder.spelling, self._since_ms)
 
-    def records(self) -> Iterator[Record]:
+    def fix_start(self) -> tuple[str, Sequence[ReplicaState]]:
+        """Return the topic's ID and the offsets that it had at the first call. `batches` then ends at those."""
+        if self._start is None:
+            check_open(self.cluster)
+            self._start = LogFollower(self.cluster, self.topic).views()
+        return self._start
+
+    def records(self) -> Generator[Record, None, None]:
         """Yield the records, and apply the error policy."""
         return self.policy.records(self.batches())
 
     def batches(self, records_max: int = BATCH_RECORDS) -> Generator[Batch, None, None]:
-        """Yield the matching records among those that are committed at the first call."""
-        check_open(self._cluster)
-        with closing(LogFollower(self._cluster, self._decoder.topic)) as follower:
+        """Yield the matching records among those that are committed at the first call, or at `fix_start`."""
+        check_open(self.cluster)
+        with closing(LogFollower(self.cluster, self.topic)) as follower:
             if self._last is None:
-                yield from self._all(follower, records_max)
+                yield from self.decoded(self._all(follower), records_max)
             elif self._last:
                 yield from self._one_by_one(self._newest(follower, self._last))
 
-    def _ranges(self, follower: LogFollower) -> dict[TopicPartition, range]:
-        """Return the offsets at which each partition can have matching records."""
-        stable = stable_ranges(follower.views()[1])
-        ranges = {TopicPartition(self._decoder.topic, number): offsets for number, offsets in stable.items()}
-        if self._since_ms > 0:
-            firsts = follower.consumer.offsets_for_times(dict.fromkeys(ranges, self._since_ms))
-            return {
-                tp: range(first.offset, ranges[tp].stop) for tp, first in firsts.items() if first is not None
-            }
-        return ranges
+    def decoded(self, parts: Iterable[Columns], records_max: int = BATCH_RECORDS) -> Iterator[Batch]:
+        """Yield the matching records among some stored ones."""
+        for part in map(self._matching, parts):
+            for start in range(0, len(part), records_max):
+                batch = part.between(start, start + records_max)
+                records = self._decoder.decoded_batch(batch)
+                yield from self._one_by_one(records_in(batch)) if records is None else [records]
 
-    def _all(self, follower: LogFollower, records_max: int) -> Iterator[Batch]:
+    def _ranges(self, follower: LogFollower) -> dict[int, range]:
+        """Return the offsets at which each partition can have matching records, as far as the time index shows."""
+        ranges = stable_ranges(self.fix_start()[1])
+        if self._since_ms <= 0:
+            return ranges
+        partitions = [TopicPartition(self.topic, number) for number in ranges]
+        firsts = follower.consumer.offsets_for_times(dict.fromkeys(partitions, self._since_ms))
+        return {
+            tp.partition: range(first.offset, ranges[tp.partition].stop)
+            for tp, first in firsts.items()
+            if first is not None
+        }
+
+    def _trimmed(self, follower: LogFollower, ranges: dict[int, range]) -> dict[int, range]:
+        """Shorten the ranges of a scan by the offsets at which all records are after `until`."""
+        if self._until is None or self._in_seconds:  # the warning needs to see a record
+            return ranges
+        topic_id, views = self.fix_start()
+        floors = component_of(self.cluster, TimeFloors, self.topic)
+        trimmed = {}
+        for number, offsets in ranges.items():
+            end = LogPosition(topic_id, views[number].leader_epoch, views[number].high_watermark)
+            trimmed[number] = offsets and floors.trimmed(follower, number, offsets, end, self._until[0])
+        return trimmed
+
+    def _indexed(self, unread: dict[int, range], tails: dict[int, list[Record]] | None) -> Iterator[Columns]:
+        """Yield the key's records from the topic's index, and remove from `unread` what that has covered.
+
+        With `tails`, which the caller fills, each partition is read backward until its tail is complete.
+        """
+        forms = self._decoder.spelling.forms
+        if forms is None or self._keys is None:
+            return
+        from streamlog.client.reading import indexed_keys  # not needed to write
+
+        if not indexed_keys.has_index(self.cluster, self.topic):
+            return
+        index = indexed_keys.IndexedKeys(self.cluster, self.topic)
+        search = indexed_keys.search_for(self._keys, forms)
+        for number, offsets in list(unread.items()):
+            with suppress(*indexed_keys.UNUSABLE):
+                for page, rest in index.pages(self.fix_start()[0], number, offsets, search, self._last):
+                    unread[number] = rest
+                    yield page
+                    if tails is not None and len(tails[number]) == self._last:
+                        break
+                del unread[number]
+
+    def _all(self, follower: LogFollower) -> Iterator[Columns]:
+        has_fixed_end = self._start is not None or self._until is not None
         ranges = self._ranges(follower)
+        unread = dict(ranges)
+        yield from self._indexed(unread, None)
+        if has_fixed_end or unread != ranges:
+            yield from follower.read(self._trimmed(follower, unread))
+            return
+        # A consumer alternates between the partitions, so that the records are roughly in the order of time.
         consumer = follower.consumer
-        consumer.assign(ranges)
-        for tp, offsets in ranges.items():
-            consumer.seek(tp, offsets.start)
+        consumer.assign([TopicPartition(self.topic, number) for number in ranges])
+        for number, offsets in ranges.items():
+            consumer.seek(TopicPartition(self.topic, number), offsets.start)
         while ranges and not consumer.at_end:
-            for part in map(self._matching, consumer.poll_columns(POLL_SECONDS, fields=FIELDS)):
-                for start in range(0, len(part), records_max):
-                    batch = part.between(start, start + records_max)
-                    records = self._decoder.decoded_batch(batch)
-                    yield from self._one_by_one(records_in(batch)) if records is None else [records]
+            yield from consumer.poll_columns(POLL_SECONDS, fields=FIELDS)
 
     def _newest(self, follower: LogFollower, count: int) -> list[Record]:
         """Return the newest `count` among the last `count` matching records of each partition."""
-        unread = {tp.partition: offsets for tp, offsets in self._ranges(follower).items()}
+        unread = self._ranges(follower)
         tails: dict[int, list[Record]] = {number: [] for number in unread}
+
+        def add(parts: Iterable[Columns]) -> None:
+            for part in filter(len, map(self._matching, parts)):
+                records = tails[part.partition] + records_in(part.between(-count, len(part)))
+                tails[part.partition] = sorted(records, key=attrgetter("offset"))[-count:]
+
+        add(self._indexed(unread, tails))
+        unread = self._trimmed(follower, unread)
         step = count
         while unread:
-            for part in follower.read({number: offsets[-step:] for number, offsets in unread.items()}):
-                if part := self._matching(part):
-                    records = tails[part.partition] + records_in(part.between(-count, len(part)))
-                    tails[part.partition] = sorted(records, key=attrgetter("offset"))[-count:]
+            add(follower.read({number: offsets[-step:] for number, offsets in unread.items()}))
             unread = {
                 number: offsets[:-step]
                 for number, offsets in unread.items()
@@ -151,19 +228,22 @@ class TopicReading:
             }
             step *= 8
         records = [record for tail in tails.values() for record in tail]
-        return sorted(records, key=attrgetter("timestamp", "offset", "partition"))[-count:]
+        return sorted(records, key=_ORDER)[-count:]
 
     def _matching(self, part: Columns) -> Columns:
-        if self._may_be_seconds and min(part.timestamps or [0]) > SECONDS_MAX:
-            message = (
-                f"read(since={self._since_ms}) starts in 1970, because a number counts milliseconds from then"
-            )
-            pitfalls.warn("since-in-seconds", f"topic {self._decoder.topic!r}", message, count=0)
+        is_recent = self._in_seconds and min(part.timestamps or [0]) > SECONDS_MAX
+        for name, time in self._in_seconds if is_recent else ():
+            verb = "starts" if name == "since" else "ends"
+            message = f"read({name}={time}) {verb} in 1970, because a number counts milliseconds from then"
+            pitfalls.warn("since-in-seconds", f"topic {self.topic!r}", message, count=0)
         if self._keys is not None:
             part = self._decoder.spelling.select(part, self._keys)
         if self._since_ms > 0:  # timestamps can be out of order
             part = selected_records(part, [time >= self._since_ms for time in part.timestamps or ()])
-        return without_duplicates(part, self._cluster.consumer)
+        if self._until is not None and max(part.timestamps or [self._until[0]]) >= self._until[0]:
+            positions = zip(part.timestamps or (), part.offsets, repeat(part.partition))
+            part = selected_records(part, [position < self._until for position in positions])
+        return without_duplicates(part, self.cluster.consumer)
 
     def _one_by_one(self, records: Iterable[Record]) -> Iterator[Batch]:
         return decoded_singly(self._decoder, records, 'to skip it, pass on_error="skip"')
@@ -184,10 +264,29 @@ def decoded_singly(decoder: RecordDecoder, records: Iterable[Record], remedy: st
     yield decoded
 
 
-def _since_ms(since: object, now_ms: int) -> int:
-    if (duration_ms := parse_duration(since)) is not None:
+def check_follow(follow: object, until: object) -> None:
+    """Raise ConfigError unless the argument `follow` of `Topic.read` is valid."""
+    if not isinstance(follow, bool):
+        raise invalid_argument("follow", follow, "True or False")
+    if follow and until is not None:
+        raise invalid_argument("until", until, "None with follow=True, because such a read has no end")
+
+
+def _time_ms(name: str, time: object, now_ms: int, others: str = "") -> int:
+    if (duration_ms := parse_duration(time)) is not None:
         return now_ms - duration_ms
-    if isinstance(time_ms := timestamp_ms(since), int) and not isinstance(time_ms, bool):
+    if isinstance(time_ms := timestamp_ms(time), int) and not isinstance(time_ms, bool):
         return time_ms
-    allowed = f"a timedelta, a duration such as '15m', milliseconds since the epoch, or {AWARE_DATETIME}"
-    raise invalid_argument("since", since, allowed)
+    allowed = (
+        f"{others}a timedelta, a duration such as '15m', milliseconds since the epoch, or {AWARE_DATETIME}"
+    )
+    raise invalid_argument(name, time, allowed)
+
+
+def _position(until: object, now_ms: int) -> Position:
+    """Return the position before which `until` selects the records."""
+    if isinstance(until, Record):
+        until = _ORDER(until)
+    if isinstance(until, (tuple, list)) and len(until) == 3 and all(type(field) is int for field in until):
+        return until[0], until[1], until[2]
+    return _time_ms("until", until, now_ms, "a record, (timestamp, offset, partition), "), -1, -1

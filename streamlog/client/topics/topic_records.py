@@ -214,9 +214,14 @@ class TopicRecords:
         return TableRows(self.cluster, self._decoder)
 
     def reading(
-        self, key: Any, since: object, last: int | None, on_error: str | Callable[[Record, Exception], Any]
+        self,
+        key: Any,
+        since: object,
+        until: object,
+        last: int | None,
+        on_error: str | Callable[[Record, Exception], Any],
     ) -> TopicReading:
         """Check the arguments of `Topic.read`, and return its implementation."""
         if self._formats.is_table:
             self.rows.queries.run_if_due()
-        return TopicReading(self.cluster, self._decoder, key, since, last, on_error)
+        return TopicReading(self.cluster, self._decoder, key, since, until, last, on_error)

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
@@ -32,15 +32,18 @@ from streamlog.cluster.sharing.guest_watches import GuestWatcher, GuestWatches
 from streamlog.cluster.sharing.handlers import Handler, Workers, answers, encode_answers
 from streamlog.cluster.sharing.link import WAIT_POLL_MS, Link
 from streamlog.cluster.sharing.terms import config_of, without_remembered
+from streamlog.core.cluster.topic_changes import INDEX, without_unset_index
 from streamlog.core.group.group_events import JoinGroup, OffsetCommit
 from streamlog.core.share.share_events import ShareFetch
 from streamlog.errors import (
     ClosedError,
+    ConfigError,
     CoordinatorNotAvailableError,
     StreamlogError,
     StreamlogTimeoutError,
     TopicAlreadyExistsError,
     UnknownTopicOrPartitionError,
+    UnsupportedOperationError,
 )
 from streamlog.runtime import Runtime, call_all, call_in_thread, interrupts_lock_holder
 from streamlog.runtime.hooks import forks
@@ -408,7 +411,10 @@ class Guest(GuestReader):
         self, name: str, partitions: int, replication_factor: int, config: dict[str, str]
     ) -> None:
         topic_id = f"{self.runtime.random.getrandbits(128):032x}"
-        self.change("create_topic", name, topic_id, partitions, replication_factor, config)
+        with _explaining_unknown_index(name):
+            self.change(
+                "create_topic", name, topic_id, partitions, replication_factor, without_unset_index(config)
+            )
 
     def delete_topic(self, name: str) -> None:  # type: ignore[override]
         is_enabled = self.config.delete_topic_enable  # if not, the owner rejects any name
@@ -418,7 +424,10 @@ class Guest(GuestReader):
         self.change("create_partitions", name, self.topic(name).topic_id, total)
 
     def alter_topic(self, name: str, changes: dict[str, str | None]) -> None:  # type: ignore[override]
-        self.change("alter_topic", name, self.topic(name).topic_id, changes)
+        if changes.get(INDEX) == "false":
+            changes = {**changes, INDEX: None}  # an earlier owner can reset the option, but not store it
+        with _explaining_unknown_index(name):
+            self.change("alter_topic", name, self.topic(name).topic_id, changes)
 
     def delete_records(self, topic: str, partition: int, before_offset: int) -> int:  # type: ignore[override]
         topic_id = self.topic(topic).topic_id
@@ -466,3 +475,18 @@ class Guest(GuestReader):
         if type(request.event) is ShareFetch:
             self.presence.claim_share_group(request.name)
         return self.request(request, timeout_ms)
+
+
+@contextmanager
+def _explaining_unknown_index(topic: str) -> Iterator[None]:
+    """Replace the error of an owner that does not know the option `index`."""
+    try:
+        yield
+    except ConfigError as error:
+        if not str(error).startswith(f"unknown topic option {INDEX!r}"):
+            raise
+        raise UnsupportedOperationError(
+            f"cannot index {topic!r}, because the process that owns the directory runs streamlog 0.3.0 or earlier; "
+            "upgrade or stop that process",
+            topic=topic,
+        ) from None

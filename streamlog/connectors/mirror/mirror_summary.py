@@ -14,6 +14,7 @@ from streamlog.client.scheduling.stored import SCHEDULE_PREFIX
 from streamlog.client.services.flow_registry import Component, components
 from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.client.services.sql_exports import CATALOGUE
+from streamlog.connectors.mirror.mirror_topics import LOCAL_OPTIONS
 from streamlog.errors import AuthorizationError
 from streamlog.streams.deployment.moving import STORES, applications
 
@@ -78,7 +79,12 @@ def _omitted_options(target: Cluster, topics: Mapping[str, MirroredTopic]) -> It
     for topic in topics.values():
         if "event.store" in topic.options and is_remote(target):
             yield f"event store {topic.name!r}: conditional appends, which Kafka lacks; its events are copied"
-        if options := [option for option in topic.left_out if option != "event.store"]:
+        if topic.options.get("index") == "true" and is_remote(target):
+            yield (
+                f"the index of {topic.name!r}, which Kafka lacks: lookups by key will be slower, because they "
+                "load or scan the topic"
+            )
+        if options := [option for option in topic.left_out if option not in LOCAL_OPTIONS]:
             yield f"{topic.name} is copied without {', '.join(options)} (not applicable to the target)"
 
 

@@ -32,6 +32,8 @@ Wanted: TypeAlias = TopicList | Pattern[str] | None
 """Names with optional wildcards (`*`, `?`, `[...]`), a compiled regular expression, or `None` for all."""
 
 INTERNAL_PREFIX: Final = "__"
+LOCAL_OPTIONS: Final = ("event.store", "index")
+"""The topic options that Apache Kafka lacks."""
 EXCLUDED_OPTIONS: Final = frozenset(
     {
         "message.timestamp.type",  # use CreateTime, which preserves timestamps
@@ -193,7 +195,7 @@ def applicable_options(
     for option, value in sorted(options.items()):
         try:
             known = bool(topic_options({option: value})) and not (
-                option == "event.store" and is_remote(target)
+                option in LOCAL_OPTIONS and is_remote(target)
             )
         except ConfigError:
             known = False

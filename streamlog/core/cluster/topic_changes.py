@@ -128,7 +128,7 @@ def decide_create_topic(
         topic_id,
         image.next_log_id,
         replica_lists,
-        _without_unset_index(config),
+        without_unset_index(config),
         _inactive_in(image, name, replica_lists),
     )
 
@@ -213,7 +213,7 @@ def decide_change_config(
 ) -> TopicConfigChanged:
     """Set a topic's overrides, or reset those given as None."""
     topic = image.topic(name)
-    config = _without_unset_index(_changed(topic.config, changes))
+    config = without_unset_index(_changed(topic.config, changes))
     if is_event_store(topic.config) and not is_event_store(config):
         raise PolicyViolationError(
             f"cannot unset {EVENT_STORE} of {name!r}: retention or compaction could then remove events that "
@@ -233,7 +233,7 @@ def is_indexed(config: Mapping[str, str]) -> bool:
     return config.get(INDEX) == "true"
 
 
-def _without_unset_index(config: Mapping[str, str]) -> dict[str, str]:
+def without_unset_index(config: Mapping[str, str]) -> dict[str, str]:
     """Omit `index=false`. Earlier releases reject the option, and may still open a directory without an index."""
     return {option: value for option, value in config.items() if option != INDEX or is_indexed(config)}
 

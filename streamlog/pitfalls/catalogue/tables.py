@@ -14,7 +14,7 @@ PITFALLS: Final = (
     ),
     Pitfall(
         "since-in-seconds",
-        "`read` yields all records, because `since` is a number of seconds instead of milliseconds since the epoch.",
+        "`read` yields all records or none, because `since` or `until` is in seconds instead of milliseconds.",
         'Pass a duration such as `since="1h"`, or an aware `datetime`.',
     ),
     Pitfall(
@@ -57,7 +57,8 @@ PITFALLS: Final = (
     Pitfall(
         "table-too-large",
         "A table's rows exceed the memory limit, so each lookup reads the whole topic.",
-        "Set the environment variable STREAMLOG_TABLE_MEMORY_MB to a higher limit, or to 0 to scan on purpose.",
+        "Declare the table with `index=True`, or set the environment variable STREAMLOG_TABLE_MEMORY_MB to a higher "
+        "limit, or to 0 to scan on purpose.",
     ),
     Pitfall(
         "table-key-stored-twice",

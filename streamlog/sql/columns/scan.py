@@ -159,7 +159,7 @@ class Scan:
                 found = lookup.indexed(keys, fields, None if new_fields is None else new_fields.check)
                 if found is not None:
                     return found
-            elif not topic.is_table:
+            if not topic.is_table:
                 parts = filter(
                     len, (lookup.spelling.select(part, keys) for part in self._parts(fields | {"key"}))
                 )

@@ -1,7 +1,7 @@
 """Read only the records whose keys a pull query names, as in `key = ?` or `key IN (...)`.
 
-    a table           the replica that `Topic.get` uses
-    an event store    its key index
+    a table           the replica or the index that `Topic.get` uses
+    an event store    its key index, like any other topic with `index=true`
     another topic     a scan that compares the keys before any value is decoded
 
 A lookup may return too many records, because the query still evaluates its condition on them. It is not used where
@@ -22,8 +22,10 @@ from msgspec.structs import replace
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.events.reading import has_key_index, records_between
-from streamlog.client.reading.log_follower import ALL_FIELDS, LogFollower
-from streamlog.client.reading.record_decoder import AS_STORED, Spelling
+from streamlog.client.reading import key_forms
+from streamlog.client.reading.indexed_keys import UNUSABLE, IndexedKeys, has_index, search_for
+from streamlog.client.reading.log_follower import ALL_FIELDS, LogFollower, stable_ranges
+from streamlog.client.reading.record_decoder import AS_STORED, Spelling, records_in
 from streamlog.client.topics.stale_reads import check_pending_outputs
 from streamlog.client.topics.stored_rows import Check
 from streamlog.client.topics.table_replica import replica_of
@@ -37,7 +39,7 @@ from streamlog.sql.execution import warn_by_name
 from streamlog.sql.formats.column_decoders import strings
 from streamlog.sql.functions.types import ANY, STRING, SqlType
 from streamlog.sql.parsing.tree_transforms import conditions_of
-from streamlog.sql.persistent.catalogue.keys import KeyLayout
+from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout
 from streamlog.sql.typedefs import Parameters
 
 if TYPE_CHECKING:
@@ -52,6 +54,15 @@ _INTEGERS: Final = {"INTEGER": range(-(2**31), 2**31), "BIGINT": range(-(2**63),
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 _WINDOW: Final = re.compile(r"@[-\d]+$")
 _TEXT: Final = KeyLayout((("key", STRING),))
+_FORMS: Final = {
+    **{("INTEGER", format): key_forms.SQL_INTEGER for format in ("PLAIN", "JSON", EITHER)},
+    **{("BIGINT", format): key_forms.SQL_BIGINT for format in ("PLAIN", "JSON", EITHER)},
+    ("BIGINT", "KAFKA"): key_forms.SQL_BINARY_BIGINT,
+    ("STRING", "PLAIN"): key_forms.SQL_STRING,
+    ("STRING", "KAFKA"): key_forms.SQL_STRING,
+    ("STRING", EITHER): key_forms.SQL_UNQUOTED_STRING,
+}
+"""The types and formats of the keys that can use the index of `index=true`."""
 
 
 def key_lookup(
@@ -108,11 +119,16 @@ class KeyLookup:
         self._write = (layout if layout.registered is None else layout.as_plain()).write
         name = repr(replace(layout, registered=None)), topic.reading and topic.reading.key_format
         self.spelling = (
-            AS_STORED if topic.key_layout is None else Spelling(name, self._canonical_keys, self._identify)
+            AS_STORED
+            if topic.key_layout is None
+            else Spelling(name, self._canonical_keys, self._identify, _forms_of(topic, layout))
         )
         self.is_indexed = not topic.keeps_copies and (
-            topic.is_table or has_key_index(self._cluster, topic.name)
+            topic.is_table or self._has_lookup_index() or has_key_index(self._cluster, topic.name)
         )
+
+    def _has_lookup_index(self) -> bool:
+        return self.spelling.forms is not None and has_index(self._cluster, self._topic.name)
 
     def keys(self) -> set[bytes | None] | None:
         """Return the canonical keys for the present parameters, or None if the query must compare all keys itself.
@@ -153,10 +169,17 @@ class KeyLookup:
             warn_by_name("key-never-matches", f"topic {name!r}", message, name, remedy)
 
     def indexed(self, keys: set[bytes | None], fields: set[str], check: Check | None) -> list[Columns] | None:
-        """Return the records of some keys. Return None if a table's other rows matter, as when they fail `check`."""
+        """Return the records of some keys. Return None if other records matter, as when a table's fail `check`."""
         topic = self._topic
         if not topic.is_table:
-            return list(topic.without_copies(_by_partition(self._events(keys), fields | {"headers"}), fields))
+            history = (
+                self._history(keys, with_keyless=check is not None) if self._has_lookup_index() else None
+            )
+            if history is None and has_key_index(self._cluster, topic.name):
+                history = self._events(keys)
+            if history is None:
+                return None
+            return list(topic.without_copies(_by_partition(history, fields | {"headers"}), fields))
         if topic.captured_table() is not None:
             return None
         found = replica_of(self._cluster, topic.name).find(keys, self.spelling, check)
@@ -165,6 +188,22 @@ class KeyLookup:
         if any(len(part) > 1 and topic.has_equal_keys(part) for part in parts):
             parts = _by_partition(sorted(records, key=attrgetter("partition", "offset")), fields)
         return parts if found.is_regular else None
+
+    def _history(self, keys: set[bytes | None], with_keyless: bool) -> list[Record] | None:
+        """Return the records that a scan would select, from the index of `index=true`, or None if that is unusable."""
+        assert self.spelling.forms is not None
+        search = search_for(keys, self.spelling.forms, with_keyless)
+        index = IndexedKeys(self._cluster, self._topic.name)
+        topic_id, views = LogFollower(self._cluster, self._topic.name).views()
+        records: list[Record] = []
+        try:
+            for number, offsets in stable_ranges(views).items():
+                for page, _ in index.pages(topic_id, number, offsets, search):
+                    check_cancelled()
+                    records += records_in(self.spelling.select(page, keys))
+        except UNUSABLE:
+            return None
+        return records
 
     def _events(self, keys: set[bytes | None]) -> list[Record]:
         """Read the index of every partition, because producers can put a key in any of them."""
@@ -208,6 +247,19 @@ class KeyLookup:
         columns = list(zip(*compress(rows, fits), strict=True))
         keys = iter(self._write(columns) if columns else ())
         return [next(keys) if is_fit else None for is_fit in fits]
+
+
+def _forms_of(topic: TopicSource, layout: KeyLayout) -> key_forms.KeyForms | None:
+    """Return the forms in which an index has the keys of a layout, or None if they can have any."""
+    is_converted = topic.reading is not None and topic.reading.key_format == "msgpack"
+    if (
+        len(layout.columns) > 1
+        or layout.window_ms is not None
+        or layout.registered is not None
+        or is_converted
+    ):
+        return None
+    return _FORMS.get((layout.columns[0][1].name, layout.format))
 
 
 def _fits(value: Any, column: SqlType) -> bool:

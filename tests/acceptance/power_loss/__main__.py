@@ -43,6 +43,7 @@ def parse_arguments():
     parser.add_argument("--count", type=int, default=100, help="the number of power losses")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--guests", action="store_true", help="write through a guest that takes over")
+    parser.add_argument("--index", action="store_true", help="index all topics, and also update a table")
     parser.add_argument("--during-recovery", action="store_true", help="lose power again while recovering")
     parser.add_argument(
         "--journal", choices=["small", "default"], default="small", help="the journal's limits"

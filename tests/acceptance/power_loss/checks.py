@@ -10,7 +10,9 @@ from tests.acceptance.power_loss.workload import (
     OPTIONS,
     PARTITIONS,
     RECORDS_PER_TRANSACTION,
+    ROWS,
     TOPICS,
+    declare_rows,
     word_count,
 )
 
@@ -52,6 +54,8 @@ def _check_directory(path, events, sync, reads_first):
             yield from _check_offsets(cluster.consumer_group("g", TOPICS).offsets(), logs, reported)
         if "words" in topics:
             yield from _check_word_count(cluster)
+        if "rows" in topics:
+            yield from _check_rows(cluster, reported)
     with streamlog.open(path, mode="r") as reader:
         for problem in reader.verify().problems:
             yield "verify", str(problem)
@@ -105,6 +109,18 @@ def _check_offsets(offsets, logs, reported):
     for topic, number, offset in reported["offset"]:
         if offsets.get((topic, number), 0) < offset:
             yield "lost offset", f"{topic}-{number} at offset {offset}"
+
+
+def _check_rows(cluster, reported):
+    """A lookup by the index must find the row that a scan finds, and no older one than was acknowledged."""
+    rows = declare_rows(cluster)
+    scanned = dict(rows.items())
+    newest = max([step for [step] in reported["rows"]], default=-1)
+    for key in range(ROWS):
+        if (found := rows.get(key)) != scanned.get(key):
+            yield "wrong lookup", f"row {key} is {found}, not {scanned.get(key)}"
+        if int(found or -1) < newest:
+            yield "lost record", f"row {key} of step {newest}"
 
 
 def _check_word_count(cluster):

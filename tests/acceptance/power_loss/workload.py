@@ -24,6 +24,7 @@ OPTIONS = {"offsets_topic_num_partitions": 3, "transaction_state_log_num_partiti
 TOPICS = ["replicated", "unreplicated"]
 PARTITIONS = [(topic, number) for topic in TOPICS for number in range(3)]
 RECORDS_PER_TRANSACTION = 3
+ROWS = 120
 PHASES = ["create", "killed", "killed", "closed"]
 
 
@@ -33,12 +34,20 @@ def word_count(cluster):
     return app
 
 
+def declare_rows(cluster):
+    factor = len(cluster.brokers)
+    return cluster.declare_topic(
+        "rows", key=int, value=str, table=True, partitions=2, replication_factor=factor, index=True
+    )
+
+
 class Abort(Exception):
     pass
 
 
 class Workload:
-    def __init__(self, root, seed, phase):
+    def __init__(self, root, seed, phase, has_index):
+        self.has_index = has_index
         self.rng = random.Random(f"{seed} {phase}")
         self.events = os.open(os.path.join(root, EVENTS_FILE), os.O_WRONLY | os.O_CREAT | os.O_APPEND)
         self.step_number = 1000 * phase
@@ -47,12 +56,13 @@ class Workload:
         os.write(self.events, json.dumps(event).encode())
 
     def create_topic(self, cluster, name, partitions=1, replicas=None):
-        cluster.create_topic(name, partitions=partitions, replication_factor=replicas or len(cluster.brokers))
+        cluster.create_topic(name, partitions, replicas or len(cluster.brokers), index=self.has_index)
         self.report("created", name)
 
     def run_steps(self, cluster):
         steps = [self.send] * 12 + [self.transact] * 8 + [self.commit_offsets] * 5
         steps += [self.create_and_delete_topic] * 2 + [self.count_words, cluster.clean]
+        steps += [self.update_rows, self.update_rows, cluster.clean] * self.has_index
         self.rng.shuffle(steps)
         self.cluster = cluster
         with (
@@ -101,6 +111,11 @@ class Workload:
         self.report("deleting", name)
         self.cluster.delete_topic(name)
         self.report("deleted", name)
+
+    def update_rows(self):
+        rows = declare_rows(self.cluster)
+        self.producer.send_many(rows, [(key, f"{self.step_number:040}") for key in range(ROWS)]).result()
+        self.report("rows", self.step_number)
 
     def count_words(self):
         words = [
@@ -154,7 +169,7 @@ def create(root, options, workload):
 
 
 def run_phase(root, options, number, is_guest):
-    workload = Workload(root, options["seed"], number)
+    workload = Workload(root, options["seed"], number, options["index"])
     if PHASES[number] == "create":
         return create(root, options, workload)
     with opened(root, options) as cluster:

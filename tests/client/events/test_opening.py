@@ -10,8 +10,8 @@ from streamlog import Cancellation
 from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions.key_indexes import KeyIndexes
 from streamlog.broker.requests.api import TruncateTail
+from streamlog.client.declarations.indexing import index_progress
 from streamlog.client.events.event_store import partition_of
-from streamlog.client.events.reading import index_progress
 from streamlog.client.services.internals import backend_of
 from streamlog.errors import (
     ConfigError,
@@ -23,6 +23,7 @@ from streamlog.errors import (
 from streamlog.maintenance.restore import restore
 from streamlog.storage import key_index, key_reading
 from streamlog.storage.format_file import read_format
+from streamlog.storage.key_entries import EVENT_INDEX
 from streamlog.storage.keys import INDEX_BASE, INDEX_KEY
 from streamlog.ui.browsing.scanning import Filter, Scanner
 from tests.client.corruption import flip
@@ -77,7 +78,7 @@ def test_unfinished_index_gives_the_same_results_and_is_finished_later(tmp_path,
         fill(cluster)
         topic.alter_config(event_store=True)
         fill(cluster, 1)
-        indexed, end_offset = index_progress(backend_of(cluster), "t", 0)
+        indexed, end_offset = index_progress(backend_of(cluster), EVENT_INDEX, "t", 0)
         assert 0 < indexed < end_offset
     with streamlog.open(tmp_path, mode="r") as reader:
         store = reader.event_store("t")
@@ -85,7 +86,7 @@ def test_unfinished_index_gives_the_same_results_and_is_finished_later(tmp_path,
         assert [store.last(key) for key in KEYS] == [store.read(key)[-1] for key in KEYS]
     with streamlog.open(tmp_path, sync="off") as cluster:
         cluster.event_store("t")
-        assert index_progress(backend_of(cluster), "t", 0) == (end_offset, end_offset)
+        assert index_progress(backend_of(cluster), EVENT_INDEX, "t", 0) == (end_offset, end_offset)
 
 
 def test_incomplete_histories_cause_warnings():
@@ -189,7 +190,10 @@ def test_backup_and_restore_keep_the_index_and_the_format(tmp_path):
     restore(str(tmp_path / "copy"), str(tmp_path / "data"), force=True)
     assert read_format(tmp_path / "copy").number == read_format(tmp_path / "data").number == 3
     with streamlog.open(tmp_path / "data", sync="off") as cluster:
-        assert index_progress(backend_of(cluster), "t", partition_of(b"a", 2)) == (version, version)
+        assert index_progress(backend_of(cluster), EVENT_INDEX, "t", partition_of(b"a", 2)) == (
+            version,
+            version,
+        )
         with pytest.raises(VersionConflictError):
             cluster.event_store("t").append(b"a", [b"3"], expected=later)
 

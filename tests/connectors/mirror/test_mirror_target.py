@@ -95,6 +95,15 @@ def test_locks_and_event_stores_are_reported_in_every_run(cluster, kafka):
         assert "its locks of 45000 ms" in report.cautions[0]
 
 
+def test_index_moves_to_a_directory_and_is_reported_on_kafka(cluster, kafka, tmp_path):
+    cluster.create_topic("accounts", 2, index=True)
+    [note] = predicted_mirror(cluster, kafka).left_behind
+    assert "index of 'accounts'" in note and "will be slower" in note
+    with streamlog.open(tmp_path / "copy", sync="off") as copy:
+        assert not predicted_mirror(cluster, copy).left_behind
+        assert copy.topic("accounts").config["index"] == "true"
+
+
 def test_queue_moves_once_the_brokers_are_new_enough(cluster, kafka, monkeypatch):
     skip_without_kafka_queues()
     add_queue(cluster)

@@ -157,7 +157,7 @@ def options_of_a_topic(cluster: Cluster, name: str) -> Any:
 def defaults_of_a_topic(cluster: Cluster, name: str) -> Any:
     config = cluster.create_topic(name).config
     ours = {option.dotted for option in streamlog.config.describe("topic")}  # type: ignore[attr-defined]
-    return {option: config.get(option) for option in sorted(ours - {"event.store"})}
+    return {option: config.get(option) for option in sorted(ours - {"event.store", "index"})}
 
 
 # -- producing ---------------------------------------------------------------------------------------------

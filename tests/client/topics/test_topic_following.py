@@ -1,0 +1,214 @@
+"""`Topic.read` with `until` and with `follow`."""
+
+import asyncio
+import random
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta, timezone
+from itertools import islice
+from unittest import mock
+
+import pytest
+
+import streamlog
+from streamlog import aio
+from streamlog.client.reading import time_floors
+from streamlog.client.reading.log_follower import LogFollower
+from streamlog.errors import ConfigError, UnknownTopicOrPartitionError
+from tests.support.backend_kinds import KINDS, cluster_of_kind
+from tests.support.named_warnings import warnings_as_errors
+from tests.support.open_transactions import OtherTransaction
+from tests.support.waiting import until
+
+START_MS = 1_700_000_000_000
+
+
+def declare(cluster, **options):
+    return cluster.declare_topic("t", key=str, value=int, partitions=2, **options)
+
+
+def values(records):
+    return [record.value for record in records]
+
+
+def position(record):
+    return record.timestamp, record.offset, record.partition
+
+
+def fill(cluster, topic, times):
+    choose = random.Random(1)
+    with cluster.producer() as producer:
+        for number, time in enumerate(times):
+            producer.send(topic, number, choose.choice("ab"), partition=choose.randrange(2), timestamp=time)
+
+
+def open_consumers(cluster):
+    return list(cluster._consumers)
+
+
+@pytest.fixture(autouse=True)
+def small_blocks(monkeypatch):
+    monkeypatch.setattr(time_floors, "BLOCK_OFFSETS", 8)
+
+
+@pytest.mark.parametrize("key", [None, "a"])
+@pytest.mark.parametrize("kind", [*KINDS, "indexed"])
+def test_pages_neither_skip_nor_repeat_records_of_equal_time(kind, key, tmp_path):
+    with cluster_of_kind(kind.replace("indexed", "owner"), tmp_path) as cluster:
+        topic = declare(cluster, index=kind == "indexed")
+        fill(cluster, topic, [START_MS + number // 25 for number in range(70)])
+        expected, pages = sorted(topic.read(key=key), key=position), []
+        page = list(topic.read(key=key, last=19))
+        while page:
+            pages = page + pages
+            cursor = page[0] if len(pages) % 2 else position(page[0])
+            page = list(topic.read(key=key, last=19, until=cursor))
+        assert pages == expected
+
+
+@pytest.mark.parametrize("has_index", [False, True])
+def test_until_finds_records_that_are_out_of_order(cluster, has_index):
+    topic, choose = declare(cluster, index=has_index), random.Random(2)
+    for _ in range(3):
+        fill(cluster, topic, [START_MS + number - 70 * (choose.random() < 0.03) for number in range(80)])
+        records = list(topic.read(key="a"))
+        for time in range(START_MS - 70, START_MS + 90, 9):
+            earlier = [record for record in records if record.timestamp < time]
+            assert sorted(topic.read(key="a", until=time), key=position) == sorted(earlier, key=position)
+            tails = [[record for record in earlier if record.partition == number][-3:] for number in (0, 1)]
+            assert (
+                list(topic.read(key="a", until=time, last=3))
+                == sorted(tails[0] + tails[1], key=position)[-3:]
+            )
+
+
+def test_until_takes_what_since_takes(cluster):
+    topic, now = declare(cluster), datetime.now(timezone.utc)
+    for hours in 3, 2, 0:
+        topic.write(hours, key="a", timestamp=now - timedelta(hours=hours))
+    for time in "1h", timedelta(hours=1), now, next(topic.read(last=1)).timestamp:
+        assert values(topic.read(until=time)) == [3, 2]
+        assert values(topic.read(since="150m", until=time)) == [2]
+    with warnings_as_errors("since-in-seconds"):
+        assert values(topic.read(until=int(now.timestamp()))) == []
+    for options in {"until": (1, 2)}, {"until": True}, {"until": now, "follow": True}, {"follow": 1}:
+        with pytest.raises(ConfigError, match=next(iter(options))):
+            topic.read(**options)
+
+
+def test_page_does_not_read_the_newer_pages_again(cluster):
+    topic = declare(cluster)
+    for number in range(600):
+        topic.write(number, key="a", timestamp=START_MS + number)
+    assert values(topic.read(last=2, until=START_MS + 50)) == [48, 49]
+    with mock.patch.object(LogFollower, "_fetch", autospec=True, side_effect=LogFollower._fetch) as fetch:
+        assert values(topic.read(last=2, until=START_MS + 48)) == [46, 47]
+    assert sum(call.args[3] - call.args[2] for call in fetch.call_args_list) < 80
+
+
+@pytest.mark.parametrize("kind", [*KINDS, "indexed", "reader"])
+def test_follow_continues_with_new_committed_records(kind, tmp_path):
+    with (
+        cluster_of_kind(kind if kind in KINDS else "owner", tmp_path) as writer,
+        OtherTransaction(writer) as other,
+    ):
+        written = declare(writer, index=kind == "indexed")
+        cluster = streamlog.open(tmp_path, mode="r") if kind == "reader" else writer
+        topic = declare(cluster)
+        for number in range(3):
+            written.write(number, key="a")
+        lazy = topic.read(key="a")
+        followers = [topic.read(key="a", last=last, follow=True) for last in (None, 2, 0)]
+        written.write(3, key="a")
+        assert values(lazy) == [0, 1, 2, 3]
+        for records, expected in zip(followers, ([0, 1, 2, 3], [1, 2, 3], [3]), strict=True):
+            assert values(islice(records, len(expected))) == expected
+        for value, commits in (-1, False), (4, True):
+            other.send(written, value, "a")
+            other.end(commits)
+        written.write(-1, key="b")
+        assert [next(records).value for records in followers] == [4] * 3
+        written.add_partitions(3)
+        written.write(5, key="a", partition=2)
+        assert [next(records).value for records in followers] == [5] * 3
+        for records in followers:
+            records.close()
+            assert list(records) == []
+        assert (open_consumers(cluster), writer.groups) == ([], [])
+        if cluster is not writer:
+            cluster.close()
+
+
+@pytest.mark.parametrize("closed", ["iterator", "cluster"])
+@pytest.mark.parametrize("kind", KINDS)
+def test_follow_ends_when_another_thread_closes(kind, closed, tmp_path):
+    with cluster_of_kind(kind, tmp_path) as cluster, ThreadPoolExecutor(1) as pool:
+        topic, seen = declare(cluster), []
+        records = topic.read(last=0, follow=True)
+        reading = pool.submit(lambda: [seen.append(record.value) for record in records])
+        topic.write(1, key="a")
+        until(lambda: seen or reading.done())
+        (records if closed == "iterator" else cluster).close()
+        reading.result(30)
+        assert seen == [1]
+        assert closed == "cluster" or open_consumers(cluster) == []
+
+
+def test_dropped_follower_closes_its_consumer(cluster, without_gc):
+    topic = declare(cluster)
+    records = topic.read(last=0, follow=True)
+    topic.write(1, key="a")
+    assert next(records).value == 1 and len(open_consumers(cluster)) == 1
+    del records
+    assert open_consumers(cluster) == []
+
+
+@pytest.mark.parametrize("is_started", [False, True])
+def test_follow_rejects_a_recreated_topic(cluster, is_started):
+    records = declare(cluster).read(last=0, follow=True)
+    if is_started:
+        declare(cluster).write(1, key="a")
+        next(records)
+    cluster.delete_topic("t")
+    declare(cluster).write(2, key="a")
+    with pytest.raises(UnknownTopicOrPartitionError):
+        next(records)
+
+
+@pytest.mark.parametrize("closed", ["iterator", "cluster", "task"])
+@pytest.mark.parametrize("kind", ["owner", "kafka"])
+def test_asyncio_pages_and_follows(kind, closed, tmp_path):
+    async def main(owner):
+        url = f"kafka://{owner.listen().bootstrap_servers}" if kind == "kafka" else None
+        async with aio.connect(url) if url else aio.open(tmp_path) as cluster:
+            topic, seen = await declare(cluster), asyncio.Queue()
+            for number in range(3):
+                await topic.write(number, key="a")
+            [newest] = [record async for record in topic.read(last=1)]
+            assert [record.value async for record in topic.read(last=1, until=newest)] == [1]
+            records = await topic.read(last=0, follow=True)
+            await topic.write(3, key="a")
+
+            async def collect():
+                async for record in records:
+                    seen.put_nowait(record.value)
+
+            task = asyncio.create_task(collect())
+            assert await seen.get() == 3
+            await topic.add_partitions(3)
+            await topic.write(4, key="a", partition=2)
+            assert await seen.get() == 4
+            unawaited = topic.read(last=1, follow=True)
+            assert (await anext(unawaited)).value == 4
+            await unawaited.aclose()
+            if closed == "task":
+                task.cancel()
+            else:
+                await (records.aclose() if closed == "iterator" else cluster.close())
+            await asyncio.wait([task])
+            assert task.cancelled() if closed == "task" else task.result() is None
+            assert not cluster._consumers
+
+    if kind == "kafka":
+        pytest.importorskip("confluent_kafka")
+    with streamlog.open(tmp_path) as owner:
+        asyncio.run(asyncio.wait_for(main(owner), 120))
