@@ -34,7 +34,7 @@ if _TYPE_CHECKING:
     from streamlog.client.groups.error_policy import Reject, Retry
     from streamlog.client.partition import Partition
     from streamlog.client.producing.producer import Producer
-    from streamlog.client.queues.job import FailedJob, Job, QueueStatus, ScheduledJob
+    from streamlog.client.queues.job import FailedJob, Job, QueuedJob, QueueStatus, ScheduledJob
     from streamlog.client.queues.share_consumer import ShareConsumer
     from streamlog.client.queues.share_group import ShareGroup
     from streamlog.client.report import Report
@@ -93,6 +93,7 @@ __all__ = [  # noqa: RUF022 (grouped by subject)
     "FailedJob",
     "Job",
     "QueueStatus",
+    "QueuedJob",
     "ScheduledJob",
     "ShareConsumer",
     "ShareGroup",
@@ -149,6 +150,7 @@ _LAZY_IMPORTS = {
     "Partition": "streamlog.client.partition",
     "Producer": "streamlog.client.producing.producer",
     "QueueStatus": "streamlog.client.queues.job",
+    "QueuedJob": "streamlog.client.queues.job",
     "Reject": "streamlog.client.groups.error_policy",
     "Report": "streamlog.client.report",
     "Retry": "streamlog.client.groups.error_policy",

@@ -175,9 +175,11 @@ class LoopProcessWorker(ProcessWorker):
         await self._handover.to_thread()
         return await super()._takes_copy(copy, records)
 
-    async def _after_error(self, record: Record, error: Exception, attempts: int) -> NextAttempt | None:
+    async def _after_error(
+        self, record: Record, error: Exception, attempts: int, uncounted_retries: int
+    ) -> NextAttempt | None:
         await self._handover.to_thread()
-        return await super()._after_error(record, error, attempts)
+        return await super()._after_error(record, error, attempts, uncounted_retries)
 
     async def _retry(self, record: Record, retry: NextAttempt | None) -> Any:
         await self._handover.to_thread()

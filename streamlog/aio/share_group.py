@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
 from functools import partial
 from itertools import islice
@@ -41,7 +41,9 @@ if TYPE_CHECKING:
     from datetime import datetime, tzinfo
 
     from streamlog.aio.waiting import Workers
-    from streamlog.client.queues.job import FailedJob, Job, QueueStatus, ScheduledJob
+    from streamlog.client.queues.job import FailedJob, Job, QueuedJob, QueueStatus, ScheduledJob
+    from streamlog.client.queues.listings import JobState
+    from streamlog.client.queues.share_group import ChosenJob
     from streamlog.client.queues.share_group import ShareGroup as BlockingGroup
     from streamlog.client.report import Report
     from streamlog.config.durations import Seconds
@@ -145,6 +147,11 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
         """Cancel a scheduled or periodic job, and return whether that prevented it."""
         return await self._call(lambda group: group.cancel(id))
 
+    async def jobs(self, state: JobState) -> AsyncIterator[QueuedJob[K_co, V_co]]:
+        """Iterate with `async for` over the jobs that are `"running"`, `"waiting"` or `"delayed"`."""
+        async for job in self._paged(self._blocking.jobs(state)):
+            yield job
+
     async def scheduled(self) -> AsyncIterator[ScheduledJob[K_co, V_co]]:
         """Iterate with `async for` over the scheduled jobs that are not enqueued yet, earliest first."""
         async for job in self._paged(self._blocking.scheduled()):
@@ -156,17 +163,29 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
             yield job
 
     async def retry_failed(
-        self, jobs: str | FailedJob[Any, Any] | Iterable[str | FailedJob[Any, Any]] | None = None
+        self,
+        jobs: str
+        | FailedJob[Any, Any]
+        | Iterable[str | FailedJob[Any, Any]]
+        | AsyncIterable[str | FailedJob[Any, Any]]
+        | None = None,
     ) -> int:
-        """Enqueue all failed jobs again, or those given as items of `failed()` or IDs. Return their number."""
-        return await self._call(lambda group: group.retry_failed(jobs))
+        """Enqueue all failed jobs again, or those given as items of `failed()`, names or IDs. Return their number."""
+        chosen = [job async for job in jobs] if isinstance(jobs, AsyncIterable) else jobs
+        return await self._call(lambda group: group.retry_failed(chosen))
 
     async def purge(
-        self, *, waiting: bool | None = None, scheduled: bool = False, failed: bool = False
+        self,
+        *,
+        waiting: bool | None = None,
+        scheduled: bool = False,
+        failed: bool = False,
+        jobs: ChosenJob | Iterable[ChosenJob] | AsyncIterable[ChosenJob] | None = None,
     ) -> int:
-        """Discard the waiting jobs, or those of the chosen kinds, and return their number."""
+        """Discard the waiting jobs, those of the chosen kinds, or the chosen `jobs`. Return their number."""
+        chosen = [job async for job in jobs] if isinstance(jobs, AsyncIterable) else jobs
         return await self._call(
-            lambda group: group.purge(waiting=waiting, scheduled=scheduled, failed=failed)
+            lambda group: group.purge(waiting=waiting, scheduled=scheduled, failed=failed, jobs=chosen)
         )
 
     async def _paged(self, jobs: Iterator[T]) -> AsyncIterator[T]:

@@ -21,6 +21,8 @@ from streamlog.errors.wording import readable, readable_lines
 from streamlog.runtime import platform
 
 _DIGITS = frozenset("0123456789")
+_PADDED_CHARACTERS_MAX = 200
+"""A longer cell is printed whole, but the other rows are not padded to its width."""
 
 
 class Terminal:
@@ -80,6 +82,7 @@ class Terminal:
         if title:
             self.line(title)
         widths = [max(len(column), *(len(row[i]) for row in cells), 0) for i, column in enumerate(columns)]
+        widths = [min(width, _PADDED_CHARACTERS_MAX) for width in widths]
         for row in [list(columns), *cells]:
             padded = [
                 cell.rjust(width) if to_right else cell.ljust(width)

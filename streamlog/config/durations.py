@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, timezone
 from typing import Any, Final
 
 from streamlog.errors import ConfigError
@@ -80,6 +80,17 @@ def timestamp_ms(given: object) -> object:
     from streamlog.values.times import epoch_ms
 
     return epoch_ms(given)
+
+
+def http_date_ms(text: str) -> int | None:
+    """Convert an HTTP date to milliseconds since the epoch, or return `None` if it is invalid."""
+    from email.utils import parsedate_to_datetime
+
+    try:
+        parsed = parsedate_to_datetime(text)
+    except (ValueError, OverflowError):
+        return None
+    return int(parsed.replace(tzinfo=parsed.tzinfo or timezone.utc).timestamp() * 1000)
 
 
 def format_duration(ms: int) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from streamlog.runtime import ERROR, WARNING, Logger, new_lock
+from streamlog.runtime import ERROR, INFO, WARNING, Logger, new_lock
 
 if TYPE_CHECKING:
     from streamlog.runtime.clock import Clock
@@ -68,6 +68,11 @@ class LimitedLog:
         """Log a warning unless its kind is over the limit. `kind` is a plural, such as `"retries"`."""
         if self._is_within_limit(WARNING, kind, (exc_info, *arguments)):
             self._logger.log(WARNING, "%s: " + message, self._subject, *arguments, exc_info=exc_info)
+
+    def info(self, kind: str, message: str, *arguments: object) -> None:
+        """Like `warn`, for an event that is not a failure."""
+        if self._is_within_limit(INFO, kind, arguments):
+            self._logger.log(INFO, "%s: " + message, self._subject, *arguments)
 
     def error(self, kind: str, message: str, *arguments: object, exc_info: BaseException | None) -> None:
         """Like `warn`, for a record that is given up."""

@@ -36,9 +36,9 @@ class DrainRun(Run):
         self._jobs_max = checked_count("max_jobs", max_jobs)
         self._started = 0
 
-    def retry_delay_ms(self, error: Exception, attempts: int) -> int | None:
+    def retry_delay_ms(self, error: Exception, attempts: int, uncounted_retries: int) -> int | None:
         """Retry immediately, unless that uses no attempt and so might never end."""
-        delay_ms = super().retry_delay_ms(error, attempts)
+        delay_ms = super().retry_delay_ms(error, attempts, uncounted_retries)
         return 0 if delay_ms and uses_attempt(error) else delay_ms
 
     def count_job(self, kind: str, job: str) -> AssertionError | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from streamlog.client.consuming.consumer import Consumer, engine_of
@@ -28,8 +28,18 @@ if TYPE_CHECKING:
     from streamlog.testing.write_order import Rank
 
 JOIN_POLL_MS: Final = 2
-_postponed: Final[WeakKeyDictionary[Backend, dict[tuple[str, str, int, int], int]]] = WeakKeyDictionary()
-"""The wall-clock time at which a record is due after `Retry(counts=False)`, by group, topic ID and position."""
+
+
+class _Postponed(NamedTuple):
+    due_ms: int = 0
+    """The wall-clock time at which the record is due."""
+    uncounted_retries: int = 0
+
+
+_postponed: Final[WeakKeyDictionary[Backend, dict[tuple[str, str, int, int], _Postponed]]] = (
+    WeakKeyDictionary()
+)
+"""The records that have raised `Retry(counts=False)`, by group, topic ID and position."""
 
 
 class GroupDrain(GroupWorker):
@@ -66,13 +76,17 @@ class GroupDrain(GroupWorker):
     async def _is_at_end(self) -> bool:
         return await self._call(self._is_finished)
 
-    async def _after_error(self, record: Record, error: Exception, attempts: int) -> NextAttempt | None:
+    async def _after_error(
+        self, record: Record, error: Exception, attempts: int, uncounted_retries: int
+    ) -> NextAttempt | None:
         if uses_attempt(error):
-            return await super()._after_error(record, error, attempts)
-        due_ms = self._run.clock.wall_ms() + (self._run.retry_delay_ms(error, attempts) or 0)
-        self._postponed[self._key_of(record.topic, record.partition, record.offset)] = due_ms
+            return await super()._after_error(record, error, attempts, uncounted_retries)
+        key = self._key_of(record.topic, record.partition, record.offset)
+        uncounted_retries = self._postponed.get(key, _Postponed()).uncounted_retries  # also of earlier drains
+        delay_ms = self._run.retry_delay_ms(error, attempts, uncounted_retries) or 0
+        self._postponed[key] = _Postponed(self._run.clock.wall_ms() + delay_ms, uncounted_retries + 1)
         self._ranks.pop(TopicPartition(record.topic, record.partition), None)
-        self.end_poll(record, NextAttempt(record.offset, 0, attempts - 1))
+        self.end_poll(record, NextAttempt(record.offset, 0, attempts - 1, uncounted_retries + 1))
 
     def _key_of(self, topic: str, partition: int, offset: int) -> tuple[str, str, int, int]:
         return self.group_id, self._backend.topic(topic).topic_id, partition, offset
@@ -129,7 +143,9 @@ class GroupDrain(GroupWorker):
         for tp, ranks in self._ranks.items():
             if not ranks:
                 self.consumer.seek(tp, ends[tp])  # past transaction markers, so that the lag reaches 0
-            elif self._postponed.get(self._key_of(*ranks[0].place), 0) > run.clock.wall_ms():
+            elif (
+                self._postponed.get(self._key_of(*ranks[0].place), _Postponed()).due_ms > run.clock.wall_ms()
+            ):
                 ranks.clear()
         if positions and not any(self._ranks.values()):
             self.consumer.commit()

@@ -11,7 +11,7 @@ from streamlog.backends.local.share_membership import LocalShareMembership
 from streamlog.client.groups.error_policy import ErrorPolicy, Reject, Retry
 from streamlog.client.queues.engine import describe_job, place_of
 from streamlog.client.queues.share_consumer import share_engine_of
-from streamlog.client.queues.share_group import prepare_run
+from streamlog.client.queues.share_group import prepare_run, unfinished_status
 from streamlog.client.queues.worker import LockKeeper, QueueWorker
 from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.services.internals import is_remote, runtime_of
@@ -130,7 +130,7 @@ class QueueDrain(QueueWorker):
         """Return whether this worker holds all the jobs that it can get now."""
         if self._held and (self._is_remote or self._left_in_full or polls >= STRAGGLER_POLLS):
             return True
-        if not self._queue.status().waiting:
+        if not unfinished_status(self._queue).waiting:
             return True
         if not (polls and self._run.blocked_topics()):
             return False

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.backends.local.share_groups import LocalShareGroups
 from streamlog.broker.partitions.reading import settled_view_of
+from streamlog.client.queues.share_group import unfinished_status
 from streamlog.client.scheduling.index import find_topic
 from streamlog.client.services.internals import admin_of, backend_of, runtime_of
 from streamlog.client.services.queue_names import call_within, queue_names
@@ -68,7 +69,7 @@ class QueueCheck:
     def _reason(self, name: str) -> str:
         group = self._cluster.share_group(name)
         with observing():
-            status = group.status()
+            status = unfinished_status(group)
         for topic in [schedule_name(name), *group.topics]:
             if any(view.last_stable_offset < view.high_watermark for view in self._views(topic)):
                 return f"waits for an open transaction in topic {topic!r}"

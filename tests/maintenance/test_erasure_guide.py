@@ -12,7 +12,7 @@ import pytest
 
 import streamlog
 from streamlog import pitfalls
-from streamlog.client.queues.operations import purge_waiting, retry_failed
+from streamlog.client.queues.failed_jobs import retry_failed
 from streamlog.errors import StreamlogError
 from tests.docs.snippets import ROOT, sections
 
@@ -170,6 +170,6 @@ def test_reset_of_a_queue_warns_and_its_remedies_work() -> None:
         [warning] = pitfalls.take()
         assert warning.endswith("[reset-misses-queue]")
         jobs = cluster.share_group("mailers", [kept])
-        purge_waiting(cluster, "mailers")
+        jobs.purge()
         assert jobs.run(id, stop_at_end=True).records == 0
         assert cluster.share_group("mailers-2", [kept]).run(id, stop_at_end=True).records == 1

@@ -2,8 +2,11 @@
 
 A copy is written to the job's partition. It has the headers of `resent_copies`, so that other groups skip it,
 and before them `__streamlog.attempts`: the number of attempts so far, followed by "?" if the job may have
-killed a worker. Delayed copies wait in a schedule of their own, because `stop_at_end` waits for them but not
-for the group's scheduled jobs.
+killed a worker. If the job has had uncounted retries, the attempts are padded to nine digits, which is all that
+0.3.0 reads, and the number of those retries follows them.
+
+Delayed copies wait in a schedule of their own, because `stop_at_end` waits for them but not for the group's
+scheduled jobs.
 """
 
 from __future__ import annotations
@@ -25,6 +28,7 @@ if TYPE_CHECKING:
 BATCH_BYTES_MAX: Final = 4_096
 """Kafka delivers whole batches, so the jobs of a large one would be copied again and again."""
 _SUSPECT: Final = b"?"
+_ATTEMPT_DIGITS: Final = 9
 _WRITING: Final = {"max_request_size": REQUEST_BYTES_MAX // 2}
 
 
@@ -41,7 +45,7 @@ def job_of(group_id: str, record: Record, deliveries: int) -> Job | None:
     headers = own.headers
     if own is not record and headers and headers[-1][0] == ATTEMPTS:
         digits, headers = (headers[-1][1] or b"").removesuffix(_SUSPECT), headers[:-1]
-        deliveries += int(digits[:9]) if digits.isdigit() else 0
+        deliveries += int(digits[:_ATTEMPT_DIGITS]) if digits.isdigit() else 0
     return Job(own.topic, own.partition, own.offset, own.timestamp, own.key, own.value, headers, deliveries)
 
 
@@ -49,18 +53,31 @@ def is_suspect_copy(record: Record) -> bool:
     return any(name == ATTEMPTS and (value or b"").endswith(_SUSPECT) for name, value in record.headers)
 
 
-def _headers(group_id: str, job: Job, attempts: int, is_suspect: bool = False) -> Headers:
-    value = b"%d%s" % (attempts, _SUSPECT if is_suspect else b"")
+def uncounted_retries_of(record: Record) -> int:
+    """Return the number of uncounted retries that a copy's job has had."""
+    if not record.headers:
+        return 0
+    value = (dict(record.headers).get(ATTEMPTS) or b"").removesuffix(_SUSPECT)
+    digits = value[_ATTEMPT_DIGITS : 2 * _ATTEMPT_DIGITS]
+    return int(digits) if digits.isdigit() else 0
+
+
+def _headers(group_id: str, job: Job, attempts: int, uncounted_retries: int, is_suspect: bool) -> Headers:
+    value = b"%d" % attempts
+    if uncounted_retries:
+        value = value.zfill(_ATTEMPT_DIGITS) + b"%d" % uncounted_retries
+    if is_suspect:
+        value += _SUSPECT
     return *job.headers, (ATTEMPTS, value), *copy_headers(job.topic, group_id, job.timestamp)
 
 
-def retry_later(cluster: Cluster, group_id: str, job: Job, delay_ms: int) -> str:
+def retry_later(cluster: Cluster, group_id: str, job: Job, uncounted_retries: int, delay_ms: int) -> str:
     """Schedule the next attempt of a job, and return the ID of its copy."""
     return retries_of(cluster, group_id).add(
         job.topic,
         job.value,
         job.key,
-        headers=_headers(group_id, job, job.delivery_count),
+        headers=_headers(group_id, job, job.delivery_count, uncounted_retries, False),
         partition=job.partition,
         delay=delay_ms / 1000,
         producer_options=_WRITING,
@@ -69,15 +86,18 @@ def retry_later(cluster: Cluster, group_id: str, job: Job, delay_ms: int) -> str
 
 
 def enqueue_again(
-    cluster: Cluster, group_id: str, jobs: list[tuple[Job, bool]], message_bytes_max: int
+    cluster: Cluster, group_id: str, jobs: list[tuple[Job, int, bool]], message_bytes_max: int
 ) -> dict[int, StreamlogError]:
-    """Store copies of unstarted jobs, each given with whether it is a suspect. Return the errors by index."""
+    """Store copies of unstarted jobs, and return the errors by index.
+
+    Each job is given with the number of its uncounted retries, and with whether it is a suspect.
+    """
     sends, errors = {}, {}
     # librdkafka does not split a batch that is too large for its topic.
     producer = internal_producer(cluster, _WRITING, batch_size=min(message_bytes_max // 2, BATCH_BYTES_MAX))
     try:
-        for index, (job, is_suspect) in enumerate(jobs):
-            headers = _headers(group_id, job, job.delivery_count - 1, is_suspect)
+        for index, (job, uncounted_retries, is_suspect) in enumerate(jobs):
+            headers = _headers(group_id, job, job.delivery_count - 1, uncounted_retries, is_suspect)
             try:
                 sends[index] = producer.send(job.topic, job.value, job.key, headers, job.partition)
             except StreamlogError as error:

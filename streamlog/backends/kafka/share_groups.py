@@ -40,11 +40,12 @@ from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger, new_process_lock
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Iterator, Mapping
 
     from streamlog.backends.kafka.forking import CurrentConnection
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.queues.backend import QueueProgress
+    from streamlog.client.queues.backend import EnqueuedJob, Place, QueueProgress
+    from streamlog.core.share.share_events import Discarded
     from streamlog.record import TopicPartition
 
 LIMIT: Final = ShareGroupConfig.DOTTED["delivery_count_limit"]
@@ -207,6 +208,22 @@ class KafkaShareGroups:
             members=len(progress.members()),
         )
 
+    def jobs(self, group_id: str, topics: tuple[str, ...] | None, state: str) -> Iterator[EnqueuedJob]:
+        raise UnsupportedOperationError(
+            f"{state} jobs cannot be listed on Apache Kafka, which does not report the state of single jobs; "
+            "only the scheduled and the failed ones can"
+        )
+
+    def subscriptions(self, group_id: str) -> set[str]:
+        members = self._progress(group_id).members()
+        return {topic for member in members for topic in member["subscribed_topic_names"]}
+
+    def states(self, group_id: str, places: Collection[Place]) -> dict[Place, str]:
+        raise _unchoosable_error()
+
+    def discard(self, group_id: str, places: Collection[Place]) -> Discarded:
+        raise _unchoosable_error()
+
     def purge(self, group_id: str) -> int:
         """Accept the jobs as the group's only member. The request that resets offsets also needs an empty group."""
         if members := len(self._progress(group_id).members()):
@@ -291,6 +308,12 @@ class KafkaShareGroups:
                 return
             del self._pools[key]
         pool.close()
+
+
+def _unchoosable_error() -> UnsupportedOperationError:
+    return UnsupportedOperationError(
+        "no job was discarded, because only scheduled and failed jobs can be chosen on Apache Kafka"
+    )
 
 
 def _accept_all(member: KafkaShareMembership, max_poll_records: int) -> int:

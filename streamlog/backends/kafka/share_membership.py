@@ -141,6 +141,8 @@ class KafkaShareMembership:
             else:
                 self._held[place_of(held.job)] = held
                 delivery.jobs.append(held.job)
+                if held.uncounted_retries:
+                    delivery.uncounted_retries[place_of(held.job)] = held.uncounted_retries
                 if self._is_worker and held.is_suspect:
                     break
         pool.commit_or_warn()

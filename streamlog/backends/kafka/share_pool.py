@@ -33,6 +33,7 @@ from streamlog.backends.kafka.share_copies import (
     job_of,
     retries_of,
     retry_later,
+    uncounted_retries_of,
 )
 from streamlog.client.queues.engine import describe_job, place_of
 from streamlog.core.share.share_events import ACCEPT, RELEASE
@@ -78,6 +79,7 @@ class Held(msgspec.Struct, frozen=True, eq=False):
     deliveries: int
     """The broker's count for this offset."""
     is_suspect: bool
+    uncounted_retries: int
     is_kept: bool = False
     """Whether it stays ready for its whole lock, because it cannot be copied and a release would lose it."""
 
@@ -202,9 +204,10 @@ class SharePool:
     def _held(self, record: Record, since_ms: int, deliveries: int) -> Held | None:
         if (job := job_of(self.group_id, record, deliveries)) is None:
             return None
+        uncounted = uncounted_retries_of(record)
         if known := self._released.pop((*place_of(job), deliveries), None):
-            return Held(replace(job, delivery_count=known[0]), since_ms, deliveries, known[1])
-        return Held(job, since_ms, deliveries, deliveries > 1 or is_suspect_copy(record))
+            return Held(replace(job, delivery_count=known[0]), since_ms, deliveries, known[1], uncounted)
+        return Held(job, since_ms, deliveries, deliveries > 1 or is_suspect_copy(record), uncounted)
 
     def take(self, is_worker: bool) -> Held | None:
         """Remove and return a ready job, if one may start now."""
@@ -280,7 +283,7 @@ class SharePool:
             return
         try:
             self._copy_bytes_max(held.job.topic)
-            copy_id = retry_later(self._cluster, self.group_id, held.job, delay_ms)
+            copy_id = retry_later(self._cluster, self.group_id, held.job, held.uncounted_retries, delay_ms)
         except BaseException as error:
             if not (may_shorten and isinstance(error, StreamlogError)):
                 self.release(held, was_started=True)
@@ -299,7 +302,7 @@ class SharePool:
         job = msgspec.structs.replace(held.job, delivery_count=held.job.delivery_count - 1)
         try:
             self._copy_bytes_max(job.topic)
-            retry_later(self._cluster, self.group_id, job, delay_ms)
+            retry_later(self._cluster, self.group_id, job, held.uncounted_retries + 1, delay_ms)
         except BaseException:
             self.ready.append(held)
             raise
@@ -411,7 +414,7 @@ class SharePool:
         failed = []
         for topic in sorted({held.job.topic for held in unstarted}):
             batch = [held for held in unstarted if held.job.topic == topic]
-            jobs = [(held.job, held.is_suspect) for held in batch]
+            jobs = [(held.job, held.uncounted_retries, held.is_suspect) for held in batch]
             try:
                 errors = enqueue_again(self._cluster, self.group_id, jobs, self._copy_bytes_max(topic))
             except StreamlogError as error:

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from contextlib import suppress
+import os
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import cache
 from typing import TYPE_CHECKING, Final, cast
 
 from msgspec.structs import replace
 
 from streamlog.backends.local.kinds import is_broker_cluster
-from streamlog.backends.local.share_logs import read_block
+from streamlog.backends.local.share_backlog import Backlog
 from streamlog.backends.local.share_membership import LocalShareMembership
 from streamlog.broker.partitions.reading import settled_view_of
-from streamlog.client.queues.backend import QueueProgress
+from streamlog.client.queues.backend import EnqueuedJob, Place, QueueProgress
 from streamlog.client.queues.job import QueueStatus
 from streamlog.client.retrying import retried
 from streamlog.cluster.readonly.share_groups import stored_share_groups
@@ -20,9 +21,11 @@ from streamlog.cluster.share_groups import call, group_names, log_range, start_e
 from streamlog.config.share_config import ShareGroupConfig
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.core.share import share_events as events
-from streamlog.core.share.share_state import ShareSettings
-from streamlog.errors import OffsetOutOfRangeError
+from streamlog.core.share.share_state import ShareMember, ShareSettings
+from streamlog.errors import InvalidRequestError, UnsupportedOperationError
 from streamlog.record import TopicPartition
+from streamlog.storage.guests import read_guest
+from streamlog.storage.ownership import read_owner
 
 if TYPE_CHECKING:
     from streamlog.cluster.cluster import BrokerCluster
@@ -31,9 +34,13 @@ if TYPE_CHECKING:
     from streamlog.cluster.sharing.guest import Guest
     from streamlog.config.share_config import ShareConsumerConfig
 
-COUNTED_BYTES: Final = 1024 * 1024
-"""The part of a partition's backlog in which records are counted, rather than offsets."""
 _UNUSED: Final = events.ShareGroupView(ShareSettings(), 0, {}, {})
+
+
+def _old_owner_error(problem: str) -> UnsupportedOperationError:
+    return UnsupportedOperationError(
+        f"{problem} while a process with streamlog 0.3.0 or earlier owns this directory; upgrade that process"
+    )
 
 
 class LocalShareGroups:
@@ -125,60 +132,108 @@ class LocalShareGroups:
         return found
 
     @retried
-    def status(self, group_id: str, topics: tuple[str, ...] | None) -> QueueStatus:
-        view = self.describe(group_id)
+    def _backlogs(
+        self, group_id: str, topics: tuple[str, ...] | None
+    ) -> tuple[events.ShareGroupView, dict[TopicPartition, Backlog]]:
+        view = self.describe(group_id, with_spans=True)
         level = ShareGroupConfig().with_stored(view.settings.options).isolation_level
-        partitions = self._progress(view, topics)
-        backlogs = [self._backlog(tp, progress, level) for tp, progress in partitions.items()]
+        partitions = self._progress(view, topics).items()
+        return view, {tp: Backlog(self._backend, group_id, tp, own, level) for tp, own in partitions}
+
+    @retried
+    def status(self, group_id: str, topics: tuple[str, ...] | None) -> QueueStatus:
+        view, backlogs = self._backlogs(group_id, topics)
+        figures = [backlog.figures() for backlog in backlogs.values()]
         return QueueStatus(
-            waiting=sum(count for count, _, _ in backlogs),
-            running=sum(progress.running for progress in partitions.values()),
-            delayed=sum(progress.delayed for progress in partitions.values()),
-            dead=sum(progress.dead for progress in partitions.values()),
-            oldest_age=self._oldest([created_ms for _, created_ms, _ in backlogs]),
+            waiting=sum(own.waiting for own in figures),
+            running=sum(own.running for own in figures),
+            delayed=sum(own.delayed for own in figures),
+            dead=sum(progress.dead for progress in self._progress(view, topics).values()),
+            oldest_age=self._oldest([own.created_ms for own in figures]),
             members=len(view.members),
-            oldest_wait=self._oldest([due_ms for _, _, due_ms in backlogs]),
+            oldest_wait=self._oldest([own.due_ms for own in figures]),
         )
 
-    def _oldest(self, times_ms: list[int]) -> float | None:
-        """Return the seconds since the earliest of the times that are not -1."""
+    def _oldest(self, times_ms: list[int | None]) -> float | None:
+        """Return the seconds since the earliest of the times that are not None."""
         now_ms = self._backend.runtime.clock.wall_ms()
-        return max([max(0, now_ms - time_ms) / 1000 for time_ms in times_ms if time_ms >= 0], default=None)
+        ages = [max(0, now_ms - time_ms) / 1000 for time_ms in times_ms if time_ms is not None]
+        return max(ages, default=None)
 
-    def _backlog(
-        self, tp: TopicPartition, progress: events.SharePartitionView, level: str
-    ) -> tuple[int, int, int]:
-        """Count the waiting jobs. Also return the first unfinished job's timestamp and the earliest due time, or -1."""
-        partition = self._backend.partition(*tp)
-        view = settled_view_of(partition)
-        start, offset = (
-            max(view.log_start_offset, own) for own in (progress.start_offset, progress.next_offset)
-        )
-        count = min(progress.released, offset - start)
-        timestamp = -1
-        due_ms = [progress.due_since_ms] if count and progress.due_since_ms else []
-        with suppress(OffsetOutOfRangeError):  # records were deleted just now
-            if count and progress.returned_offset is not None:
-                returned = read_block(
-                    self._backend, partition, max(start, progress.returned_offset), level, 1
-                )[0]
-                due_ms += [record.timestamp for record in returned[:1]]
-            unfinished = read_block(self._backend, partition, start, level, 1)[0] if start < offset else []
-            records, offset = read_block(self._backend, partition, offset, level, COUNTED_BYTES)
-            count += len(records)
-            due_ms += [record.timestamp for record in records[:1]]
-            timestamp = (unfinished or records)[0].timestamp if unfinished or records else -1
-        return count + max(0, view.high_watermark - offset), timestamp, min(due_ms, default=-1)
+    def jobs(self, group_id: str, topics: tuple[str, ...] | None, state: str) -> Iterator[EnqueuedJob]:
+        view, backlogs = self._backlogs(group_id, topics)
+        if state == "running":
+            yield from self._running_jobs(view, backlogs)
+            return
+        for backlog in backlogs.values():
+            for span in backlog.spans[state]:
+                yield from (EnqueuedJob(record, span) for record in backlog.records(span.first, span.end))
+
+    def _running_jobs(
+        self, view: events.ShareGroupView, backlogs: dict[TopicPartition, Backlog]
+    ) -> Iterator[EnqueuedJob]:
+        held = [(span, tp) for tp, backlog in backlogs.items() for span in backlog.spans["running"]]
+        if not all(span.acquired_ms for span, _ in held):
+            raise _old_owner_error("the running jobs cannot be listed, because their start times are unknown")
+        pid_of = cache(self._pid_of)
+        for span, tp in sorted(held, key=lambda pair: pair[0].acquired_ms):
+            member = view.members.get(span.member_id, ShareMember(()))
+            pid = pid_of(member.incarnation) if member.incarnation else None
+            client = f"{member.client_id} at {member.client_host}" if member.client_host else None
+            for record in backlogs[tp].running_records(span):
+                yield EnqueuedJob(record, span, pid, client)
+
+    def _pid_of(self, incarnation: str) -> int | None:
+        """Return the process of an in-process member, which is this one, a guest or the directory's owner."""
+        backend = self._backend
+        if not backend.directory.read_only and incarnation == self._brokers.incarnation:
+            return os.getpid()
+        owner = read_owner(backend.directory.location)
+        if owner.incarnation == incarnation:
+            return owner.pid
+        return read_guest(backend.directory.location, incarnation).pid
+
+    def subscriptions(self, group_id: str) -> set[str]:
+        return {topic for member in self.describe(group_id).members.values() for topic in member.topics}
+
+    def states(self, group_id: str, places: Collection[Place]) -> dict[Place, str]:
+        _, backlogs = self._backlogs(group_id, None)
+        found = {}
+        for place in sorted(places):
+            backlog = backlogs.get(TopicPartition(*place[:2]))
+            if backlog is not None and (state := backlog.state_of(place[2])):
+                found[place] = state
+        return found
+
+    def discard(self, group_id: str, places: Collection[Place]) -> events.Discarded:
+        offsets: dict[TopicPartition, list[int]] = {}
+        for topic, partition, offset in places:
+            offsets.setdefault(TopicPartition(topic, partition), []).append(offset)
+        ranges = self._ranges(group_id, offsets)
+        event = events.DiscardJobs([(log, offsets[log.partition]) for log in ranges])
+        try:
+            discarded: events.Discarded = call(self._brokers, group_id, event)
+        except InvalidRequestError as error:
+            raise _old_owner_error("no job was discarded, because waiting jobs cannot be chosen") from error
+        return discarded
+
+    @retried
+    def _ranges(self, group_id: str, partitions: Iterable[TopicPartition]) -> list[events.LogRange]:
+        level = self.config(group_id).isolation_level
+        logs = [self._backend.partition(*tp) for tp in partitions]
+        return [log_range(partition, settled_view_of(partition), level) for partition in logs]
 
     def purge(self, group_id: str) -> int:
-        level = self.config(group_id).isolation_level
-        ranges = []
-        for tp in self.offsets(group_id):
-            partition = self._backend.partition(*tp)
-            ranges.append(log_range(partition, settled_view_of(partition), level))
-        status = self.status(group_id, None)
+        _, backlogs = self._backlogs(group_id, None)
+        ranges = self._ranges(group_id, backlogs)
+        count = 0
+        for backlog in backlogs.values():
+            figures = backlog.figures()
+            # A job that only waits for its dead letter has already failed, and stays.
+            dead = sum(len(span) for span in backlog.spans["waiting"] if span.cause)
+            count += figures.waiting + figures.delayed - dead
         call(self._brokers, group_id, events.SkipJobs(ranges))
-        return status.waiting + status.delayed
+        return count
 
     def delete(self, group_id: str) -> None:
         call(self._brokers, group_id, events.DeleteShareGroup())

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from streamlog import pitfalls
 from streamlog.backends.local.share_logs import UNAVAILABLE, ShareLogs
 from streamlog.broker.requests.api import ShareRequest
+from streamlog.client.groups.resent_copies import record_for
 from streamlog.client.queues.backend import Delivery, undelayed_return_error
 from streamlog.client.queues.engine import place_of
 from streamlog.client.queues.job import Job
@@ -230,7 +231,7 @@ class LocalShareMembership:
         return reply
 
     def _read(self, acquired: Acquired, delivery: Delivery) -> None:
-        """Add acquired records to the delivery, and queue acknowledgements for the other offsets."""
+        """Add acquired jobs to the delivery, and acknowledge the other offsets, such as copies for other groups."""
         tp = acquired.partition
         offset = acquired.first
         log = self._logs.logs.get(acquired.partition)
@@ -254,6 +255,8 @@ class LocalShareMembership:
                 delivery.error = error
                 break
             count = acquired.delivery_count
+            if (acquired.cause or count > 1) and log.partition.config.compacts:
+                delivery.compacted += end - offset - len(records)
             jobs = [
                 Job(
                     tp[0],
@@ -266,13 +269,14 @@ class LocalShareMembership:
                     count,
                 )
                 for record in records
+                if not record.headers or record_for(self._group_id, record) is not None
             ]
             if acquired.cause:
                 delivery.dead += [(job, acquired.cause) for job in jobs]
             else:
                 delivery.jobs += jobs
-            if (acquired.cause or count > 1) and log.partition.config.compacts:
-                delivery.compacted += end - offset - len(jobs)
+            if acquired.uncounted_retries:
+                delivery.uncounted_retries |= dict.fromkeys(map(place_of, jobs), acquired.uncounted_retries)
             for present in [*(job.offset for job in jobs), end] if len(jobs) < end - offset else ():
                 if offset < present:
                     self._acknowledge(tp, offset, present, GAP)

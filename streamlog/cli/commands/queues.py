@@ -1,8 +1,9 @@
-"""`streamlog queues list|describe|failed|retry|scheduled|cancel|purge|delete`."""
+"""`streamlog queues list|describe|jobs|failed|retry|scheduled|cancel|purge|delete`."""
 
 from __future__ import annotations
 
 import argparse
+from functools import cache, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,7 +16,6 @@ from streamlog.cli.opening import reading, writing
 from streamlog.cli.terminal import Terminal, show, when
 from streamlog.client.cluster.queue_reports import COUNTS, QueueReport, queue_reports
 from streamlog.client.services.queue_names import queue_names
-from streamlog.errors import ConfigError
 from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
@@ -32,6 +32,11 @@ PURGED: Final = {
     "scheduled": "the scheduled and periodic jobs",
     "failed": "the failed jobs, whose dead letters stay in their topic",
 }
+STATE_COLUMNS: Final = {"running": ("process", "started"), "waiting": (), "delayed": ("due",)}
+JOB_COLUMNS: Final = (
+    "The column `job` has the name that the log messages use and the other commands accept. `uncounted` is the\n"
+    "number of retries that used no attempt, as for a rate limit. The longest-running job comes first."
+)
 CELL_CHARACTERS_MAX: Final = 60
 
 
@@ -43,21 +48,42 @@ def add_parser(commands: Commands) -> None:
         queues, "describe", run_describe, "show the jobs, options and start offsets of queues", FIGURES
     )
     describe.add_argument("queues", metavar="QUEUE", nargs="*", help="the queues to describe (default: all)")
+    jobs = add_command(queues, "jobs", run_jobs, "list the running, waiting or delayed jobs", JOB_COLUMNS)
     failed = add_command(queues, "failed", run_failed, "list the failed jobs that still need attention")
     retry = add_command(queues, "retry", run_retry, "enqueue failed jobs again")
     scheduled = add_command(queues, "scheduled", run_scheduled, "list the scheduled and periodic jobs")
     cancel = add_command(queues, "cancel", run_cancel, "cancel scheduled or periodic jobs")
     purge = add_command(queues, "purge", run_purge, "discard jobs without running them")
-    for parser in (failed, retry, scheduled, cancel, purge):
+    for parser in (jobs, failed, retry, scheduled, cancel, purge):
         parser.add_argument("queues", metavar="QUEUE", nargs=1)
     for parser in (failed, scheduled):
         parser.add_argument("--limit", type=whole(1), metavar="N", help="list at most N jobs (default: all)")
+    jobs.add_argument(
+        "state",
+        metavar="STATE",
+        nargs="?",
+        choices=list(STATE_COLUMNS),
+        help="running, waiting or delayed (default: all)",
+    )
+    jobs.add_argument(
+        "--limit", type=whole(1), metavar="N", help="list at most N jobs of each state (default: all)"
+    )
+    failed.add_argument(
+        "jobs", metavar="JOB", nargs="*", type=_failed_job, help="show only these jobs, with their tracebacks"
+    )
     retry.add_argument(
-        "jobs", metavar="JOB", nargs="*", type=_position, help="jobs as `failed` lists them (default: all)"
+        "jobs", metavar="JOB", nargs="*", type=_failed_job, help="jobs as `failed` lists them (default: all)"
     )
     cancel.add_argument("ids", metavar="ID", nargs="+")
-    for kind, jobs in PURGED.items():
-        purge.add_argument(f"--{kind}", action="store_true", help=f"discard {jobs}")
+    for kind, what in PURGED.items():
+        purge.add_argument(f"--{kind}", action="store_true", help=f"discard {what}")
+    purge.add_argument(
+        "--jobs",
+        metavar="JOB",
+        nargs="+",
+        action="extend",
+        help="discard only these waiting, delayed or failed jobs, or none if one is running or is not found",
+    )
     delete = add_command(
         queues,
         "delete",
@@ -110,38 +136,106 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
     return _finish(reports)
 
 
-def run_failed(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.queues.operations import described_failure, failed_jobs, letter_topic
+def run_jobs(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    from streamlog.client.queues.listings import STATES, described_job
 
+    states = [arguments.state] if arguments.state else STATES
     with reading(arguments) as cluster:
         [name] = _names(cluster, arguments)
-        letters = islice(failed_jobs(cluster, name, letter_topic(cluster, name)), arguments.limit)
+        group, contents = cluster.share_group(name), _Contents(cluster)
         jobs: list[dict[str, Any]] = [
-            described_failure(letter) | {"key": _text(letter.key), "value": _text(letter.value)}
-            for letter in letters
+            {"state": state} | described_job(job) | contents.readable(job.topic, job.key, job.value)
+            for state in states
+            for job in islice(group.jobs(state), arguments.limit)
         ]
     if terminal.json:
         terminal.document(jobs)
     elif jobs:
+        titles = ["job", "state", "attempts", "uncounted"]
+        titles += [title for state in states for title in STATE_COLUMNS[state]]
+        titles += ["key", "value"]
+        rows = [_job_cells(terminal, job) for job in jobs]
+        terminal.table(titles, [[row[title] for title in titles] for row in rows])
+    else:
+        terminal.note(f"queue {name} has no {arguments.state or 'unfinished'} jobs")
+    return 0
+
+
+def _job_cells(terminal: Terminal, job: dict[str, Any]) -> dict[str, object]:
+    return {
+        "job": job["name"],
+        "state": job["state"],
+        "attempts": job["attempts"],
+        "uncounted": job["uncounted_retries"],
+        "process": job["client"] if job["pid"] is None else str(job["pid"]),
+        "started": when(job["started_ms"] or -1),
+        "due": when(job["due_ms"] or -1),
+        "key": job["key"],
+        "value": _cell(terminal, job["value"]),
+    }
+
+
+def run_failed(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    from streamlog.client.queues.failed_jobs import described_failure, failed_jobs, find_failed, letter_topic
+
+    with reading(arguments) as cluster:
+        [name] = _names(cluster, arguments)
+        letters = failed_jobs(cluster, name, letter_topic(cluster, name))
+        if arguments.jobs:
+            chosen = set(find_failed(cluster, name, arguments.jobs))
+            letters = (letter for letter in letters if (letter.partition, letter.offset) in chosen)
+        contents = _Contents(cluster)
+        read = contents.stored if terminal.json else contents.readable
+        jobs: list[dict[str, Any]] = []
+        for letter in islice(letters, arguments.limit):
+            facts = described_failure(letter)
+            jobs.append(facts | read(facts["topic"], letter.key, letter.value))
+    if terminal.json:
+        terminal.document(jobs)
+    elif arguments.jobs:
+        for number, job in enumerate(jobs):
+            if number:
+                terminal.line()
+            _print_failure(terminal, job)
+    elif jobs:
         rows = [
             (
-                job["job"],
+                job["name"],
                 when(job["failed_ms"] or -1),
                 job["attempts"],
                 job["topic"],
-                _cell(job["value"]),
-                _cell(job["error"]),
+                job["job"],
+                job["key"],
+                _cell(terminal, job["value"]),
+                _cell(terminal, job["error"]),
             )
             for job in jobs
         ]
-        terminal.table(("job", "failed", "attempts", "topic", "value", "error"), rows)
+        terminal.table(("job", "failed", "attempts", "topic", "letter", "key", "value", "error"), rows)
     else:
         terminal.note(f"queue {name} has no failed jobs")
     return 0
 
 
+def _print_failure(terminal: Terminal, job: dict[str, Any]) -> None:
+    facts = {
+        "job": job["name"],
+        "failed": when(job["failed_ms"] or -1),
+        "attempts": job["attempts"],
+        "letter": job["job"],
+        "key": job["key"],
+        "value": job["value"],
+        "error": job["error"],
+    }
+    for title, fact in facts.items():
+        terminal.line(f"{title:<10}{show(fact)}")
+    if job["traceback"]:
+        terminal.line()
+        terminal.lines(job["traceback"].rstrip("\n"))
+
+
 def run_retry(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.queues.operations import retry_failed
+    from streamlog.client.queues.failed_jobs import retry_failed
 
     with writing(arguments) as cluster:
         [name] = _names(cluster, arguments)
@@ -156,12 +250,14 @@ def run_retry(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_scheduled(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.queues.operations import described_schedule
+    from streamlog.client.queues.listings import described_schedule
 
     with reading(arguments) as cluster:
         [name] = _names(cluster, arguments)
+        contents = _Contents(cluster)
+        read = contents.stored if terminal.json else contents.readable
         jobs: list[dict[str, Any]] = [
-            described_schedule(cluster, job) | {"key": _text(job.key), "value": _text(job.value)}
+            described_schedule(cluster, job) | read(job.topic, job.key, job.value)
             for job in islice(cluster.share_group(name).scheduled(), arguments.limit)
         ]
     if terminal.json:
@@ -174,11 +270,12 @@ def run_scheduled(arguments: argparse.Namespace, terminal: Terminal) -> int:
                 _age(job["overdue"]),
                 job["repeats"],
                 job["topic"],
-                _cell(job["value"]),
+                job["key"],
+                _cell(terminal, job["value"]),
             )
             for job in jobs
         ]
-        terminal.table(("id", "due", "overdue", "repeats", "topic", "value"), rows)
+        terminal.table(("id", "due", "overdue", "repeats", "topic", "key", "value"), rows)
     else:
         terminal.note(f"queue {name} has no scheduled jobs")
     return 0
@@ -202,39 +299,65 @@ def run_cancel(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_purge(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.queues.operations import purge
+    from streamlog.client.queues.purging import purge, purge_chosen
 
-    kinds = [kind for kind in PURGED if getattr(arguments, kind)] or ["waiting"]
+    kinds = [kind for kind in PURGED if getattr(arguments, kind)]
     with writing(arguments) as cluster:
         [name] = _names(cluster, arguments)
-        counts = purge(cluster, name, kinds)
+        if arguments.jobs is None:
+            counts = purge(cluster, name, kinds or ["waiting"])
+        else:
+            counts = purge_chosen(cluster, name, arguments.jobs, kinds or list(PURGED))
     if terminal.json:
         terminal.document({"queue": name, **counts})
     elif not terminal.quiet:
+        if arguments.jobs is not None and any(counts.values()):
+            counts = {kind: count for kind, count in counts.items() if count}
         for kind, count in counts.items():
             terminal.line(f"discarded {plural(count, f'{kind} job')} of queue {name}")
     return 0
 
 
-def _position(text: str) -> tuple[int, int]:
-    from streamlog.client.queues.operations import position_of
+def _failed_job(text: str) -> str:
+    from streamlog.client.queues.names import place_in, position_in
 
-    try:
-        return position_of(text)
-    except ConfigError:
+    if place_in(text) is None and position_in(text) is None:
         raise argparse.ArgumentTypeError(
-            f"expected PARTITION@OFFSET as `queues failed` lists it, not {text!r}"
-        ) from None
+            f"expected TOPIC-PARTITION@OFFSET or PARTITION@OFFSET as `queues failed` lists them, not {text!r}"
+        )
+    return text
+
+
+class _Contents:
+    """Converts the keys and values of jobs to text."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        from streamlog.client.declarations.descriptions import declaration_of
+
+        self._declaration_of = cache(partial(declaration_of, cluster))
+
+    def stored(self, topic: str | None, key: bytes | None, value: bytes | None) -> dict[str, str | None]:
+        """Return the stored bytes as text, as in the JSON of the failed and the scheduled jobs."""
+        return {"key": _text(key), "value": _text(value)}
+
+    def readable(self, topic: str | None, key: bytes | None, value: bytes | None) -> dict[str, str | None]:
+        """Like `stored`, but show the binary formats of a declared topic as JSON."""
+        from streamlog.values.described_values import readable
+
+        if topic and (declared := self._declaration_of(topic)) is not None:
+            key, value = readable(key, declared.key), readable(value, declared.value)
+        return self.stored(topic, key, value)
 
 
 def _text(data: bytes | None) -> str | None:
     return None if data is None else data.decode(errors="backslashreplace")
 
 
-def _cell(text: str | None) -> str | None:
-    return (
-        text if text is None or len(text) <= CELL_CHARACTERS_MAX else text[: CELL_CHARACTERS_MAX - 3] + "..."
-    )
+def _cell(terminal: Terminal, text: str | None) -> str | None:
+    """Shorten a text for a terminal. A pipe gets all of it, because its reader may search it."""
+    if text is None or len(text) <= CELL_CHARACTERS_MAX or not terminal.is_terminal:
+        return text
+    return text[: CELL_CHARACTERS_MAX - 3] + "..."
 
 
 def _age(seconds: float | None) -> str | None:

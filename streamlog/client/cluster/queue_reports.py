@@ -9,14 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from streamlog.client.cluster_core import is_remote
 from streamlog.client.services.queue_names import call_within, queue_names
-from streamlog.errors import AuthorizationError, StreamlogError
+from streamlog.errors import StreamlogError
 from streamlog.metrics import Reading, full_name
 from streamlog.runtime import WARNING, Logger
 
@@ -26,8 +25,6 @@ if TYPE_CHECKING:
 MBEAN: Final = "kafka.coordinator.group:type=Queue"
 METRICS_TIMEOUT_MS: Final = 2_000
 COUNTS: Final = ("waiting", "running", "delayed", "dead", "members")
-OPERATIONS: Final = "streamlog.client.queues.operations"
-"""It builds on this package, so it is imported by name."""
 
 
 class QueueReport(msgspec.Struct, frozen=True):
@@ -44,7 +41,6 @@ class QueueReport(msgspec.Struct, frozen=True):
     members: int | None = None
     error: str | None = None
     failed: int | None = None
-    """The number of dead letters that have been neither retried nor purged, if the queue keeps any."""
     oldest_wait: float | None = None
 
 
@@ -54,10 +50,7 @@ def queue_reports(cluster: Cluster, names: Iterable[str], timeout_ms: int) -> li
     def report(name: str) -> QueueReport:
         group = cluster.share_group(name)
         status = msgspec.structs.asdict(group.status())
-        if (letters := group.config.dead_letters) is not None:
-            with suppress(AuthorizationError):
-                status["failed"] = len(import_module(OPERATIONS).failed_positions(cluster, name, letters))
-        return QueueReport(name, group.topics, letters, **status)
+        return QueueReport(name, group.topics, group.config.dead_letters, **status)
 
     results = call_within(cluster, {name: partial(report, name) for name in names}, timeout_ms)
     return [
@@ -73,7 +66,10 @@ def queue_readings(cluster: Cluster) -> Iterator[Reading]:
         for report in queue_reports(cluster, names, METRICS_TIMEOUT_MS):
             if report.error is None:
                 values = {name: getattr(report, name) for name in COUNTS}
-                values["failed"] = report.failed or 0
+                if (
+                    report.failed is not None or report.dead_letters is None
+                ):  # otherwise the number is unknown
+                    values["failed"] = report.failed or 0
                 values["oldest-age-seconds"] = report.oldest_age or 0.0
                 values["oldest-wait-seconds"] = report.oldest_wait or 0.0
                 yield full_name(MBEAN, {"group": report.queue}), values

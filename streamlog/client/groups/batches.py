@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.client.groups.error_policy import unless_deliberate, uses_attempt
+from streamlog.client.groups.error_policy import uses_attempt
 from streamlog.client.groups.resent_copies import record_for
 from streamlog.client.groups.worker import (
     SLICE_MS,
@@ -26,7 +26,6 @@ from streamlog.client.groups.worker import (
     describe_record,
     with_origin,
 )
-from streamlog.errors.redacting import describe_error
 from streamlog.errors.wording import plural
 from streamlog.record import Record
 
@@ -49,9 +48,15 @@ class BatchWorker(GroupWorker):
         """Handle consecutive records of a poll. None marks a resent copy that is not for this group."""
         records = [record for record in part if record is not None]
         error = await self._call_handler(records, is_first=attempt == 1) if records else None
-        while error is not None and (delay_ms := self._run.retry_delay_ms(error, attempt)) is not None:
+        uncounted_retries = 0
+        while error is not None:
+            if (delay_ms := self._run.retry_delay_ms(error, attempt, uncounted_retries)) is None:
+                break
             await self._wait_to_retry(records, error, delay_ms)
-            attempt += uses_attempt(error)
+            if uses_attempt(error):
+                attempt += 1
+            else:
+                uncounted_retries += 1
             error = await self._call_handler(records, is_first=False)
         if error is not None:
             if self._run.policy.stops(error):
@@ -85,15 +90,8 @@ class BatchWorker(GroupWorker):
         return [self._unmodified(record, self.stored(record)) for record in records]
 
     async def _wait_to_retry(self, records: list[Record], error: Exception, delay_ms: int) -> None:
-        self._run.log.warn(
-            "retries",
-            "a batch of %s from %s on failed and will be retried in %g s: %s",
-            plural(len(records), "record"),
-            describe_record(records[0]),
-            delay_ms / 1000,
-            describe_error(error),
-            exc_info=unless_deliberate(error),
-        )
+        batch = f"a batch of {plural(len(records), 'record')} from {describe_record(records[0])} on"
+        self._run.log_retry(batch, error, delay_ms)
         due_ms = self._now_ms() + delay_ms
         self._end_poll_if_needed()
         while (left_ms := due_ms - self._now_ms()) > 0:

@@ -9,15 +9,16 @@ A handler steers the first decision by raising `Retry` or `Reject`.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, Final, NoReturn
 
 from streamlog.client.handles import (
     Handle,
     name_of,
 )
-from streamlog.config.durations import duration_ms
+from streamlog.config.durations import AWARE_DATETIME, duration_ms, http_date_ms, parse_duration, timestamp_ms
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import invalid_argument
@@ -32,6 +33,7 @@ SECONDS_MAX: Final = 2**62 // 1_000_000
 """Keeps a time in microseconds within 64 bits."""
 LETTER_BYTES_MAX: Final = 16 * 1024 * 1024
 """The size limit of a dead letter: enough for the largest record plus the error headers."""
+_SECONDS_TEXT: Final = r"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)"
 
 
 class Retry(Exception):
@@ -42,27 +44,59 @@ class Retry(Exception):
 
     Args:
         reason: The message for the log and the dead letter.
-        after: The delay, as seconds, a `timedelta` or a string such as `"5m"`. It is not limited by
-            `max_backoff`, and a negative one means now. Defaults to the backoff.
+        after: The delay, as seconds, a `timedelta` or a string such as `"5m"` or `"1.5"`. It can also be the
+            time of the next attempt, as an aware `datetime` or an HTTP date, so any `Retry-After` header can
+            be passed as it is. It is not limited by `max_backoff`, and a time in the past means now. Defaults
+            to the backoff.
         counts: With False, no attempt is used, so the record can be retried any number of times. Use it if the
-            record is not at fault, as when a service limits its rate.
+            record is not at fault, as when a service limits its rate. The backoff of such retries doubles too,
+            but they do not lengthen that of the counted ones.
     """
 
     __module__ = "streamlog"
     counts = True
+    after_ms: int | None = None
+    _due_ms: int | None = None
 
     def __init__(
         self,
         reason: str = "the handler requested a retry",
         *,
-        after: float | str | timedelta | None = None,
+        after: float | str | timedelta | datetime | None = None,
         counts: bool = True,
     ) -> None:
         super().__init__(reason)
         if not isinstance(counts, bool):
             reject_argument("counts", counts, "True or False")
         self.counts = counts
-        self.after_ms = None if after is None else max(0, round(1000 * seconds_of(after, "after")))
+        self._due_ms = _time_ms_of(after)
+        if after is not None and self._due_ms is None:
+            self.after_ms = max(0, round(1000 * delay_seconds_of(after, "after")))
+
+
+def _time_ms_of(after: object) -> int | None:
+    """Return the time that `Retry(after=...)` names, or None if it is a delay. Reject a string that is neither."""
+    if isinstance(after, datetime):
+        if not isinstance(time_ms := timestamp_ms(after), int):
+            reject_argument("after", after, AWARE_DATETIME)
+        return time_ms
+    if not isinstance(after, str) or _is_delay(after):
+        return None
+    if (time_ms := http_date_ms(after)) is None:
+        reject_argument("after", after, 'a number of seconds, a duration such as "5m", or an HTTP date')
+    return time_ms
+
+
+def _is_delay(text: str) -> bool:
+    text = text.strip()
+    return bool(re.fullmatch(_SECONDS_TEXT, text)) or parse_duration(text.removeprefix("-")) is not None
+
+
+def _chosen_delay_ms(error: Exception, wall_ms: int) -> int | None:
+    """Return the delay that a handler has chosen with `Retry`, if any."""
+    if not isinstance(error, Retry):
+        return None
+    return error.after_ms if error._due_ms is None else max(0, error._due_ms - wall_ms)
 
 
 class Reject(Exception):
@@ -112,20 +146,34 @@ class ErrorPolicy:
         self._may_skip = may_skip
 
     def retry_delay_ms(
-        self, error: Exception, attempts: int, *, failing_ms: int = 0, requested_ms: int = 0
+        self,
+        error: Exception,
+        attempts: int,
+        *,
+        uncounted_retries: int = 0,
+        wall_ms: int = 0,
+        failing_ms: int = 0,
+        requested_ms: int = 0,
     ) -> int | None:
         """Return the delay before the next attempt, or None to give up.
 
-        The first attempt failed `failing_ms` ago, and the receiver has asked for a delay of `requested_ms`.
+        Args:
+            error: The exception of the attempt that has just ended.
+            attempts: The number of that attempt.
+            uncounted_retries: The number of earlier calls that used no attempt.
+            wall_ms: The current time, for a `Retry` that names the time of the next attempt.
+            failing_ms: The time since the first attempt failed.
+            requested_ms: The delay that the receiver has requested.
         """
-        chosen_ms = error.after_ms if isinstance(error, Retry) else None
+        chosen_ms = _chosen_delay_ms(error, wall_ms)
         is_too_late = 0 <= self._retry_timeout_ms <= failing_ms + (chosen_ms or requested_ms)
         is_retriable = isinstance(error, Retry) or (not isinstance(error, Reject) and self._may_retry(error))
         if (attempts > self.retries and uses_attempt(error)) or is_too_late or not is_retriable:
             return None
         if chosen_ms is not None:
             return chosen_ms
-        doubled_ms = self._backoff_ms << min(attempts - 1, self._backoff_ms_max.bit_length())
+        doublings = attempts - 1 if uses_attempt(error) else attempts - 1 + uncounted_retries
+        doubled_ms = self._backoff_ms << min(doublings, self._backoff_ms_max.bit_length())
         return max(self._backoff_ms, min(doubled_ms, self._backoff_ms_max), requested_ms)
 
     def stops(self, error: Exception) -> bool:
@@ -136,11 +184,6 @@ class ErrorPolicy:
 def uses_attempt(error: Exception) -> bool:
     """Return whether a failure counts toward `retries` and a queue's delivery limit."""
     return not isinstance(error, Retry) or error.counts
-
-
-def unless_deliberate(error: Exception) -> Exception | None:
-    """Return the error whose traceback is logged before a retry. A handler that raises `Retry` needs none."""
-    return None if isinstance(error, Retry) else error
 
 
 def check_on_error(on_error: object) -> None:
@@ -169,6 +212,12 @@ def seconds_of(duration: object, option: str) -> float:
     if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not abs(seconds) < SECONDS_MAX:
         reject_argument(option, duration, 'a finite number of seconds, a timedelta or a string such as "1h"')
     return seconds
+
+
+def delay_seconds_of(delay: object, option: str) -> float:
+    """Like `seconds_of`, but also accept a number of seconds as text, as in a header or a form."""
+    is_number = isinstance(delay, str) and re.fullmatch(_SECONDS_TEXT, delay.strip())
+    return seconds_of(float(str(delay)) if is_number else delay, option)
 
 
 def reject_argument(option: str, value: object, allowed: str, hint: str = "") -> NoReturn:

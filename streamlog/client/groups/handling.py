@@ -67,9 +67,9 @@ class GroupRun(Run):
         """Return the report of the work committed so far."""
         return self.recorder.report()
 
-    def retry_delay_ms(self, error: Exception, attempts: int) -> int | None:
+    def retry_delay_ms(self, error: Exception, attempts: int, uncounted_retries: int) -> int | None:
         explain_thread_error(error)
-        return super().retry_delay_ms(error, attempts)
+        return super().retry_delay_ms(error, attempts, uncounted_retries)
 
     def run(self, letters: DeadLetters | None) -> None:
         """Run the workers until they stop. `letters` writes the dead letters, and is closed afterwards."""

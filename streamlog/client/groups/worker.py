@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from streamlog.client.active_runs import ActiveRun
 from streamlog.client.consuming.consumer import Consumer, engine_of
-from streamlog.client.groups.error_policy import unless_deliberate, uses_attempt
+from streamlog.client.groups.error_policy import Retry, uses_attempt
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.replays import ReplayCheck
 from streamlog.client.groups.resent_copies import committed_among, record_for
@@ -119,9 +119,26 @@ class Run(ActiveRun):
     def ask_to_stop(self) -> None:
         self.stop()
 
-    def retry_delay_ms(self, error: Exception, attempts: int) -> int | None:
+    def retry_delay_ms(self, error: Exception, attempts: int, uncounted_retries: int) -> int | None:
         """Take an error of the handler. Return the delay before the next attempt, or None to give up."""
-        return self.policy.retry_delay_ms(error, attempts)
+        return self.policy.retry_delay_ms(
+            error, attempts, uncounted_retries=uncounted_retries, wall_ms=self.clock.wall_ms()
+        )
+
+    def log_retry(self, subject: str, error: Exception, delay_ms: int) -> None:
+        """Log that a record, a batch or a job will be retried. A retry that uses no attempt is not a failure."""
+        if not uses_attempt(error):
+            message = "%s is postponed for %g s without using an attempt: %s"
+            self.log.info("uncounted retries", message, subject, delay_ms / 1000, describe_error(error))
+            return
+        self.log.warn(
+            "retries",
+            "%s failed and will be retried in %g s: %s",
+            subject,
+            delay_ms / 1000,
+            describe_error(error),
+            exc_info=None if isinstance(error, Retry) else error,  # a deliberate retry needs no traceback
+        )
 
     async def give_up(
         self, record: Record, error: Exception, awaited: tuple[type[Awaitable[Any]], ...]
@@ -168,6 +185,8 @@ class NextAttempt(NamedTuple):
     due_ms: int
     attempts: int
     """The number of attempts so far."""
+    uncounted_retries: int
+    """The number of further calls that used no attempt."""
 
 
 class PollEnded(BaseException):
@@ -400,7 +419,7 @@ class GroupWorker:
                         result = await result
                 except Exception as error:
                     result = None
-                    retry = await self._after_error(record, error, 1)
+                    retry = await self._after_error(record, error, 1, 0)
             if retry is not None and record is not None:  # outside `except`, which would chain the errors
                 result = await self._retry(record, retry)
             if result is not None:
@@ -474,7 +493,7 @@ class GroupWorker:
                 result = self._attempt(self._unmodified(record, self.stored(record)))
                 return await result if isinstance(result, self.awaited) else result
             except Exception as error:
-                retry = await self._after_error(record, error, retry.attempts + 1)
+                retry = await self._after_error(record, error, retry.attempts + 1, retry.uncounted_retries)
         return None
 
     def _unmodified(self, record: Record, stored: Record) -> Record:
@@ -501,24 +520,20 @@ class GroupWorker:
         self._retries[record.topic, record.partition] = retry
         raise PollEnded
 
-    async def _after_error(self, record: Record, error: Exception, attempts: int) -> NextAttempt | None:
+    async def _after_error(
+        self, record: Record, error: Exception, attempts: int, uncounted_retries: int
+    ) -> NextAttempt | None:
         """Return the next attempt for a record that has failed, or give up on the record and return None."""
-        delay_ms = self._run.retry_delay_ms(error, attempts)
+        delay_ms = self._run.retry_delay_ms(error, attempts, uncounted_retries)
         if delay_ms is None:
             await self._give_up(record, error, attempts)
             return None
-        message = "%s failed and will be retried in %g s: %s"
-        self._run.log.warn(
-            "retries",
-            message,
-            describe_record(record),
-            delay_ms / 1000,
-            describe_error(error),
-            exc_info=unless_deliberate(error),
-        )
-        retry = NextAttempt(
-            record.offset, self._now_ms() + delay_ms, attempts if uses_attempt(error) else attempts - 1
-        )
+        self._run.log_retry(describe_record(record), error, delay_ms)
+        due_ms = self._now_ms() + delay_ms
+        if uses_attempt(error):
+            retry = NextAttempt(record.offset, due_ms, attempts, uncounted_retries)
+        else:
+            retry = NextAttempt(record.offset, due_ms, attempts - 1, uncounted_retries + 1)
         self._end_poll_if_due(record, retry)
         return retry
 

@@ -10,16 +10,18 @@ from streamlog.core.share.share_state import Span as Span
 from streamlog.errors import UnsupportedOperationError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Iterator, Mapping
 
     from streamlog.client.queues.job import Job, QueueStatus
     from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
-    from streamlog.core.share.share_events import Loss
+    from streamlog.core.share.share_events import Discarded, Loss
     from streamlog.errors import StreamlogError
-    from streamlog.record import TopicPartition
+    from streamlog.record import Record, TopicPartition
 
 Outcome: TypeAlias = "tuple[Job, int, int]"
 """A job, one of the outcomes of `core.share.share_events`, and the delay of a release or return in milliseconds."""
+Place: TypeAlias = tuple[str, int, int]
+"""The topic, partition and offset of a job."""
 
 
 class Delivery(msgspec.Struct):
@@ -36,6 +38,17 @@ class Delivery(msgspec.Struct):
     losses: list[Loss] = []
     error: StreamlogError | None = None
     """Why other jobs could not be read."""
+    uncounted_retries: dict[Place, int] = {}
+    """The number of retries that have used no attempt, for each of `jobs` that has had any."""
+
+
+class EnqueuedJob(msgspec.Struct, frozen=True):
+    """An unfinished job in a listing: its stored record, the span that has its history, and its holder."""
+
+    record: Record
+    span: Span
+    pid: int | None = None
+    client: str | None = None
 
 
 class QueueProgress(msgspec.Struct, frozen=True):
@@ -126,6 +139,18 @@ class ShareGroups(Protocol):
 
     def status(self, group_id: str, topics: tuple[str, ...] | None) -> QueueStatus:
         """Count the jobs in some or all of a group's topics. Scheduled jobs are not in them yet."""
+
+    def jobs(self, group_id: str, topics: tuple[str, ...] | None, state: str) -> Iterator[EnqueuedJob]:
+        """Iterate over the jobs that `status` counts in a state. Raises UnsupportedOperationError if they are unknown."""
+
+    def subscriptions(self, group_id: str) -> set[str]:
+        """Return the topics that the group's current members read."""
+
+    def states(self, group_id: str, places: Collection[Place]) -> dict[Place, str]:
+        """Return the state of each place that has an unfinished job. Raises UnsupportedOperationError on Kafka."""
+
+    def discard(self, group_id: str, places: Collection[Place]) -> Discarded:
+        """Finish chosen jobs without running them, or none if one is running. Raises UnsupportedOperationError."""
 
     def purge(self, group_id: str) -> int:
         """Finish the jobs that wait for a consumer or a retry without running them, and return their number."""

@@ -11,17 +11,18 @@ from __future__ import annotations
 
 import os
 from collections import deque
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of, runtime_of
-from streamlog.client.groups.resent_copies import record_for
-from streamlog.client.queues.job import ATTEMPTS, with_occurrence
-from streamlog.client.record_serdes import bound_deserializer, record_deserializer
+from streamlog.client.queues.job import with_occurrence, without_copy_headers
+from streamlog.client.record_serdes import bound_deserializer, needs_record, record_deserializer
 from streamlog.client.services.letters import DeadLetters
 from streamlog.core.share.share_events import ACCEPT, REJECT, RETURN, Loss, needs_on_error
+from streamlog.core.share.share_state import job_name
 from streamlog.errors import (
     ClosedError,
     DeserializationError,
@@ -49,6 +50,7 @@ FETCH_WORK_US: Final = 10_000
 """A consumer that takes jobs one by one fetches as many as it handles in this time."""
 HOLD_US: Final = 50_000
 """After this time, it stores its outcomes and returns the jobs that it has not started."""
+KEY_CHARACTERS_MAX: Final = 200
 
 
 class ShareEngine:
@@ -74,6 +76,8 @@ class ShareEngine:
         """Whether an `on_error` function receives the jobs that die."""
         self.causes: dict[tuple[str, int, int], str] = {}
         """The jobs that were already dead, and were fetched only for `on_error`, with their causes."""
+        self.uncounted_retries: dict[tuple[str, int, int], int] = {}
+        """The number of retries that have used no attempt, for each held job that has had any."""
         self._cluster, self._process = cluster, os.getpid()
         self._lock = client_lock(runtime_of(cluster))
         self._outcomes: deque[Outcome] = deque()
@@ -89,17 +93,18 @@ class ShareEngine:
 
     def take(self) -> Job | None:
         """Return the next fetched job, with its key and value as they are stored."""
-        while True:
-            try:
-                job = self.fetched.popleft()
-            except IndexError:
-                return None
-            own = cast("Job | None", record_for(self.group_id, job)) if job.headers else job
-            if own is not None:
-                if own is not job and own.headers and own.headers[-1][0] == ATTEMPTS:  # mirrored from Kafka
-                    return replace(own, headers=own.headers[:-1])
-                return own
-            self.finish(job, ACCEPT)  # a dead letter that was resent for another group
+        try:
+            job = self.fetched.popleft()
+        except IndexError:
+            return None
+        return without_copy_headers(job) if job.headers else job
+
+    def with_key(self, stored: Job) -> Job:
+        """Return a job with its key deserialized for a log message, unless that fails or could block."""
+        if self._deserialize_key is not None and not needs_record(self.config.key_deserializer):
+            with suppress(DeserializationError):
+                return replace(stored, key=self._deserialize_key(stored))
+        return stored
 
     def deserialized(self, job: Job) -> Job:
         key, value = self._deserialize_key, self._deserialize_value
@@ -110,7 +115,7 @@ class ShareEngine:
             return replace(own, key=key(job) if key else job.key, value=value(job) if value else job.value)
         except DeserializationError as error:
             raise DeserializationError(
-                f"{describe_job(job)} cannot be read: {error}",
+                f"{describe_job(self.with_key(job))} cannot be read: {error}",
                 topic=job.topic,
                 partition=job.partition,
                 offset=job.offset,
@@ -206,12 +211,15 @@ class ShareEngine:
     def _exchange(self, outcomes: list[Outcome], records_max: int, renews: bool) -> list[TopicPartition]:
         if not (outcomes or records_max or renews):
             return []
-        places = [place_of(job) for job, _, _ in outcomes] if self._errors else ()
-        errors = {place: self._errors.pop(place, None) for place in places}
+        places = [place_of(job) for job, _, _ in outcomes] if self._errors or self.uncounted_retries else ()
+        errors = {place: self._errors.pop(place, None) for place in places} if self._errors else {}
+        for place in places:
+            self.uncounted_retries.pop(place, None)
         outcomes, given_up = self._split_dead(outcomes) if self.causes else (outcomes, [])
         delivery = self.membership.exchange(outcomes, records_max, renews=renews)
         if records_max:
             self.fetched_us, self._fetched_count = self.clock.monotonic_us(), len(delivery.jobs)
+        self.uncounted_retries |= delivery.uncounted_retries
         self.fetched.extend(delivery.jobs)
         self.missed += delivery.missed
         for loss in delivery.losses:
@@ -266,7 +274,7 @@ class ShareEngine:
             self._exchange([(job, outcome, 0) for job, _ in dead], 0, False)
         destination = "is dropped" if topic is None else f"goes to {topic!r}"
         for job, error in dead:
-            place, reason = describe_job(job), describe_error(error)
+            place, reason = describe_job(self.with_key(job)), describe_error(error)
             self.log.error("dead letters", "%s failed and %s: %s", place, destination, reason, exc_info=error)
             if topic is None:
                 self._warn(Loss("jobs-dropped", f"dropped {place} without a dead letter: {reason}", 1))
@@ -309,7 +317,15 @@ def place_of(job: Record) -> tuple[str, int, int]:
 
 
 def describe_job(job: Record) -> str:
-    return f"job {job.offset} of {job.topic}-{job.partition}"
+    """Return a job's name and key for a message."""
+    name = f"job {job_name(job.topic, job.partition, job.offset)}"
+    key: object = job.key
+    if key is None:
+        return name
+    if isinstance(key, bytes) and (text := key.decode(errors="replace")).encode() == key:
+        key = text
+    shown = repr(key) if isinstance(key, (str, bytes)) else str(key)
+    return f"{name} (key {shown[:KEY_CHARACTERS_MAX]})"
 
 
 def _drain(queue: deque[T]) -> list[T]:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import Generic
+from typing import Generic, cast
 
 import msgspec
 
+from streamlog.client.groups.resent_copies import original_of
 from streamlog.client.scheduling.stored import DUE_HEADER, ID_HEADER
 from streamlog.record import Headers, K_co, Record, V_co
 
@@ -26,6 +27,14 @@ class Job(Record[K_co, V_co], frozen=True):
     delivery_count: int = 1
     schedule_id: str | None = None
     due: datetime | None = None
+
+
+def without_copy_headers(job: Job) -> Job:
+    """Give the copy of a job, which is written for a retry, the timestamp and headers of its original."""
+    own = cast(Job, original_of(job))
+    if own is not job and own.headers and own.headers[-1][0] == ATTEMPTS:  # mirrored from Kafka
+        return msgspec.structs.replace(own, headers=own.headers[:-1])
+    return own
 
 
 def with_occurrence(job: Job) -> Job:
@@ -68,11 +77,46 @@ class ScheduledJob(msgspec.Struct, Generic[K_co, V_co], frozen=True):
     decode_error: str | None = None
 
 
+class QueuedJob(msgspec.Struct, Generic[K_co, V_co], frozen=True):
+    """A running, waiting or delayed job, as `ShareGroup.jobs` lists it.
+
+    Attributes:
+        name: `TOPIC-PARTITION@OFFSET` of its record, or the ID of a scheduled job that is not enqueued yet.
+        topic: Its topic.
+        value: Its value, after the group's `value_deserializer`.
+        key: Its key, after the group's `key_deserializer`.
+        headers: Its headers.
+        attempts: The number of attempts that it has used, including a running one.
+        uncounted_retries: The number of times that its handler has raised `Retry(counts=False)`, or `None` if
+            the owner of the directory was too old to count them.
+        is_scheduled: Whether it is a scheduled job, and `name` is its ID.
+        due: The time at which a delayed job is due, or at which a waiting scheduled job was, in UTC.
+        started: The time at which a running job was delivered to its consumer, in UTC.
+        pid: The ID of the process that is running it.
+        client: The client ID and the host of a Kafka client that is running it, in place of `pid`.
+        decode_error: Why the key or the value cannot be decoded, in which case it is the stored bytes.
+    """
+
+    name: str
+    topic: str
+    value: V_co
+    key: K_co
+    headers: Headers = ()
+    attempts: int = 0
+    uncounted_retries: int | None = 0
+    is_scheduled: bool = False
+    due: datetime | None = None
+    started: datetime | None = None
+    pid: int | None = None
+    client: str | None = None
+    decode_error: str | None = None
+
+
 class FailedJob(msgspec.Struct, Generic[K_co, V_co], frozen=True):
     """A job in a queue's dead-letter topic that has been neither retried nor purged.
 
     Attributes:
-        id: The ID, for `ShareGroup.retry_failed` and `streamlog queues retry`.
+        id: `PARTITION@OFFSET` of its dead letter. It is accepted wherever its `name` is.
         topic: The topic that it was read from.
         value: Its value, after the group's `value_deserializer`.
         key: Its key, after the group's `key_deserializer`.
@@ -82,6 +126,7 @@ class FailedJob(msgspec.Struct, Generic[K_co, V_co], frozen=True):
         attempts: The number of attempts.
         failed: The time at which it was given up, in UTC.
         decode_error: Why the key or the value cannot be decoded, in which case it is the stored bytes.
+        name: `TOPIC-PARTITION@OFFSET` of the record that failed, as in the log messages.
     """
 
     id: str
@@ -94,6 +139,7 @@ class FailedJob(msgspec.Struct, Generic[K_co, V_co], frozen=True):
     attempts: int | None
     failed: datetime | None
     decode_error: str | None = None
+    name: str = ""
 
 
 class QueueStatus(msgspec.Struct, frozen=True):
@@ -109,7 +155,9 @@ class QueueStatus(msgspec.Struct, frozen=True):
             scheduled job starts when it is due.
         members: The number of consumers.
         oldest_wait: The longest time in seconds for which a waiting job has been due, or `None` if none waits.
-            A retry is due at the end of its backoff.
+            A retry is due at the end of its backoff, and a failed job when it is enqueued again.
+        failed: The failed jobs that have been neither retried nor purged. It is `None` if the group has no
+            `dead_letters` topic, or the letters cannot be read.
     """
 
     waiting: int
@@ -119,3 +167,20 @@ class QueueStatus(msgspec.Struct, frozen=True):
     oldest_age: float | None
     members: int
     oldest_wait: float | None = None
+    failed: int | None = None
+
+    def __eq__(self, other: object) -> bool:
+        """Compare `failed` only if both have it, so that a status still equals one that was built without it."""
+        if not isinstance(other, QueueStatus):
+            return NotImplemented
+        is_failed_equal = self.failed == other.failed or None in (self.failed, other.failed)
+        return is_failed_equal and self._other_figures() == other._other_figures()
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return self.waiting + self.delayed + self.members
+
+    def _other_figures(self) -> tuple[object, ...]:
+        return tuple(getattr(self, name) for name in self.__struct_fields__ if name != "failed")

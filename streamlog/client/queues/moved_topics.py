@@ -1,20 +1,56 @@
-"""Warn before a queue runs the finished jobs of a topic that has moved to it from another queue."""
+"""Topics that have moved from one queue to another.
+
+The new queue is warned before it runs the finished jobs. The failed jobs stay with the former queue, and must not
+be enqueued again: their copies would be for that queue only.
+"""
 
 from __future__ import annotations
 
+import shlex
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 from streamlog import pitfalls
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.queue_topics import omitted_topics
-from streamlog.errors import StreamlogError
+from streamlog.errors import AuthorizationError, StreamlogError
+from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streamlog.client.queues.backend import QueueProgress
     from streamlog.client.services.cluster_clients import ClusterClients
+
+MovedTopics: TypeAlias = set[tuple[str, str]]
+"""Pairs of a queue and a topic that it no longer reads."""
+
+
+def moved_topics(cluster: ClusterClients, letter_topic: str) -> MovedTopics:
+    """Return the topics that have left the queues with a dead-letter topic.
+
+    A topic has left if the queue's latest declaration omits it, and none of the queue's consumers reads it.
+    """
+    moved: MovedTopics = set()
+    with suppress(AuthorizationError):
+        for queue, omitted in omitted_topics(cluster).items():
+            groups = admin_of(cluster).share_groups()
+            if groups.config(queue).dead_letters == letter_topic:
+                moved.update((queue, topic) for topic in set(omitted) - groups.subscriptions(queue))
+    return moved
+
+
+def warn_of_failed_jobs(queue: str, topic: str, count: int) -> None:
+    """Warn that failed jobs were not enqueued again, because their topic has moved."""
+    message = (
+        f"left {plural(count, 'job')} among the failed ones, because the queue no longer reads this topic"
+    )
+    remedy = (
+        "To run them in the topic's new queue, write their values to the topic again. Then discard them with "
+        f"`streamlog queues purge {shlex.quote(queue)} --jobs JOB...`"
+    )
+    subject = f"share group {queue!r}, topic {topic!r}"
+    pitfalls.warn("obsolete-dead-letter", subject, message, count=count, remedy=remedy)
 
 
 def warn_of_history(cluster: ClusterClients, queue: str, topics: tuple[str, ...]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, cast
 
 from msgspec.structs import replace
 
@@ -20,10 +20,10 @@ from streamlog.client.handles import (
     listed,
     name_of,
 )
-from streamlog.client.queues import moved_topics, operations
+from streamlog.client.queues import failed_jobs, moved_topics, purging
 from streamlog.client.queues.engine import ShareEngine
-from streamlog.client.queues.job import FailedJob, ScheduledJob
-from streamlog.client.queues.listings import JobDecoder
+from streamlog.client.queues.job import FailedJob, QueuedJob, ScheduledJob
+from streamlog.client.queues.listings import STATES, JobDecoder, JobState, queued_jobs
 from streamlog.client.queues.share_consumer import ShareConsumer, share_engine_of
 from streamlog.client.queues.time_limit import timeout_ms_of
 from streamlog.client.queues.trimming import start_trimming
@@ -64,6 +64,7 @@ if TYPE_CHECKING:
 DEFAULTS: Final = {"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
 """Scheduled jobs are enqueued in transactions, so only `read_committed` sees each of them once."""
 PRODUCER_OPTIONS: Final = ("key_serializer", "value_serializer", "partitioner", "max_request_size")
+ChosenJob: TypeAlias = str | QueuedJob[Any, Any] | ScheduledJob[Any, Any] | FailedJob[Any, Any]
 
 
 class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
@@ -148,21 +149,13 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         return self._groups.offsets(self.group_id)
 
     def status(self) -> QueueStatus:
-        """Count the jobs of `topics`, and the group's scheduled jobs.
+        """Count the jobs of `topics`, and the group's scheduled and failed jobs.
 
         Returns:
             The numbers of waiting, running, delayed and failed jobs, and the age of the oldest.
         """
-        # In this order, a job that is moved in between is counted twice rather than not at all.
-        scheduled = schedule_of(self._cluster, self.group_id).status()
-        status = self._groups.status(self.group_id, self._topics)
-        later = scheduled.count - scheduled.due_count
-        if scheduled.due_count and scheduled.next_due_ms is not None:
-            overdue = (runtime_of(self._cluster).clock.wall_ms() - scheduled.next_due_ms) / 1000
-            status = replace(status, oldest_age=max(overdue, status.oldest_age or 0.0))
-            if status.running is not None:  # Kafka does not report which of the other jobs wait
-                status = replace(status, oldest_wait=max(overdue, status.oldest_wait or 0.0))
-        return replace(status, waiting=status.waiting + scheduled.due_count, delayed=status.delayed + later)
+        status = unfinished_status(self)
+        return replace(status, failed=failed_jobs.count_failed(self._cluster, self.group_id))
 
     def delete(self) -> None:
         """Delete the group with its progress, its options and its scheduled jobs.
@@ -208,8 +201,8 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             key: Its key.
             id: Its ID, of up to 255 bytes. It replaces a scheduled job of the group that has this ID.
                 Periodic jobs require one. Defaults to a new, unique ID.
-            delay: The time until the job is due, as seconds, a `timedelta` or a string such as `"1h"`. A
-                negative one means now.
+            delay: The time until the job is due, as seconds, a `timedelta` or a string such as `"1h"` or
+                `"1.5"`. A negative one means now.
             at: The time at which it is due.
             cron: A cron expression for a periodic job, such as `"0 3 * * *"` or `"@daily"`.
             timezone: The time zone of `cron`, such as `"Europe/Berlin"`. Defaults to UTC.
@@ -267,6 +260,32 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         """
         return schedule_of(self._cluster, self.group_id).cancel(id)
 
+    def jobs(self, state: JobState) -> Iterator[QueuedJob[K_co, V_co]]:
+        """Iterate over the jobs that `status` counts in a state. This changes nothing, and reads them as needed.
+
+        Args:
+            state: `"running"` lists the longest-running job first. `"waiting"` and `"delayed"` list the jobs of
+                each partition in the order of their offsets, and then the scheduled ones, earliest first.
+
+        Yields:
+            Each job with its name, key, value and attempts. One that cannot be decoded has a `decode_error`.
+
+        Raises:
+            ConfigError: `state` is invalid.
+            GroupIdNotFoundError: The group does not exist.
+            UnsupportedOperationError: The cluster is Apache Kafka, or a directory whose owner is too old to
+                know when the running jobs started.
+        """
+        if state not in STATES:
+            hint = f"; use {state}() for those" if state in ("failed", "scheduled") else ""
+            reject_argument("state", state, "'running', 'waiting' or 'delayed'", hint)
+        return self._jobs(state)
+
+    def _jobs(self, state: str) -> Iterator[QueuedJob[K_co, V_co]]:
+        self._check_exists()
+        decoder = JobDecoder(self._cluster, self._consumer_config)
+        yield from queued_jobs(self._cluster, self.group_id, self._topics, state, decoder)
+
     def scheduled(self) -> Iterator[ScheduledJob[K_co, V_co]]:
         """Iterate over the scheduled jobs that are not enqueued yet, earliest first.
 
@@ -280,7 +299,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         """Iterate over the failed jobs that have been neither retried nor purged.
 
         Yields:
-            Each job with its ID and its error. One that cannot be decoded has a `decode_error`.
+            Each job with its name and its error. One that cannot be decoded has a `decode_error`.
 
         Raises:
             ConfigError: The group has no `dead_letters` topic.
@@ -288,16 +307,19 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         """
         self._check_exists()
         decoder = JobDecoder(self._cluster, self._consumer_config)
-        topic = operations.letter_topic(self._cluster, self.group_id)
-        yield from map(decoder.failed, operations.failed_jobs(self._cluster, self.group_id, topic))
+        topic = failed_jobs.letter_topic(self._cluster, self.group_id)
+        yield from map(decoder.failed, failed_jobs.failed_jobs(self._cluster, self.group_id, topic))
 
     def retry_failed(
         self, jobs: str | FailedJob[Any, Any] | Iterable[str | FailedJob[Any, Any]] | None = None
     ) -> int:
         """Enqueue failed jobs again, each exactly once and with all its attempts.
 
+        A job stays among the failed ones, with a warning, if the queue is now declared without its topic, or if
+        it would replace a later record in a compacted topic.
+
         Args:
-            jobs: One or several items of `failed()`, or their IDs. Defaults to all.
+            jobs: One or several items of `failed()`, their names or their IDs. Defaults to all.
 
         Returns:
             The number of jobs that were enqueued.
@@ -309,39 +331,53 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         """
         self._check_exists()
         backend_of(self._cluster).check_may_write("retrying jobs")
-        positions = None
-        if jobs is not None:
-            selected = jobs if isinstance(jobs, Iterable) and not isinstance(jobs, str) else [jobs]
-            positions = [operations.position_of(getattr(job, "id", job)) for job in selected]
-        enqueued, _ = operations.retry_failed(self._cluster, self.group_id, positions)
+        chosen = None if jobs is None else [str(getattr(job, "id", job)) for job in _one_or_several(jobs)]
+        enqueued, _ = failed_jobs.retry_failed(self._cluster, self.group_id, chosen, self._topics or ())
         return enqueued
 
-    def purge(self, *, waiting: bool | None = None, scheduled: bool = False, failed: bool = False) -> int:
+    def purge(
+        self,
+        *,
+        waiting: bool | None = None,
+        scheduled: bool = False,
+        failed: bool = False,
+        jobs: ChosenJob | Iterable[ChosenJob] | None = None,
+    ) -> int:
         """Discard jobs without running them, in all topics that the group has read. Running jobs continue.
 
         Args:
             waiting: Discard the jobs that wait for a worker or a retry. This is the default, unless another
-                kind is chosen.
+                kind or `jobs` is chosen.
             scheduled: Discard the scheduled and periodic jobs.
             failed: Discard the failed jobs. Their dead letters stay in their topic.
+            jobs: Discard only these: one or several names, or items of `jobs()`, `scheduled()` or `failed()`.
+                They can be of any kind, unless kinds are chosen too. An empty selection discards nothing, and
+                a periodic job is cancelled with all its occurrences.
 
         Returns:
             The number of jobs that were discarded.
 
         Raises:
-            ConfigError: `failed` is set, but the group has no `dead_letters` topic.
+            ConfigError: `failed` is set, but the group has no `dead_letters` topic. Or one of `jobs` is running
+                or is not found, in which case nothing is discarded.
             GroupIdNotFoundError: The group does not exist.
+            UnsupportedOperationError: One of `jobs` waits for a worker or a retry, and the cluster is Apache
+                Kafka or a directory whose owner is too old. Nothing is discarded then.
         """
-        if waiting is None:
-            waiting = not (scheduled or failed)
         flags = {"waiting": waiting, "scheduled": scheduled, "failed": failed}
+        if waiting is None:
+            flags["waiting"] = not (scheduled or failed)
         for kind, flag in flags.items():
             if not isinstance(flag, bool):
                 reject_argument(kind, flag, "True or False")
         self._check_exists()
         backend_of(self._cluster).check_may_write("purging jobs")
         kinds = [kind for kind, flag in flags.items() if flag]
-        return sum(operations.purge(self._cluster, self.group_id, kinds).values())
+        if jobs is None:
+            return sum(purging.purge(self._cluster, self.group_id, kinds).values())
+        if not (waiting or scheduled or failed):
+            kinds += ["scheduled", "failed"]
+        return sum(purging.purge_chosen(self._cluster, self.group_id, _one_or_several(jobs), kinds).values())
 
     def _check_exists(self) -> None:
         if self.group_id not in self._groups.names():
@@ -456,6 +492,24 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         return run.report()
 
 
+def _one_or_several(jobs: object) -> list[object]:
+    return list(jobs) if isinstance(jobs, Iterable) and not isinstance(jobs, (str, bytes)) else [jobs]
+
+
+def unfinished_status(group: ShareGroup) -> QueueStatus:
+    """Return a group's status without `failed`, for which the dead letters have to be read."""
+    # In this order, a job that is moved in between is counted twice rather than not at all.
+    scheduled = schedule_of(group._cluster, group.group_id).status()
+    status = group._groups.status(group.group_id, group._topics)
+    later = scheduled.count - scheduled.due_count
+    if scheduled.due_count and scheduled.next_due_ms is not None:
+        overdue = (runtime_of(group._cluster).clock.wall_ms() - scheduled.next_due_ms) / 1000
+        status = replace(status, oldest_age=max(overdue, status.oldest_age or 0.0))
+        if status.running is not None:  # Kafka does not report which of the other jobs wait
+            status = replace(status, oldest_wait=max(overdue, status.oldest_wait or 0.0))
+    return replace(status, waiting=status.waiting + scheduled.due_count, delayed=status.delayed + later)
+
+
 def open_group(cluster: ClusterClients, *arguments: Any) -> ShareGroup:
     """Implement `Cluster.share_group`."""
     return opened(ShareGroup(cluster, *arguments))
@@ -482,6 +536,8 @@ def declare(group: ShareGroup) -> None:
     if dead_letters is not None:
         check_letters_unread(f"share group {group.group_id!r}", topics, dead_letters)
         make_topic(cluster, dead_letters, sorted(set(topics).intersection(cluster.topics)))
+    if ShareGroupConfig.DOTTED["dead_letters"] in group._changes:
+        failed_jobs.warn_if_left_behind(cluster, group.group_id, dead_letters)
     group._groups.declare(group.group_id, topics, group._changes, DEFAULTS)
     group._is_declared = True
     if topics:

@@ -6,20 +6,23 @@ Every process with an open consumer of the group does this. Deleting is idempote
 from __future__ import annotations
 
 import os
+import shlex
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of, component_of, runtime_of
+from streamlog.client.queues.failed_jobs import failed_names
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
+from streamlog.record import TopicPartition
 from streamlog.runtime import INFO, WARNING, Logger, Service
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.record import TopicPartition
 
 INTERVAL_MS: Final = 5_000
 CHECK_MS: Final = 500
@@ -27,7 +30,7 @@ CHECK_MS: Final = 500
 
 
 def delete_finished(cluster: ClusterClients, group_id: str) -> None:
-    """Delete a group's finished jobs, up to the first record that any group has yet to read."""
+    """Delete a group's finished jobs, up to the first record that any group has yet to read or to retry."""
     groups = admin_of(cluster).share_groups()
     topic_ids = {name: _topic_id(cluster, name) for name in groups.topics(group_id)}
     bounds = {
@@ -39,10 +42,40 @@ def delete_finished(cluster: ClusterClients, group_id: str) -> None:
         return
     for topics, offsets in _other_readers(cluster, group_id):
         bounds |= {tp: min(bound, offsets.get(tp, 0)) for tp, bound in bounds.items() if tp.topic in topics}
+    bounds |= _before_failed_jobs(cluster, group_id, bounds)
     for tp, bound in bounds.items():
         partition = cluster.topic(tp.topic)[tp.partition]
         if bound > partition.log_start_offset and _topic_id(cluster, tp.topic) == topic_ids.get(tp.topic):
             partition.delete_records(bound)
+
+
+def _before_failed_jobs(
+    cluster: ClusterClients, group_id: str, bounds: dict[TopicPartition, int]
+) -> dict[TopicPartition, int]:
+    """Return the lower bounds that keep the failed jobs of the queues whose dead letters a group reads."""
+    queues = admin_of(cluster).share_groups()
+    topics = {tp.topic for tp in bounds}
+    lowered: dict[TopicPartition, int] = {}
+    for name in queues.names():
+        topic = None if name == group_id else queues.config(name).dead_letters
+        if topic is None or topic not in topics:
+            continue
+        letters = [
+            (TopicPartition(topic, number), offset) for number, offset in failed_names(cluster, name, topic)
+        ]
+        kept = [(tp, offset) for tp, offset in letters if offset < bounds.get(tp, 0)]
+        for tp, offset in kept:
+            lowered[tp] = min(offset, lowered.get(tp, offset))
+        if kept:
+            _warn_of_kept_jobs(group_id, topic, name)
+    return lowered
+
+
+def _warn_of_kept_jobs(group_id: str, topic: str, queue: str) -> None:
+    message = f"delete_finished keeps the failed jobs of queue {queue!r}, and all records after them"
+    remedy = f"Retry them, or discard them with `streamlog queues purge {shlex.quote(queue)} --failed`"
+    subject = f"share group {group_id!r}, topic {topic!r}"
+    pitfalls.warn("failed-jobs-kept", subject, message, count=0, remedy=remedy)
 
 
 def _topic_id(cluster: ClusterClients, topic: str) -> str:

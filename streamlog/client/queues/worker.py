@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from streamlog.client.declarations.declared_reading import other_member
-from streamlog.client.groups.error_policy import unless_deliberate, uses_attempt
+from streamlog.client.groups.error_policy import uses_attempt
 from streamlog.client.groups.handling import GroupRun
 from streamlog.client.groups.worker import SLICE_MS, Run, check_finished, complete, current_worker
 from streamlog.client.queues.backend import undelayed_return_error
@@ -137,13 +137,15 @@ class QueueWorker:
         self.is_busy = True
         self._keeper.wake()
         while not run.is_stopping and (job := engine.take()) is not None:
+            shown = job
             if is_logged:
-                self._metrics.log_start(job)
+                shown = engine.with_key(job)
+                self._metrics.log_start(shown)
             outcome, delay_ms, error, failure = await self._attempt(job)
             engine.finish(job, outcome, delay_ms, error)
             times_ns.append(now_ns())
             self._metrics.on_end(
-                job, RELEASE if delay_ms else outcome, times_ns[-1] - times_ns[-2], is_logged
+                shown, RELEASE if delay_ms else outcome, times_ns[-1] - times_ns[-2], is_logged
             )
             if outcome == RELEASE and self._late_calls is not None:
                 self._late_calls.accept(engine, job)  # a call may have succeeded just before the release
@@ -225,20 +227,13 @@ class QueueWorker:
             return RETURN, 0, None, error
         if self._late_calls is not None and self._late_calls.take_success(job):
             return ACCEPT, 0, None, None
-        delay_ms = self._run.retry_delay_ms(error, job.delivery_count)
+        uncounted_retries = self._engine.uncounted_retries.get(place_of(job), 0)
+        delay_ms = self._run.retry_delay_ms(error, job.delivery_count, uncounted_retries)
         if delay_ms is None or (uses_attempt(error) and self._is_at_limit(job)):
             return await self._give_up(job, error)
         if not uses_attempt(error) and not self._engine.membership.delays_returns:
             return RETURN, 0, None, undelayed_return_error()
-        message = "%s failed and will be retried in %g s: %s"
-        self._run.log.warn(
-            "retries",
-            message,
-            describe_job(job),
-            delay_ms / 1000,
-            describe_error(error),
-            exc_info=unless_deliberate(error),
-        )
+        self._run.log_retry(describe_job(job), error, delay_ms)
         if not uses_attempt(error):
             return RETURN, max(1, delay_ms), None, None  # with a delay, it waits its turn like any retry
         return RELEASE, delay_ms, error, None

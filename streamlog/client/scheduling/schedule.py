@@ -148,6 +148,14 @@ class Schedule:
         offset = self._writer.write(key, cancelled)
         return self._read(lambda index: index.was_waiting(key, earlier, offset), False)
 
+    def has(self, job_id: str) -> bool:
+        """Return whether a job is waiting. Any string may be given."""
+        try:
+            key = key_of(job_id)
+        except ConfigError:
+            return False
+        return self._read(lambda index: index.entry(key).is_waiting, False)
+
     def entries(self) -> Iterator[Entry]:
         """Iterate over the waiting jobs, earliest first. Those that are scheduled meanwhile are left out."""
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.client.cluster_core import backend_of
-from streamlog.client.groups.error_policy import reject_argument, seconds_of
+from streamlog.client.groups.error_policy import delay_seconds_of, reject_argument
 from streamlog.client.handles import Handle
 from streamlog.client.producing.checks import check_headers, check_size
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES
@@ -39,7 +39,7 @@ def checked_due_us(now_us: int, delay: object, at: object, recurrence: Recurrenc
     if recurrence is not None:
         return recurrence.next_us(now_us, now_us)
     if at is None:
-        return now_us + max(0, round(1_000_000 * seconds_of(delay, "delay")))
+        return now_us + max(0, round(1_000_000 * delay_seconds_of(delay, "delay")))
     if not isinstance(at, datetime):
         reject_argument("at", at, "a datetime")
     return microseconds_of(at)

@@ -240,6 +240,7 @@ class Connector(ActiveRun):
         delay_ms = self.refusals.policy.retry_delay_ms(
             error,
             self.refusals.failed_calls + 1,
+            wall_ms=self._runtime.clock.wall_ms(),
             failing_ms=now_ms - self._failing_since_ms,
             requested_ms=getattr(error, "retry_after_ms", 0),
         )

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import zlib
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -32,6 +32,7 @@ from streamlog.client.groups.resent_copies import (
     record_for,
 )
 from streamlog.client.handles import Handle, name_of
+from streamlog.client.queues.moved_topics import MovedTopics, moved_topics, warn_of_failed_jobs
 from streamlog.client.queues.share_group import DEFAULTS as QUEUE_DEFAULTS
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics, readable_config
 from streamlog.client.services.flow_registry import components
@@ -118,6 +119,7 @@ def resend(
     read the topic. If the topic has a retention time, the copy is stored with the current time. In a compacted
     topic, a letter is skipped with a warning if its key has a later record, which the copy would replace.
     In any topic, so is a letter that a database or search sink rejected, if its row has a later record.
+    A failed job stays pending, with a warning, if its queue no longer reads its topic.
 
     Args:
         cluster: The cluster that holds the topics.
@@ -142,13 +144,25 @@ def resend(
     selected = (
         None if offsets is None else _letters_at(cluster, topic, {_position(offset) for offset in offsets})
     )
-    return _complete(_Run(cluster, topic, to, skip), cluster, topic, selected)
+    moved = moved_topics(cluster, topic)
+    if moved and selected is None and not moved.isdisjoint(map(_origin, pending_letters(cluster, topic))):
+        selected = list(pending_letters(cluster, topic))  # a committed offset would also cover the moved jobs
+    return _complete(_Run(cluster, topic, to, skip, moved), cluster, topic, selected)
+
+
+def retry_jobs(cluster: Cluster, topic: str, positions: Iterable[Position], moved: MovedTopics) -> Resent:
+    """Resend the letters of a queue. Those that are skipped stay pending, so that they are still listed."""
+    run = _Retrying(cluster, topic, None, False, moved)
+    return _complete(run, cluster, topic, _letters_at(cluster, topic, set(positions)))
 
 
 def discard(cluster: Cluster, topic: str, positions: Iterable[Position]) -> None:
     """Mark dead letters as skipped, so that they are no longer pending and are never resent."""
     _complete(
-        _Discarding(cluster, topic, None, True), cluster, topic, _letters_at(cluster, topic, set(positions))
+        _Discarding(cluster, topic, None, True, set()),
+        cluster,
+        topic,
+        _letters_at(cluster, topic, set(positions)),
     )
 
 
@@ -159,7 +173,7 @@ def _complete(run: _Run, cluster: Cluster, topic: str, selected: list[Record] | 
         try:
             with internal_producer(
                 cluster,
-                transactional_id=_group(topic),
+                transactional_id=offsets_group(topic),
                 max_request_size=LETTER_BYTES_MAX,
                 compression_type="gzip",
             ) as producer:
@@ -205,11 +219,14 @@ def pending_letters(cluster: Cluster | AsyncCluster, topic: str | Handle) -> Ite
     Raises:
         UnknownTopicOrPartitionError: The dead-letter topic does not exist.
     """
-    cluster = blocking_of(cluster)
-    topic = name_of(topic)
+    yield from pending_letters_from(blocking_of(cluster), name_of(topic), {})
+
+
+def pending_letters_from(cluster: Cluster, topic: str, starts: Mapping[int, int]) -> Iterator[Record]:
+    """Iterate over the pending letters, from an offset of each partition on."""
     progress = _ResendOffsets(cluster, topic)
     with _reader(cluster, topic) as consumer:
-        progress.seek(consumer)
+        progress.seek(consumer, starts)
         yield from (letter for letter in consumer if progress.is_pending(letter))
 
 
@@ -233,7 +250,7 @@ class _ResendOffsets:
                         (self.marked.add if record.value else self.marked.discard)((partition, offset))
         self._committed |= {
             tp.partition: offset
-            for tp, offset in cluster.consumer_group(_group(topic)).offsets().items()
+            for tp, offset in cluster.consumer_group(offsets_group(topic)).offsets().items()
             if tp.topic == topic
         }
 
@@ -242,7 +259,7 @@ class _ResendOffsets:
 
     def is_pending(self, letter: Record) -> bool:
         """A copy that was resent to a group which reads the letters is not another letter."""
-        is_copy = record_for(_group(letter.topic), letter) is None
+        is_copy = record_for(offsets_group(letter.topic), letter) is None
         return not is_copy and not self.is_resent(letter.partition, letter.offset)
 
     def key(self, letter: Record) -> bytes:
@@ -256,17 +273,21 @@ class _ResendOffsets:
             for partition, offset in self._committed.items()
         ]
 
-    def seek(self, consumer: Consumer) -> None:
-        """Position a consumer of the topic after the committed offsets."""
+    def seek(self, consumer: Consumer, starts: Mapping[int, int]) -> None:
+        """Position a consumer of the topic after the committed offsets, and not before `starts`."""
         for tp, first in consumer.beginning_offsets(list(consumer.assignment)).items():
-            consumer.seek(tp, max(first, self._committed.get(tp.partition, 0)))
+            consumer.seek(tp, max(first, self._committed.get(tp.partition, 0), starts.get(tp.partition, 0)))
 
 
 class _Run:
     """One call of `resend`. Its counts include only committed transactions."""
 
-    def __init__(self, cluster: Cluster, topic: str, to: str | None, skip: bool) -> None:
+    keeps_obsolete = False
+    """Whether a selected letter stays pending if it is not sent."""
+
+    def __init__(self, cluster: Cluster, topic: str, to: str | None, skip: bool, moved: MovedTopics) -> None:
         self._cluster, self._topic, self._to, self._skip = cluster, topic, to, skip
+        self._moved = moved
         self._destinations: dict[str, _Destination | None] = {}
         self._sink_rows: dict[tuple[str, str | None, str], _SinkRows] = {}
         self._has_marks_topic = False
@@ -277,8 +298,8 @@ class _Run:
     def send_all(self, producer: Producer) -> None:
         """Send the letters after the committed offsets. Those before an unusable letter are committed."""
         progress = _ResendOffsets(self._cluster, self._topic)
-        with _reader(self._cluster, self._topic, group_id=_group(self._topic)) as consumer:
-            progress.seek(consumer)
+        with _reader(self._cluster, self._topic, group_id=offsets_group(self._topic)) as consumer:
+            progress.seek(consumer, {})
             while not consumer.at_end:
                 letters = consumer.poll(POLL_SECONDS, BATCH_RECORDS_MAX)
                 done, originals, failure = self._restored(letters, progress)
@@ -303,15 +324,29 @@ class _Run:
         """Send the given letters, or none if one of them is unusable."""
         progress = _ResendOffsets(self._cluster, self._topic)
         pending = [letter for letter in letters if progress.is_pending(letter)]
-        _, originals, failure = self._restored(pending, progress)
+        runnable = self._without_moved(pending)
+        _, originals, failure = self._restored(runnable, progress)
         if failure is not None:
             raise failure
-        for start in range(0, len(pending), BATCH_RECORDS_MAX):
-            batch = slice(start, start + BATCH_RECORDS_MAX)
-            marks: list[tuple[bytes, bytes | None]] = [
-                (progress.key(letter), b"true") for letter in pending[batch]
-            ]
-            self._commit(producer, None, originals[batch], marks)
+        finished = [
+            (letter, original)
+            for letter, original in zip(runnable, originals, strict=True)
+            if original is not None or not self.keeps_obsolete
+        ]
+        for start in range(0, len(finished), BATCH_RECORDS_MAX):
+            batch = finished[start : start + BATCH_RECORDS_MAX]
+            marks: list[tuple[bytes, bytes | None]] = [(progress.key(letter), b"true") for letter, _ in batch]
+            self._commit(producer, None, [original for _, original in batch], marks)
+        self.skipped += len(pending) - len(finished)
+
+    def _without_moved(self, letters: list[Record]) -> list[Record]:
+        """Leave out the jobs that no queue would run: their copies are only for the queue in which they failed."""
+        if not self._moved:
+            return letters
+        origins = list(map(_origin, letters))
+        for queue, topic in sorted(self._moved.intersection(origins)):
+            warn_of_failed_jobs(queue, topic, origins.count((queue, topic)))
+        return [letter for letter, origin in zip(letters, origins, strict=True) if origin not in self._moved]
 
     def _restored(
         self, letters: list[Record], progress: _ResendOffsets
@@ -472,6 +507,12 @@ _LatestByKey = dict[bytes | None, dict[int, _Latest]]
 
 def _checksum(record: Record) -> int:
     return -1 if record.value is None else zlib.crc32(record.value)
+
+
+class _Retrying(_Run):
+    """One call of `retry_jobs`."""
+
+    keeps_obsolete = True
 
 
 class _Discarding(_Run):
@@ -687,6 +728,12 @@ def _about(letter: Record) -> dict[str, str]:
     }
 
 
+def _origin(letter: Record) -> tuple[str, str]:
+    """Return the group that failed on a letter's record, and the record's topic."""
+    about = _about(letter)
+    return about.get("group", ""), about.get("topic", "")
+
+
 def _with_failure(original: Record, about: dict[str, str]) -> Record:
     """Add the header that directs a copy to the branch of a streams application that failed."""
     if "step" not in about:
@@ -701,7 +748,7 @@ def _failed_group(about: dict[str, str]) -> str | None:
     return about.get("group") or (connector and f"connect-{connector}") or None
 
 
-def _group(topic: str) -> str:
+def offsets_group(topic: str) -> str:
     return f"resend-{topic}"
 
 

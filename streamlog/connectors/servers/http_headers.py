@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from datetime import timezone
-from email.utils import parsedate_to_datetime
 from typing import Final
 
+from streamlog.config.durations import http_date_ms
 from streamlog.errors import ConfigError
 from streamlog.runtime.clock import SystemClock
 
@@ -50,15 +49,6 @@ def next_link(headers: Mapping[str, str]) -> str | None:
     return None
 
 
-def date_ms(value: str) -> int | None:
-    """Convert an HTTP date to milliseconds since the epoch, or return `None` if it is invalid."""
-    try:
-        parsed = parsedate_to_datetime(value)
-    except (ValueError, OverflowError):
-        return None
-    return int(parsed.replace(tzinfo=parsed.tzinfo or timezone.utc).timestamp() * 1000)
-
-
 def retry_after_ms(headers: Mapping[str, str]) -> int | None:
     """Return the delay that a response requests before a retry, or `None` if it requests none.
 
@@ -66,10 +56,10 @@ def retry_after_ms(headers: Mapping[str, str]) -> int | None:
     """
     value = headers.get("retry-after", "").strip()
     reset = headers.get("x-ratelimit-reset", "").strip()
-    now_ms = date_ms(headers.get("date", "")) or SystemClock().wall_ms()
+    now_ms = http_date_ms(headers.get("date", "")) or SystemClock().wall_ms()
     if re.fullmatch(r"[0-9]+(\.[0-9]+)?", value):
         delay_ms = float(value) * 1000
-    elif (until_ms := date_ms(value)) is not None:
+    elif (until_ms := http_date_ms(value)) is not None:
         delay_ms = until_ms - now_ms
     elif headers.get("x-ratelimit-remaining") == "0" and re.fullmatch(r"[0-9]{1,10}", reset):
         delay_ms = int(reset) * 1000 - (now_ms if len(reset) == 10 else 0)  # a Unix time, or a delay

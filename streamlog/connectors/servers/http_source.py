@@ -32,11 +32,11 @@ from urllib.parse import quote, unquote_plus
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.config.durations import duration_ms
+from streamlog.config.durations import duration_ms, http_date_ms
 from streamlog.connectors.running.request_retries import REQUEST_RETRIES
 from streamlog.connectors.running.source import Batch, Source
 from streamlog.connectors.servers.http_client import AwayError, HttpClient, Response
-from streamlog.connectors.servers.http_headers import date_ms, media_type, next_link, parameter
+from streamlog.connectors.servers.http_headers import media_type, next_link, parameter
 from streamlog.connectors.servers.seen_items import SeenItems, digest
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.files.json_paths import elements_of, json_at, scalar, scalar_fields, summary
@@ -493,7 +493,9 @@ def _validators(response: Response) -> dict[str, str]:
 
 def _is_reliable(response: Response) -> bool:
     """Return whether the validators will reveal every change. Last-Modified misses those in the same second."""
-    modified_ms, sent_ms = (date_ms(response.headers.get(name, "")) for name in ("last-modified", "date"))
+    modified_ms, sent_ms = (
+        http_date_ms(response.headers.get(name, "")) for name in ("last-modified", "date")
+    )
     return "etag" in response.headers or modified_ms is None or sent_ms is None or modified_ms < sent_ms
 
 

@@ -304,7 +304,7 @@ class ShareDraft:
                 due_ms=self.wall_ms + given.delay_ms,
                 is_suspect=False,
                 released_ms=self.wall_ms,
-                uncounted_retries=span.uncounted_retries + 1,
+                uncounted_retries=(span.uncounted_retries or 0) + 1,
             )
         if given.outcome == events.RETURN or span.cause:
             return returned(span)
@@ -338,6 +338,7 @@ class ShareDraft:
             sequence=request.sequence,
             expires_ms=self.deadline_in(self.config.record_lock_duration_ms),
             has_grace=request.has_grace,
+            uncounted_retries=span.uncounted_retries or 0,
             acquired_ms=self.wall_ms,
         )
 

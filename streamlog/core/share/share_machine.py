@@ -206,7 +206,7 @@ def _sequences(draft: ShareDraft, member_id: str) -> list[int]:
 def _acquired(draft: ShareDraft, request: events.ShareFetch) -> list[events.Acquired]:
     """Return the records that a request has locked, starting with the partition whose turn it was."""
     acquired = [
-        events.Acquired(tp, span.first, span.end, span.deliveries, span.cause, span.uncounted_retries)
+        events.Acquired(tp, span.first, span.end, span.deliveries, span.cause, span.uncounted_retries or 0)
         for tp, partition in draft.partitions.items()
         for span in partition.held
         if span.sequence == request.sequence and span.member_id == request.member_id

@@ -40,8 +40,8 @@ class Span(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
     is_in_grace: bool = False
     released_ms: int = 0
     """The wall-clock time at which the last delivery failed, or 0."""
-    uncounted_retries: int = 0
-    """The number of times that a handler has postponed the records without using an attempt."""
+    uncounted_retries: int | None = None
+    """The number of retries that have used no attempt. It is None until an owner after 0.3.0 delivers the records."""
     acquired_ms: int = 0
     """The wall-clock time at which the holder got the records. An owner of 0.3.0 leaves it at 0."""
 

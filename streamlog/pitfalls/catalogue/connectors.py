@@ -152,7 +152,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "obsolete-dead-letter",
-        "A dead letter was not resent, because its key has a later record, or its original was aborted or is gone.",
+        "A dead letter was not resent, because its key has a later record, its original was aborted or is gone, "
+        "or its queue no longer reads its topic.",
         "Send the record yourself if it is still needed.",
     ),
     Pitfall(

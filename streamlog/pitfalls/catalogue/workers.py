@@ -41,6 +41,12 @@ PITFALLS: tuple[Pitfall, ...] = (
         'To run them again, pass auto_offset_reset="earliest" to share_group().',
     ),
     Pitfall(
+        "failed-jobs-kept",
+        "Failed jobs that were neither retried nor purged hold up `delete_finished` in a queue that reads their "
+        "letters, or are left behind when their queue gets another `dead_letters` topic.",
+        "Retry them with `streamlog queues retry NAME`, or discard them with `streamlog queues purge NAME --failed`.",
+    ),
+    Pitfall(
         "failed-jobs-compacted",
         "Compaction removes a job that has failed before it is retried or becomes a dead letter.",
         "Keep jobs in a topic that is not compacted, or give each job its own key.",

@@ -1,4 +1,4 @@
-"""Job queues: the numbers of their jobs, and a page for each on which to retry, cancel and purge them."""
+"""Job queues: the numbers of their jobs, and a page for each on which to list, retry, cancel and purge them."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from typing import Any, Final
 from flask import Blueprint, Response, request
 from werkzeug.exceptions import BadRequest, NotFound
 
-from streamlog import Record
+from streamlog import Cluster, QueuedJob, Record, ScheduledJob
 from streamlog.client.cluster.queue_reports import QueueReport
-from streamlog.client.queues import operations
+from streamlog.client.queues import failed_jobs, listings, purging
+from streamlog.errors import UnsupportedOperationError
 from streamlog.ui.browsing.values import decode, preview
 from streamlog.ui.charts import sparkline
 from streamlog.ui.formatting import count_of
@@ -23,7 +24,6 @@ from streamlog.ui.views.pages import (
     note_topics,
     page,
     paged,
-    parse_integer,
     period,
     render,
     require_name,
@@ -59,21 +59,43 @@ def queue() -> Response:
     report, cluster = _find(request.args.get("name", "")), current_site().sampler.queues.cluster
     failed: list[dict[str, Any]] = []
     scheduled: list[dict[str, Any]] = []
+    jobs: dict[str, list[dict[str, Any]]] = {state: [] for state in listings.STATES}
+    unknown_because: dict[str, str] = {}
     if report.failed and (topic := report.dead_letters) is not None:
         note_topics({topic: cluster.topic(topic).topic_id})
-        for letter in islice(operations.failed_jobs(cluster, report.queue, topic), JOBS_SHOWN):
-            failed.append(operations.described_failure(letter) | {"value": preview(decode(cluster, letter))})
+        for letter in islice(failed_jobs.failed_jobs(cluster, report.queue, topic), JOBS_SHOWN):
+            facts = failed_jobs.described_failure(letter)
+            failed.append(facts | _previews(cluster, facts["topic"] or topic, letter))
     if report.error is None:
-        for job in islice(cluster.share_group(report.queue).scheduled(), JOBS_SHOWN + 1):
-            value = preview(decode(cluster, Record(job.topic, value=job.value, headers=job.headers)))
-            scheduled.append(operations.described_schedule(cluster, job) | {"value": value})
+        group = cluster.share_group(report.queue)
+        for job in islice(group.scheduled(), JOBS_SHOWN + 1):
+            scheduled.append(listings.described_schedule(cluster, job) | _previews(cluster, job.topic, job))
+        for state in listings.STATES:
+            try:
+                for queued in islice(group.jobs(state), JOBS_SHOWN + 1):
+                    jobs[state].append(
+                        listings.described_job(queued) | _previews(cluster, queued.topic, queued)
+                    )
+            except UnsupportedOperationError as error:
+                unknown_because[state] = str(error)
     data = {
         "queue": report,
+        "jobs": {state: own[:JOBS_SHOWN] for state, own in jobs.items()},
+        "has_more_jobs": {state: len(own) > JOBS_SHOWN for state, own in jobs.items()},
+        "jobs_unknown_because": unknown_because,
         "failed": failed,
         "scheduled": scheduled[:JOBS_SHOWN],
         "has_more_scheduled": len(scheduled) > JOBS_SHOWN,
     }
     return render("queue.html", data)
+
+
+def _previews(
+    cluster: Cluster, topic: str, job: Record | QueuedJob[Any, Any] | ScheduledJob[Any, Any]
+) -> dict[str, str]:
+    """Return the start of a job's key and value, decoded in the formats of its topic."""
+    record = Record(topic, key=job.key, value=job.value, headers=job.headers)
+    return {"key": preview(decode(cluster, record, is_key=True)), "value": preview(decode(cluster, record))}
 
 
 def _done(report: QueueReport, text: str) -> str:
@@ -84,14 +106,14 @@ def _done(report: QueueReport, text: str) -> str:
 
 @action(blueprint, "/queue/retry")
 def retry() -> str:
-    report, selected = _find(request.form.get("name", "")), None
-    if job := request.form.get("job"):
-        partition, _, offset = job.partition("@")
-        selected = [(parse_integer("partition", partition), parse_integer("offset", offset))]
+    report = _find(request.form.get("name", ""))
+    selected = [job] if (job := request.form.get("job")) else None
     with changing(*filter(None, [report.dead_letters])) as cluster:
-        retried, skipped = operations.retry_failed(cluster, report.queue, selected)
+        retried, skipped = failed_jobs.retry_failed(cluster, report.queue, selected)
     return _done(
-        report, f"Enqueued {count_of(retried, 'job')} again." + f" Skipped {skipped}." * bool(skipped)
+        report,
+        f"Enqueued {count_of(retried, 'job')} again."
+        + f" Skipped {skipped}, which stay listed." * bool(skipped),
     )
 
 
@@ -106,8 +128,8 @@ def cancel() -> str:
 
 @action(blueprint, "/queue/purge")
 def purge() -> str:
-    report, kind = _find(request.form.get("name", "")), choice("kind", list(operations.PURGES))
+    report, kind = _find(request.form.get("name", "")), choice("kind", list(purging.PURGES))
     require_name(report.queue)
     with changing() as cluster:
-        count = operations.PURGES[kind](cluster, report.queue)
+        count = purging.PURGES[kind](cluster, report.queue)
     return _done(report, f"Discarded {count_of(count, f'{kind} job')}.")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -51,6 +52,35 @@ def test_failed_and_retry(filled: Any, store: str) -> None:
     assert (mailers["waiting"], mailers["dead"], mailers["failed"], others["failed"]) == (11, 2, 0, 12)
 
 
+def test_one_name_leads_from_the_lists_to_the_other_commands(cli: Any, store: str) -> None:
+    long = "x" * 300
+    with streamlog.open(store, sync="off") as cluster:
+        tasks = cluster.declare_topic("tasks", key=int, value=str, partitions=2)
+        for key in (70, 71, 72):
+            tasks.write(long, key=key, partition=1)
+        jobs = cluster.share_group("work", [tasks], dead_letters="dead")
+        jobs.schedule(tasks, long, 73, id="later", delay="1h")
+        jobs.run(lambda job: jobs.stop() or int(job.value), retries=0)
+    _, failed = cli("queues", "failed", "work").text.splitlines()
+    assert failed.startswith("tasks-1@0 ") and " 70 " in failed and long in failed
+    shown = cli("queues", "failed", "work", "tasks-1@0").text
+    assert "key       70" in shown and "Traceback" in shown and "ValueError" in shown
+    cli("queues", "failed", "work", "tasks-1@1").failed(2, "tasks-1@1", "a failed job")
+    rows = [line.split() for line in cli("queues", "jobs", "work").text.splitlines()[1:]]
+    assert [(*row[:2], *row[-2:]) for row in rows] == [
+        ("tasks-1@1", "waiting", "71", long),
+        ("tasks-1@2", "waiting", "72", long),
+        ("later", "delayed", "73", long),
+    ]
+    assert len(cli("queues", "jobs", "work", "waiting", "--limit", "1", "--json").json) == 1
+    cli("queues", "purge", "work", "--jobs").failed(2, "at least one")
+    cli("queues", "purge", "work", "--jobs", "later", "").failed(2, "nothing was discarded")
+    purged = cli("queues", "purge", "work", "--jobs", "tasks-1@2", "--jobs", "later", "--json").json
+    assert purged == {"queue": "work", "waiting": 1, "scheduled": 1, "failed": 0}
+    assert cli("queues", "retry", "work", "tasks-1@0").text == "enqueued 1 failed job again\n"
+    assert [job["key"] for job in cli("queues", "jobs", "work", "--json").json] == ["71", "70"]
+
+
 def test_scheduled_and_cancel(filled: Any, store: str) -> None:
     with streamlog.open(store, sync="off") as cluster:
         jobs = cluster.share_group("mailers", "emails")
@@ -81,6 +111,8 @@ def test_list_next_to_the_owner(run_process: Any, store: str, shared: bool) -> N
     with streamlog.open(store, sync="off", shared=shared) as cluster, busy_queue(cluster):
         [queue] = run_process("queues", "list", "--json").json
         assert COUNTS.items() <= queue.items()
+        running = run_process("queues", "jobs", "mailers", "running", "--json").json
+        assert [job["pid"] for job in running] == [os.getpid()] * COUNTS["running"]
         if shared:
             assert run_process("queues", "purge", "mailers", "--json").json["waiting"] == 6
             assert cluster.share_group("mailers").status().waiting == 0

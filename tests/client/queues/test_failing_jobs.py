@@ -11,7 +11,7 @@ import streamlog
 import streamlog.aio
 from streamlog import Reject, Retry, errors
 from streamlog.client.groups.error_policy import ErrorPolicy
-from streamlog.client.queues.operations import described_failure, failed_jobs
+from streamlog.client.queues.failed_jobs import described_failure, failed_jobs
 
 
 @pytest.fixture
@@ -176,7 +176,7 @@ def test_exit_is_logged_and_reaches_on_error_at_the_limit(tmp_path, caplog, run)
                 tmp_path, lambda job: sys.exit(3), on_error=lambda job, error: seen.append(job.delivery_count)
             )
     assert seen == [2]
-    assert caplog.text.count("job 0 of jobs-1 raised SystemExit: 3, which ends the run") == 2
+    assert caplog.text.count("job jobs-1@0 raised SystemExit: 3, which ends the run") == 2
     with streamlog.open(tmp_path) as cluster:
         assert "sys.exit(3)" in failures(cluster)[b"a"]["traceback"]
 

@@ -34,7 +34,7 @@ def test_success_during_the_backoff_finishes_the_job(kind, tmp_path, caplog):
         finally:
             jobs.stop()
         assert (report.records, report.skipped, jobs.status().delayed) == (1, 0, 0)
-    assert "job 0 of jobs-1 had timed out, and its call succeeded" in caplog.text
+    assert "job jobs-1@0 had timed out, and its call succeeded" in caplog.text
     assert "the job is accepted" in caplog.text
 
 

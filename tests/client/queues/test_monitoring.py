@@ -57,5 +57,5 @@ def test_attempts_are_counted_timed_and_logged(kind, tmp_path, caplog):
             timer = cluster.metrics()[f"kafka.consumer:type=Jobs,name=TimeMs,group=g,outcome={outcome}"]
             assert timer["Count"] == count
         assert timer["Max"] > 0
-    assert "attempt 1 of job 1 of jobs-0 started" in caplog.text
-    assert re.search(r"attempt 3 of job 0 of jobs-1 ended after [\d.]+ s \(failed\)", caplog.text)
+    assert "attempt 1 of job jobs-0@1 started" in caplog.text
+    assert re.search(r"attempt 3 of job jobs-1@0 ended after [\d.]+ s \(failed\)", caplog.text)

@@ -7,10 +7,10 @@ import pytest
 
 import streamlog
 import streamlog.aio
-from streamlog import Reject
+from streamlog import Reject, connectors
 from streamlog.client.queues import listings
 from streamlog.errors import ConfigError, GroupIdNotFoundError
-from streamlog.testing import drain
+from streamlog.testing import drain, read_records
 from tests.support.backend_kinds import KINDS, cluster_of_kind, skip_without_kafka_queues
 from tests.support.named_warnings import warnings_as_errors
 
@@ -96,8 +96,12 @@ def test_asyncio(monkeypatch):
                 await tasks.write(number)
             await jobs.run(reject, stop_at_end=True)
             assert sorted([job.value async for job in jobs.failed()]) == list(range(5))
-            assert await jobs.retry_failed() == 5
-            assert await jobs.purge() == 5
+            assert await jobs.retry_failed(job async for job in jobs.failed() if job.value < 2) == 2
+            assert await jobs.purge(jobs=(job async for job in jobs.failed() if job.value > 9)) == 0
+            assert await jobs.retry_failed() == 3
+            assert await jobs.purge(jobs=(job async for job in jobs.jobs("waiting") if job.value % 2)) == 2
+            assert sorted([job.value async for job in jobs.jobs("waiting")]) == [0, 2, 4]
+            assert await jobs.purge() == 3
 
     asyncio.run(main())
 
@@ -171,6 +175,95 @@ def test_stated_start_gets_no_warning(cluster, start, expected):
     cluster.share_group("work", ["mails"])
     with warnings_as_errors():
         assert values_run_by(cluster.share_group("payouts", [payouts], auto_offset_reset=start)) == expected
+
+
+def fail_mail_and_payout(cluster):
+    mails = cluster.declare_topic("mails", value=str, partitions=2)
+    payouts = cluster.declare_topic("payouts", value=int, partitions=2)
+    mails.write("welcome")
+    payouts.write(1)
+    drain(cluster.share_group("work", [mails, payouts], dead_letters="dead"), reject)
+    return mails, payouts
+
+
+RETRIES = {
+    "all": lambda cluster, jobs: jobs.retry_failed(),
+    "chosen": lambda cluster, jobs: jobs.retry_failed(jobs.failed()),
+    "resend": lambda cluster, jobs: sum(connectors.resend(cluster, "dead").topics.values()),
+}
+
+
+@pytest.mark.parametrize(("kind", "way"), [*zip(KINDS, RETRIES, strict=True), ("owner", "resend")])
+def test_failed_job_of_a_moved_topic_stays_listed_and_the_remedy_works(kind, way, tmp_path):
+    if kind == "kafka":
+        skip_without_kafka_queues()
+    with cluster_of_kind(kind, tmp_path) as cluster:
+        mails, payouts = fail_mail_and_payout(cluster)
+        old = cluster.share_group("work", [mails])
+        with warnings_as_errors("obsolete-dead-letter"):
+            assert RETRIES[way](cluster, old) == 1
+        assert values_run_by(old) == ["welcome"]
+        [job] = cluster.share_group("work", value_deserializer="json").failed()
+        assert job.topic == "payouts"
+        if kind != "kafka":  # there, "latest" applies only at the first fetch
+            new = cluster.share_group("payouts", [payouts], auto_offset_reset="latest")
+            payouts.write(job.value)
+            assert values_run_by(new) == [1]
+        assert (old.purge(jobs=job.name), old.status().failed) == (1, 0)
+
+
+def test_workers_of_one_queue_may_each_declare_some_of_its_topics(cluster):
+    mails, payouts = fail_mail_and_payout(cluster)
+    paying = cluster.share_group("work", [payouts])
+    with paying.consumer(), warnings_as_errors():
+        cluster.share_group("work", [mails])
+        assert cluster.share_group("work").retry_failed() == 2
+    drain(paying, reject)
+    with warnings_as_errors():
+        assert paying.retry_failed() == 1
+
+
+def test_failed_job_that_a_later_record_has_replaced_stays_listed(cluster):
+    cluster.create_topic("rows", 2, config={"cleanup.policy": "compact"})
+    jobs = cluster.share_group("work", ["rows"], dead_letters="dead")
+    with cluster.producer() as producer:
+        producer.send("rows", b"old", b"ann")
+        drain(jobs, reject)
+        producer.send("rows", b"new", b"ann")
+    with warnings_as_errors("obsolete-dead-letter"):
+        assert jobs.retry_failed() == 0
+    assert [job.value for job in jobs.failed()] == [b"old"]
+
+
+@pytest.mark.parametrize("kind", ["owner", "guest"])
+def test_queue_of_alerts_deletes_only_the_letters_that_are_no_longer_failed_jobs(kind, tmp_path, caplog):
+    with cluster_of_kind(kind, tmp_path) as cluster:
+        tasks, jobs = deploy(cluster)
+        for user in range(3):
+            tasks.write(Welcome(user), key=user)
+        drain(jobs, reject)
+        first, *others = jobs.failed()
+        jobs.retry_failed(first)
+        alerts = cluster.share_group("alerts", ["dead"], delete_finished=True)
+        with warnings_as_errors("failed-jobs-kept"):
+            assert len(values_run_by(alerts)) == 3
+            values_run_by(alerts)
+        assert caplog.text.count("`streamlog queues purge work --failed`") == 1
+        assert list(jobs.failed()) == others
+        assert len(read_records(cluster, "dead")) == 2
+        jobs.purge(failed=True)
+        with warnings_as_errors():
+            values_run_by(alerts)
+        assert read_records(cluster, "dead") == []
+
+
+def test_other_dead_letter_topic_warns_of_failed_jobs_and_the_remedy_works(cluster):
+    topics = fail_mail_and_payout(cluster)
+    with warnings_as_errors("failed-jobs-kept"):
+        cluster.share_group("work", topics, dead_letters="other")
+    with warnings_as_errors():
+        assert cluster.share_group("work", topics, dead_letters="dead").purge(failed=True) == 2
+        cluster.share_group("work", topics, dead_letters="other")
 
 
 def test_flow_shows_a_moved_topic_only_at_its_new_queue(cluster):

@@ -75,6 +75,7 @@ def test_run_retries_writes_letters_and_takes_resent_jobs(cluster):
     assert attempts == dict.fromkeys(range(40), 1) | {7: 5, 8: 3}
     assert (report.records, report.skipped, letters(cluster)) == (40, 1, {b"7": "no route"})
     assert jobs.status() == streamlog.QueueStatus(0, 0, 0, 1, None, 0)
+    assert jobs.status() != streamlog.QueueStatus(0, 0, 0, 1, None, 0, failed=0)
     resend(cluster, "dead")
     again, others = [], []
     jobs.run(again.append, stop_at_end=True)

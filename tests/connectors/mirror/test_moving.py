@@ -13,7 +13,7 @@ import pytest
 import streamlog
 from streamlog import Cluster, Streams, connectors
 from streamlog.client.queues.backend import QueueProgress, Span
-from streamlog.client.queues.operations import failed_positions, retry_failed
+from streamlog.client.queues.failed_jobs import failed_names, retry_failed
 from streamlog.connectors.mirror.mirror_queues import merged
 from streamlog.connectors.resetting import slots
 from streamlog.connectors.running.positions import Positions
@@ -286,7 +286,7 @@ def test_each_dead_letter_is_retried_once_across_a_move(cluster: Cluster, other:
     send(cluster, "jobs", range(8))
     queue = cluster.share_group("jobs", ["jobs"], dead_letters="failed", delivery_count_limit=1)
     queue.run(lambda job: 1 / 0, stop_at_end=True)
-    retry_failed(cluster, "jobs", failed_positions(cluster, "jobs", "failed")[2:3])
+    retry_failed(cluster, "jobs", list(failed_names(cluster, "jobs", "failed").values())[2:3])
     streamlog.mirror(cluster, other)
     assert retry_failed(other, "jobs") == (7, 0)
     assert [int(job.value) for job in remaining_jobs(other, "jobs")] == list(range(8))

@@ -19,7 +19,7 @@ import streamlog
 import streamlog.aio
 from benchmarks.kafka_brokers import kafka_brokers, restart_brokers
 from streamlog import errors
-from streamlog.client.queues import operations
+from streamlog.client.queues.failed_jobs import failed_names, retry_failed
 from tests.integration.kafka.broker import LIGHT, PASSWORDS
 from tests.spec.share_rules import (
     RULES,
@@ -296,7 +296,7 @@ def test_periodic_and_cancelled_jobs_retries_and_operations(connected, name):
     def handle(job):
         if job.value == "tick":
             ticks.append((job.partition, job.offset))
-            if len(ticks) > 1 and len(operations.failed_positions(connected, name, dead)) == 2:
+            if len(ticks) > 1 and len(failed_names(connected, name, dead)) == 2:
                 jobs.stop()
             return
         attempts.append((job.value, job.delivery_count))
@@ -306,9 +306,9 @@ def test_periodic_and_cancelled_jobs_retries_and_operations(connected, name):
     assert sorted(attempts) == [*(("failing", count) for count in range(1, 12)), ("rejected", 1)]
     assert (jobs.cancel("tick"), jobs.cancel("failing"), list(jobs.scheduled())) == (True, False, [])
     assert any(partition.log_start_offset for partition in connected.topic(name))
-    assert operations.retry_failed(connected, name) == (2, 0)
+    assert retry_failed(connected, name) == (2, 0)
     until(lambda: not jobs.status().members)
-    assert operations.purge_waiting(connected, name) >= 2
+    assert connected.share_group(name).purge() >= 2
     attempts.clear()
     jobs.run(handle, stop_at_end=True)
     assert not attempts

@@ -43,7 +43,11 @@ def test_retry_cancel_and_purge() -> None:
         cluster.share_group("mailers", "emails").schedule("emails", MARKUP.encode(), id=MARKUP, every="1m")
         assert "<img" not in console.page("/queue?name=mailers")
         first, second = console.json("/queue?name=mailers")["failed"]
-        console.post("/queue/retry", name="mailers", job=first["job"])
+        page = console.page("/queue?name=mailers")
+        listed = console.json("/queue?name=mailers")["jobs"]
+        assert [len(listed[state]) for state in ("running", "waiting", "delayed")] == [4, 5, 4]
+        assert all(job["name"] in page for job in (first, *listed["running"], *listed["waiting"]))
+        console.post("/queue/retry", name="mailers", job=first["name"])
         console.post("/queue/cancel", name="mailers", job=MARKUP)
         console.post("/queue/cancel", 400, name="mailers", job=MARKUP)
         console.post("/queue/purge", 400, name="mailers", confirm="no")
