@@ -30,13 +30,11 @@ if TYPE_CHECKING:
     from streamlog.broker.coordinators.member_heartbeats import Heartbeats
     from streamlog.broker.partitions.partition import Partition
     from streamlog.broker.partitions.reading import LogReader, PartitionLog
-    from streamlog.broker.requests.api import Produced
     from streamlog.broker.turns.pending import Pending
     from streamlog.broker.turns.watching import Watcher
     from streamlog.config import ClusterConfig, TopicConfig
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.core.replica.replica import ReplicaState
-    from streamlog.format.batch import Batch
     from streamlog.metrics import MetricsRegistry
     from streamlog.record import OffsetAndMetadata, OffsetAndTimestamp, TopicPartition
     from streamlog.runtime import Runtime
@@ -303,11 +301,9 @@ class SharedBackend(WritableBackend, Protocol):
 class GuestBackend(WritableBackend, Protocol):
     """The connection of one process to the owner of a shared directory."""
 
-    def may_send_alone(self, key: tuple[str, int]) -> bool:
-        """Return whether `send_alone` can be used for a topic and partition."""
-
-    def send_alone(self, topic: str, number: int, batch: Batch, timeout_ms: int) -> Produced:
-        """Send a batch once, without the dispatcher, and wait for the result."""
+    @property
+    def owner_pid(self) -> int | None:
+        """The ID of the process that owns the directory, if it is known."""
 
 
 class RemoteBackend(Backend, Protocol):

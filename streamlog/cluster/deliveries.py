@@ -17,7 +17,9 @@ from streamlog.errors import (
     NotLeaderOrFollowerError,
     StreamlogError,
     StreamlogTimeoutError,
+    VersionConflictError,
 )
+from streamlog.errors.kept_errors import indefinite_copy
 from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
@@ -103,6 +105,7 @@ class Item(msgspec.Struct, eq=False):
     error: StreamlogError | None = None  # the error of the last attempt
     is_stamped: bool = False  # whether it has its sequence number (see `producer_identity`)
     may_be_written: bool = False  # whether a failed attempt may have written it to the log
+    is_in_doubt: bool = False  # whether it was retried after an attempt whose outcome is unknown
 
     @property
     def response_deadline_ms(self) -> int:
@@ -129,6 +132,17 @@ def decide(item: Item, produced: Produced) -> None:
         pending.waiter.set()
     if pending.on_done is not None:
         pending.on_done(pending)
+
+
+def in_doubt(produced: Produced) -> Produced:
+    """Mark the error of a retried batch as `indefinite`, because an earlier attempt may have written the batch.
+
+    A version conflict stays as it is. The leader looks for a duplicate first, so a conflict shows that there is none.
+    """
+    error = produced.error
+    if not isinstance(error, StreamlogError) or type(error) is VersionConflictError:
+        return produced
+    return Produced(-1, -1, -1, indefinite_copy(error))
 
 
 def is_leader_error(error: StreamlogError) -> bool:

@@ -36,7 +36,16 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from streamlog.broker.requests.api import Produce, Produced
 from streamlog.broker.turns.turn import Pending
 from streamlog.cluster import transaction_partitions
-from streamlog.cluster.deliveries import Delivery, Item, Key, decide, expired, is_leader_error, overdue_error
+from streamlog.cluster.deliveries import (
+    Delivery,
+    Item,
+    Key,
+    decide,
+    expired,
+    in_doubt,
+    is_leader_error,
+    overdue_error,
+)
 from streamlog.cluster.transaction_partitions import (
     TransactionalProducer,
     TransactionPartitions,
@@ -122,10 +131,6 @@ class Dispatcher:
         self._arrived += arrival
         pending.taken = True
         pending.posted_us = now_us or 1
-
-    def may_hold(self, key: Key) -> bool:
-        """Return whether a batch for a partition may be waiting or in flight."""
-        return bool(self._arrived) or key in self.queues
 
     def _queue_arrived(self) -> None:
         """Move new requests to the queues of their partitions. Called with the lock held."""
@@ -433,6 +438,8 @@ class Dispatcher:
                 if error is None or not self._schedule_retry(item, error):
                     if error is not None and self._expires(item, error):
                         produced = Produced(-1, -1, -1, expired(item, key))
+                    elif item.is_in_doubt:
+                        produced = in_doubt(produced)
                     _note_sequences(item, error)
                     item.delivery.pending.took_us = now_us - item.delivery.pending.posted_us
                     decide(item, produced)
@@ -461,6 +468,7 @@ class Dispatcher:
             return False
         if now_ms >= item.delivery.deadline_ms:
             return False
+        item.is_in_doubt |= error.indefinite and item.request is not None
         # A new leader is usually known within milliseconds. Other errors get the configured backoff.
         is_soon = is_leader_error(error) or isinstance(error, OutOfOrderSequenceError)
         first_ms = min(LEADER_BACKOFF_MS, retrying.backoff_ms) if is_soon else retrying.backoff_ms

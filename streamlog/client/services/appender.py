@@ -1,8 +1,7 @@
 """Send one batch from the caller's thread and wait for it, for event stores, `Topic.update` and a guest's `write`.
 
     one broker in this process     --> its inbox
-    a guest, without replicas      --> its link --after a retriable error--> the dispatcher
-    replicas                       --> the dispatcher
+    a guest, or replicas           --> the dispatcher
 
 Where a request can be resent, each call borrows a producer identity that no other call is using. The leader then
 recognizes a resent batch by its sequence number before it compares versions, and a rejected batch leaves no gap
@@ -20,14 +19,11 @@ from streamlog.client.cluster_core import backend_of, is_shared
 from streamlog.client.producing import write_hooks
 from streamlog.client.timeouts import DELIVERY_GRACE_MS
 from streamlog.errors import (
-    ClosedError,
     ConcurrentTransactionsError,
     OffsetNotAvailableError,
-    OutOfOrderSequenceError,
     StreamlogTimeoutError,
     VersionConflictError,
 )
-from streamlog.errors.kept_errors import indefinite_copy
 
 if TYPE_CHECKING:
     from streamlog.client.backend import SharedBackend, WritableBackend
@@ -37,6 +33,8 @@ if TYPE_CHECKING:
 REQUEST_TIMEOUT_MS: Final = 30_000
 BACKOFF_MS: Final = 2
 BACKOFF_MS_MAX: Final = 64
+GUEST_TIMEOUT_MS_MIN: Final = 50
+"""The time that a guest always allows for the owner's reply, so that `timeout=0` can succeed as it does in the owner."""
 
 
 class Appender:
@@ -81,47 +79,32 @@ class Appender:
         guest = None if self._shared is None else self._shared.connect()
         backend = self._backend if guest is None else guest
         put = backend.put_produce  # first: if it is a dispatcher's, `is_replicated` is already true
-        identity = retrying = failure = None
+        identity = retrying = None
+        if guest is not None:
+            timeout_ms = max(timeout_ms, GUEST_TIMEOUT_MS_MIN)
         if backend.is_replicated:
             identity = self._borrow_identity()
-            key = (topic, number)
-            if guest is not None and guest.may_send_alone(key):
-                begun_ms = self._clock.monotonic_ms()
-                stamped = identity.stamped(key, batch, None)
-                produced = guest.send_alone(topic, number, stamped, timeout_ms)
-                failure = produced.error
-                if failure is None:
-                    identity.written(key, stamped)
-                if failure is None or not (failure.retriable or isinstance(failure, OutOfOrderSequenceError)):
-                    self._return_identity(identity, produced)
-                    return produced
-                timeout_ms = max(0, timeout_ms - (self._clock.monotonic_ms() - begun_ms))
             retrying = Retrying(
                 timeout_ms, REQUEST_TIMEOUT_MS, backoff_ms=BACKOFF_MS, backoff_max_ms=BACKOFF_MS_MAX
             )
-        request = Produce([(topic, number, batch)], -1, REQUEST_TIMEOUT_MS, retrying, None, identity)
+        request = Produce(
+            [(topic, number, batch)],
+            acks=-1,
+            timeout_ms=REQUEST_TIMEOUT_MS,
+            retrying=retrying,
+            identity=identity,
+        )
         pending = Pending(request, batch.size_bytes)
-        try:
-            backend.admit_produce()
-        except ClosedError as error:
-            if failure is None:
-                raise
-            raise ClosedError(f"{error}; the records may have been written", indefinite=True) from failure
+        backend.admit_produce()
         put(pending)
         backend.advance()
         if not pending.done:
             backend.wait(pending, timeout_ms + DELIVERY_GRACE_MS)
         produced = cast("Produced", pending.result()[0])
-        if identity is not None and (failure is None or produced.error is None):
+        if identity is not None:
             self._return_identity(identity, produced)
-        # The dispatcher does not know of the first attempt. Only a conflict shows that it has written nothing.
-        if (
-            failure
-            and failure.indefinite
-            and produced.error
-            and type(produced.error) is not VersionConflictError
-        ):
-            raise indefinite_copy(produced.error) from failure
+        if guest is not None and isinstance(produced.error, StreamlogTimeoutError):
+            produced.error.facts["pid"] = vars(produced.error)["pid"] = guest.owner_pid
         return produced
 
     def _borrow_identity(self) -> ProducerIdentity:

@@ -1,7 +1,6 @@
 """The backend of a process that shares a directory with its owner.
 
     producers --> Dispatcher --> Link --> the host of the owner, which looks like one broker
-    a write that waits -------> Link
     consumers --> snapshots of the stores; the host reports changes and coordinates groups
 
 If its process is the owner, the link connects to the host in the same process.
@@ -30,7 +29,7 @@ from streamlog.cluster.sharing.guest_reading import GuestReader
 from streamlog.cluster.sharing.guest_transactions import GuestTransactions
 from streamlog.cluster.sharing.guest_watches import GuestWatcher, GuestWatches
 from streamlog.cluster.sharing.handlers import Handler, Workers, answers, encode_answers
-from streamlog.cluster.sharing.link import WAIT_POLL_MS, Link
+from streamlog.cluster.sharing.link import Link
 from streamlog.cluster.sharing.terms import config_of, without_remembered
 from streamlog.core.cluster.topic_changes import INDEX, without_unset_index
 from streamlog.core.group.group_events import JoinGroup, OffsetCommit
@@ -57,7 +56,6 @@ if TYPE_CHECKING:
     from streamlog.cluster.readonly.reader import ClusterReader
     from streamlog.cluster.sharing.transport import Connection, Poller
     from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.format.batch import Batch
     from streamlog.storage.guests import Presence
 
 REQUEST_WAIT_MS: Final = 60_000
@@ -244,16 +242,21 @@ class Guest(GuestReader):
         return self._status.has_replicas if local is None else local.is_replicated
 
     @property
+    def owner_pid(self) -> int | None:
+        return read_owner(self.directory.location).pid
+
+    @property
     def timeout_hint(self) -> str:
         """The text to append to a timeout's message. It names the owner's process, which may be suspended."""
-        pid = read_owner(self.directory.location).pid
-        return f"; check that the owner of {self.directory.location}, process {pid}, is not stopped"
+        return (
+            f"; check that the owner of {self.directory.location}, process {self.owner_pid}, is not stopped"
+        )
 
     def timed_out(self, what: str, timeout_ms: int) -> StreamlogTimeoutError:
         return StreamlogTimeoutError(
             f"no response to {what} within {timeout_ms} ms{self.timeout_hint}",
             timeout_ms=timeout_ms,
-            pid=read_owner(self.directory.location).pid,
+            pid=self.owner_pid,
         )
 
     def request(self, request: api.CoordinatorRequest, timeout_ms: int) -> Any:
@@ -331,25 +334,6 @@ class Guest(GuestReader):
                 self.dispatcher.wait(pending, None if timeout_ms is None else max(0, timeout_ms - spent_ms))
             except StreamlogTimeoutError:
                 raise self.timed_out("Produce", timeout_ms or 0) from None
-
-    def may_send_alone(self, key: tuple[str, int]) -> bool:
-        """Return whether a batch needs no dispatcher: there is one leader, and no earlier batch to overtake."""
-        return not (self.has_replicas or self.dispatcher.may_hold(key))
-
-    def send_alone(self, topic: str, number: int, batch: Batch, timeout_ms: int) -> api.Produced:
-        """Send a batch that has its sequence number, and wait for it. The link repeats it after a takeover."""
-        pending = self.link.post(api.Produce([(topic, number, batch)]))
-        if not pending.done:
-            self.check_may_wait(pending)
-            if not self.link.wait(pending, max(timeout_ms, WAIT_POLL_MS)):
-                self.link.cancel(pending)
-                error = self.timed_out(f"a write to {topic}-{number}", timeout_ms)
-                error.facts.update(topic=topic, partition=number)
-                raise error
-        if isinstance(pending.error, StreamlogError):
-            return api.Produced(-1, -1, -1, pending.error)
-        produced: api.Produced = pending.result()[0]
-        return produced
 
     def corrected(self, request: api.Produce, results: list[api.Produced]) -> list[api.Produced]:
         """Return the results to report for a Produce with failed batches, after correcting the errors that are

@@ -547,8 +547,6 @@ def _entries(pending: Pending) -> list[routing.Entry]:
     """Return the batches of a Produce request, each with its transactional ID and whether its partition must join it."""
     entries: list[routing.Entry] = []
     request: Any = pending.request
-    if pending.sent_items is None:  # it did not come from the dispatcher
-        return [(topic, number, batch, None, False) for topic, number, batch in request.entries]
     for (topic, number, batch), item in zip(request.entries, pending.sent_items, strict=True):
         identity = item.delivery.produce.identity
         if identity is not None and identity.is_transactional:

@@ -1,24 +1,29 @@
-"""A guest's `Topic.write` and `EventStore.append`, which bypass the dispatcher until a retry needs it."""
+"""A guest's `Topic.write` and `EventStore.append`, which send one batch and wait for it."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
 from streamlog import errors
-from streamlog.broker.requests.api import Produced
+from streamlog.broker.requests.api import Produce
 from streamlog.client.producing.tombstones import TombstoneCheck
 from streamlog.client.services.internals import backend_of
 
 
 @pytest.fixture
-def guest(directory):
-    directory.owner().create_topic("t", partitions=3)
+def owner(directory):
+    return directory.owner()
+
+
+@pytest.fixture
+def guest(directory, owner):
+    owner.create_topic("t", partitions=3)
     return directory.guest()
 
 
-def test_threads_write_and_append_without_the_dispatcher(guest):
+def test_threads_write_and_append_concurrently(guest):
     topic, store = guest.topic("t"), guest.event_store("events")
-    backend_of(guest).connect().put_produce = None
 
     def write(number):
         key = b"%d" % number
@@ -65,35 +70,54 @@ def test_write_follows_changes_of_the_topic(guest, directory):
     assert directory.values(guest, "small") == [b"new"]
 
 
-@pytest.mark.parametrize("is_written", [False, True])
-def test_dispatcher_repeats_a_failed_attempt_without_a_duplicate(guest, directory, is_written):
-    backend, topic = backend_of(guest).connect(), guest.topic("t")
+def fail_next_attempt(guest, owner, monkeypatch, is_written, meanwhile=lambda: None):
+    """Answer the guest's next Produce with a network error, before or after the owner has written it."""
+    link = backend_of(guest).connect().link
+    brokers = backend_of(owner).local
 
-    def fail_once(*arguments):
-        del backend.send_alone
+    def put(pending):
+        monkeypatch.undo()
         if is_written:
-            backend.send_alone(*arguments)
-        return Produced(-1, -1, -1, errors.NetworkError("the broker went down"))
+            [produced] = brokers.broker.call(Produce(pending.request.entries))
+            assert produced.error is None
+        meanwhile()
+        raise errors.NetworkError("the broker went down")
 
+    monkeypatch.setattr(link, "put", put)
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_dispatcher_repeats_a_failed_attempt_without_a_duplicate(
+    guest, owner, directory, monkeypatch, is_written
+):
+    topic = guest.topic("t")
     topic.write(b"a", partition=0)
-    backend.send_alone = fail_once
+    fail_next_attempt(guest, owner, monkeypatch, is_written)
     assert [topic.write(value, partition=0).offset for value in (b"b", b"c")] == [1, 2]
     assert directory.values(guest) == [b"a", b"b", b"c"]
 
 
-def test_rejected_retry_of_a_written_batch_is_indefinite(guest, directory):
-    backend, topic = backend_of(guest).connect(), guest.topic("t")
-
-    def lose_response(*arguments):
-        del backend.send_alone
-        backend.send_alone(*arguments)
-        topic.alter_config(max_message_bytes=1_000)
-        return Produced(-1, -1, -1, errors.NetworkError("the broker went down"))
-
-    backend.send_alone = lose_response
+def test_rejected_retry_of_a_written_batch_is_indefinite(guest, owner, directory, monkeypatch):
+    topic = guest.topic("t")
+    fail_next_attempt(guest, owner, monkeypatch, True, lambda: topic.alter_config(max_message_bytes=1_000))
     with pytest.raises(errors.RecordTooLargeError) as caught:
         topic.write(b"x" * 2_000, partition=0)
     assert caught.value.indefinite and len(directory.values(guest)) == 1
+
+
+def test_append_without_a_timeout_allows_time_for_the_reply(guest, monkeypatch):
+    store, backend = guest.event_store("events", partitions=2), backend_of(guest).connect()
+    store.append(b"k", [b"a"])
+    put, timeouts_ms = backend.put_produce, []
+
+    def record(pending):
+        timeouts_ms.append(pending.request.retrying.delivery_timeout_ms)
+        put(pending)
+
+    monkeypatch.setattr(backend, "put_produce", record)
+    with suppress(errors.StreamlogTimeoutError):  # the machine may be busy
+        store.append(b"k", [b"b"], timeout=0)
+    assert timeouts_ms == [50]
 
 
 @pytest.mark.posix("SIGSTOP")
@@ -104,7 +128,7 @@ def test_append_after_a_timeout_is_not_mistaken_for_a_duplicate(directory):
     owner.stop()
     with pytest.raises(errors.StreamlogTimeoutError, match=f"process {owner.pid}") as caught:
         store.append(b"k", [b"b"], timeout=0.01)
-    assert caught.value.indefinite
+    assert caught.value.indefinite and caught.value.pid == owner.pid
     owner.resume()
     store.append(b"k", [b"c"])
     assert [event.value for event in store.read(b"k")] == [b"a", b"b", b"c"]
