@@ -125,6 +125,12 @@ class DeclaredSerde(TypedSerde[T], frozen=True, kw_only=True):
     """Returns the fastest serde for some values and their headers, or None if the headers affect the result."""
 
 
+class OrderedKeySerde(TypedSerde[T], frozen=True, kw_only=True):
+    """The serde of a table's keys whose fields have another order than in their class; see `key_order`."""
+
+    field_order: tuple[str, ...]
+
+
 def decoder_for(codec: Serde[T], headers: Headers) -> Callable[[bytes], T]:
     """Return the function that decodes the value of a record with these headers."""
     if headers and isinstance(codec, DeclaredSerde):

@@ -13,7 +13,7 @@ from uuid import UUID
 import msgspec
 
 from streamlog.values.descriptions import Encoding
-from streamlog.values.keys import KEY_ENCODER, text_of, value_of
+from streamlog.values.keys import KEY_ENCODER, in_order, text_of, value_of
 from streamlog.values.numbers import DECODER
 from streamlog.values.shapes import Convert, TypeShape, each_item, from_json, to_json
 from streamlog.values.times import EPOCH
@@ -72,7 +72,7 @@ def _encoded(text: bytes, encoding: Encoding, is_key: bool) -> bytes:
     if format == "text" and kind in ("long", "uuid"):
         return str(int(text) if kind == "long" else UUID(text.decode())).encode()
     if format == "json" and is_key:
-        return KEY_ENCODER.encode(value_of(text))
+        return in_order(KEY_ENCODER.encode(value_of(text)), encoding.field_order)
     if format != "msgpack":
         return text
     value = value_of(text) if is_key else DECODER.decode(text)

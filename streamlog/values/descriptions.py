@@ -55,6 +55,8 @@ class Encoding(msgspec.Struct, frozen=True, omit_defaults=True):
     """The periods of calendar windows, which differ in size."""
     accepted: tuple[Accepted, ...] = ()
     """The data that one writer's class reads; see `accepted_types`. Earlier releases did not record it."""
+    field_order: tuple[str, ...] = ()
+    """The order of the fields in a table's JSON keys, if they had another one than the class before its declaration."""
 
     def __str__(self) -> str:
         is_implied = self.shape.kind in ("any", "record") or self.format == "int64" or self.outline() == TEXT
@@ -147,6 +149,7 @@ def _common_encoding(given: Iterable[Encoding | None]) -> Encoding | None:
         dataclass=next((encoding.dataclass for encoding in reversed(typed) if encoding.dataclass), ""),
         shape=common_shape([encoding.shape for encoding in typed]),
         tag=max(encoding.tag for encoding in typed),
+        field_order=max(encoding.field_order for encoding in encodings),
         members={name: common_shape(shapes) for name, shapes in versions.items()},
     )
 

@@ -21,6 +21,7 @@ from streamlog.values.accepted_types import Accepted, AcceptedField, alternative
 from streamlog.values.class_changes import varying_fields
 from streamlog.values.described_values import UNDECODABLE, from_text
 from streamlog.values.descriptions import Encoding, type_name
+from streamlog.values.keys import in_order
 from streamlog.values.numbers import DECODER, is_exact
 from streamlog.values.scalar_fitting import (
     CONVERSIONS,
@@ -121,11 +122,11 @@ class RowFitter:
         """
         self._has_cells = has_cells
         self._subject = f"topic {topic!r} cannot hold this {'key' if is_key else 'value'}"
+        known = [encoding for encoding in encodings if encoding]
         self._declarations = [
-            _Declaration(encoding, is_key, has_cells, is_sql, keeps_uuids)
-            for encoding in encodings
-            if encoding
-        ][::-1]
+            _Declaration(encoding, is_key, has_cells, is_sql, keeps_uuids) for encoding in reversed(known)
+        ]
+        self._field_order = max((encoding.field_order for encoding in known), default=())
         self.is_typed = any(declaration.types[0].kind != "any" for declaration in self._declarations)
         """Whether any declaration has a type. Otherwise, there is nothing to fit a row to."""
 
@@ -138,8 +139,10 @@ class RowFitter:
         if inspect is not None:
             inspect(value)
         try:
+            data = declaration.encode(value)
             return Fitted(
-                declaration.encode(value), str(doubts[0]) if doubts else declaration.varying_doubt(value)
+                in_order(data, self._field_order) if self._field_order else data,
+                str(doubts[0]) if doubts else declaration.varying_doubt(value),
             )
         except (ValueError, OverflowError) as error:
             raise Misfit(f"{self._subject}: {row!r:.60}: {error}") from None

@@ -21,6 +21,7 @@ from streamlog.values.numbers import with_finite_numbers
 NULL_KEY: Final = b"\xff"
 """The record key for NULL in a key of one column. No string or JSON value has these bytes."""
 KEY_ENCODER: Final = msgspec.json.Encoder(enc_hook=encode_hook, order="deterministic")
+_decode_fields: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _TYPED_STRING: Final = re.compile(
     rb"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|\d{4}-\d\d-\d\d(T[-+\d:.Z]+)?|\d\d:\d\d:[-+\d:.Z]+|-?\d+\.\d+"
 )
@@ -37,6 +38,26 @@ def written_key(value: Any) -> bytes:
         return written_key(with_finite_numbers(value))
     key = KEY_ENCODER.encode(value)
     return KEY_ENCODER.encode(with_finite_numbers(value)) if b"null" in key else key
+
+
+def field_names(key: bytes) -> tuple[str, ...]:
+    """Return the fields of a key that is a JSON object in their order, and none for any other key."""
+    return tuple(_fields_of(key))
+
+
+def in_order(key: bytes, names: tuple[str, ...]) -> bytes:
+    """Rearrange a key that is a JSON object with exactly these fields, and return any other key unchanged."""
+    fields = _fields_of(key) if names else {}
+    if not fields or fields.keys() != set(names):
+        return key
+    return msgspec.json.encode({name: fields[name] for name in names})
+
+
+def _fields_of(key: bytes) -> dict[str, msgspec.Raw]:
+    try:
+        return _decode_fields(key)
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return {}
 
 
 def unquoted(key: bytes) -> bytes:

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from msgspec import structs
+
 from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of
 from streamlog.client.declarations.declaration_checks import DeclarationCheck
@@ -13,6 +15,7 @@ from streamlog.client.declarations.declared_reading import bound_formats
 from streamlog.client.declarations.descriptions import declare
 from streamlog.client.declarations.existing_topics import check_declaration
 from streamlog.client.declarations.indexing import apply_index, check_indexable
+from streamlog.client.declarations.key_order import stored_key_order, with_key_order
 from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.handles import Formats
 from streamlog.client.serde import SchemaSerde, TypedSerde
@@ -51,12 +54,11 @@ def declare_topic(
         if not isinstance(flag, bool):
             raise invalid_argument(option, flag, "True or False")
     formats = Formats(declared_serde(key, "key"), declared_serde(value, "value"), table)
-    description = Description(
-        encoding_of(formats.key), encoding_of(formats.value), TABLE if table else EVENTS, True
-    )
     wants_index = is_indexed(overrides) if INDEX in overrides else None
     if wants_index:
         check_indexable(name, formats.key)
+    keys = encoding_of(formats.key)
+    description = Description(keys, encoding_of(formats.value), TABLE if table else EVENTS, True)
     existed = validate_topic_name(name) in backend_of(cluster).topics
     if not existed:
         with suppress(TopicAlreadyExistsError):
@@ -73,6 +75,9 @@ def declare_topic(
         raise
     if ignores_limits:
         _warn_of_ignored_limits(name)
+    if table and existed and (order := stored_key_order(cluster, name, formats.key)):
+        description = structs.replace(description, key=structs.replace(keys, field_order=order))
+        formats = formats._replace(key=with_key_order(formats.key, order))
     declared = declare(cluster, name, description, replace=replace)
     if declared.own.value is not None and isinstance(formats.value, TypedSerde):
         note_declaration(name, declared.own.value.accepted, formats.value.of_type)

@@ -36,7 +36,7 @@ def _argument(codec: serde.Serde[Any]) -> object:
     """Return the name or class that selects a serde, since those have formats that convert whole columns."""
     if codec.name in _NAMES and encoding_of(codec).format != "custom":
         return codec.name
-    if isinstance(codec, serde.DeclaredSerde):
+    if isinstance(codec, serde.DeclaredSerde | serde.OrderedKeySerde):
         return codec
     if isinstance(codec, serde.TypedSerde) and codec.format == "json" and has_fields(codec.of_type):
         return codec.of_type

@@ -53,7 +53,7 @@ from streamlog.values.foreign_types import (
     storing_defaults,
     union_members,
 )
-from streamlog.values.keys import KEY_ENCODER, unquoted, value_of, written_key
+from streamlog.values.keys import KEY_ENCODER, in_order, unquoted, value_of, written_key
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -182,6 +182,9 @@ class Format:
 
     def key_encoder(self) -> Callable[[Value], bytes | None]:
         """Return the function that encodes a key as the keys of this format's topic are."""
+        if isinstance(self.codec, serde.OrderedKeySerde):
+            order = self.codec.field_order
+            return lambda value: in_order(written_key(value), order)
         return self.encode_one if self.is_binary else written_key
 
     def only(self, fields: frozenset[str]) -> Format:

@@ -16,6 +16,7 @@ from itertools import combinations, islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from streamlog import pitfalls
+from streamlog.client.serde import OrderedKeySerde
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import ComputedKeys, Format, key_converter, uses_registry, written_keys
@@ -62,6 +63,8 @@ class KeyEncoder:
 def _encoding(format: Format) -> str | None:
     if format.is_binary:
         return "registered" if uses_registry(format) else format.name
+    if isinstance(format.codec, OrderedKeySerde):
+        return format.name
     is_plain = (
         isinstance(format, ComputedKeys) or format.name == "str" or format.name.startswith(("json", "text("))
     )
