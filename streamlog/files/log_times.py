@@ -105,9 +105,16 @@ def parse_timestamp(text: str, order: str, today: date) -> datetime | None:
 def lacks_zone(line: str) -> bool:
     """Return whether the first timestamp of a line has neither a UTC offset nor an unambiguous zone."""
     text = TIMESTAMP.search(line)
-    found = text and next(filter(None, (pattern.fullmatch(text[0]) for pattern in _PATTERNS)), None)
-    fields = found.groupdict() if found else {}
-    return bool(fields) and not fields.get("offset") and fields.get("zone") not in _ZONE_HOURS
+    return text is not None and not has_zone(text[0])
+
+
+def has_zone(text: str) -> bool:
+    """Return whether `parse_timestamp` gives UTC for a timestamp, because it has a zone or counts from the epoch."""
+    for pattern in (*_PATTERNS, *_OTHER_PATTERNS):
+        if found := pattern.fullmatch(text):
+            fields = found.groupdict()
+            return bool(fields.get("offset")) or fields.get("zone") in _ZONE_HOURS
+    return _EPOCH.fullmatch(text) is not None
 
 
 def needs_order(text: str) -> bool:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.cli.arguments import CONNECT, Commands, add_command, add_kafka_config, add_sync
+from streamlog.cli.arguments import CONNECT, Commands, add_command, add_kafka_config, add_sync, header
 from streamlog.cli.commands.connect_control import add_parsers
 from streamlog.cli.commands.connect_tables import (
     add_table_arguments,
@@ -20,7 +20,7 @@ from streamlog.cli.commands.connect_tables import (
     with_table_topics,
     with_tables,
 )
-from streamlog.cli.expiry import note_expiry
+from streamlog.cli.expiry import note_expiry, note_no_expiry
 from streamlog.cli.failures import LOCKED, CommandError, Terminated, UsageError
 from streamlog.cli.following import FollowedTopics
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
@@ -94,6 +94,7 @@ _NEEDS: Final = {
     "append": "input files, --poll, or a search index or webhook to write to",
     "exclude": "input files, or a database as the first endpoint",
     "strip_cr": "input files",
+    "line_time": "input files",
     "include_keys": "a CSV or JSON Lines file to write to",
     "poll": "a database as the first endpoint",
     "items": "JSON files or an HTTP source",
@@ -177,6 +178,19 @@ def _add_input_arguments(parser: argparse.ArgumentParser) -> None:
         "--first-line",
         metavar="PATTERN",
         help="a regular expression matching the first line of each multi-line record, such as a stack trace",
+    )
+    parser.add_argument(
+        "--line-time",
+        action="store_true",
+        help="use the time in each line as its record's timestamp; a new topic then has no retention",
+    )
+    parser.add_argument(
+        "--header",
+        type=header,
+        action="append",
+        default=[],
+        metavar="NAME=VALUE",
+        help="add this header to every record of the input files (may be repeated)",
     )
     parser.add_argument(
         "--pattern",
@@ -274,9 +288,7 @@ def _copy(
             terminal.note("streamlog: waiting for new data; press Ctrl-C to stop")
         else:
             worker.end()
-        written = {topic for status in worker.status() if status.kind == "source" for topic in status.topics}
-        for topic in sorted(written.intersection(cluster.topics) - existing):
-            note_expiry(cluster.topic(topic), arguments, terminal)
+        _note_retention(cluster, worker, ends, existing, arguments, terminal)
         try:
             _wait(cluster, worker, interrupts, terminal)
             if interrupts.requested is not None:
@@ -295,6 +307,30 @@ def _copy(
         _report_skipped(ends, is_fatal=not worker.failures and not interrupts.exit_code)
         worker.check()
         return interrupts.exit_code
+
+
+def _note_retention(
+    cluster: Cluster,
+    worker: Worker,
+    ends: list[Any],
+    existing: set[str],
+    arguments: argparse.Namespace,
+    terminal: Terminal,
+) -> None:
+    """Report how long the topics that the sources have just created keep their records."""
+    from streamlog.connectors.files.file_source import FileSource
+
+    written: set[str] = set()
+    dated: set[str] = set()
+    for status, end in zip(worker.status(), ends, strict=True):
+        if status.kind == "source":
+            written.update(status.topics)
+        if isinstance(end, FileSource) and end.has_line_times:
+            dated.update(status.topics)
+    for topic in sorted(written.intersection(cluster.topics) - existing):
+        note_expiry(cluster.topic(topic), arguments, terminal)
+        if topic in dated:
+            note_no_expiry(cluster.topic(topic), arguments, terminal)
 
 
 def _reject_running(cluster: Cluster, steps: list[Step]) -> None:
@@ -454,6 +490,8 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
             options.update(format=arguments.format, pattern=arguments.pattern)
             options.update(file_options(arguments), key=arguments.key)
             options.update(replace=arguments.replace, append=arguments.append, strip_cr=arguments.strip_cr)
+            headers = [(name, os.fsencode(value)) for name, value in arguments.header]
+            options.update(line_time=arguments.line_time, record_headers=headers)
         elif arguments.poll and not steps and "://" in source:
             options = {"poll": arguments.poll, "key": arguments.key}
         elif source.startswith(("http://", "https://")):
@@ -479,6 +517,10 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
     for option, need in _NEEDS.items():
         if getattr(arguments, option) and not any(option in step.options for step in steps):
             raise UsageError(f"--{option.replace('_', '-')} needs {need}")
+    if arguments.header and not any("record_headers" in step.options for step in steps):
+        raise UsageError(
+            "--header needs input files; for HTTP requests, set `headers` in a configuration file"
+        )
     if arguments.no_escape_formulas and not any("escape_formulas" in step.options for step in steps):
         raise UsageError("--no-escape-formulas needs a CSV file to write to")
     return steps

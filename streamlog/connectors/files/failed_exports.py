@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import msgspec
 
-from streamlog.connectors.files.file_source import FileOptions
+from streamlog.connectors.files.source_options import FileOptions
 from streamlog.files.json_paths import fields_of, json_at
 from streamlog.record import Record
 

@@ -7,17 +7,21 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from streamlog.client.producing.checks import check_headers
 from streamlog.connectors.files.file_listing import Listing
-from streamlog.connectors.files.file_source import LAKE_HIDDEN, FileOptions, FileSource
+from streamlog.connectors.files.file_source import LAKE_HIDDEN, FileSource
 from streamlog.connectors.files.pattern_records import compile_pattern
+from streamlog.connectors.files.source_options import FileOptions
 from streamlog.connectors.files.table_files import TableFiles
 from streamlog.connectors.running.excluded_columns import ExcludedColumns
-from streamlog.errors import ConfigError
+from streamlog.errors import ConfigError, SerializationError
 from streamlog.files import FilePath, local_path
 from streamlog.files.binary_files import implied_format
 from streamlog.files.csv_cells import SPREADSHEETS
 from streamlog.files.csv_options import csv_options
+from streamlog.files.imported_rows import IMPORT_HEADERS
 from streamlog.files.parquet_rows import arrow
+from streamlog.record import Headers, HeadersLike
 
 
 def files(
@@ -43,6 +47,8 @@ def files(
     strip_cr: bool = False,
     exclude: str | Iterable[str] | None = None,
     append: bool = False,
+    line_time: bool = False,
+    record_headers: HeadersLike | None = None,
 ) -> FileSource:
     """Create a source that tails files.
 
@@ -71,7 +77,8 @@ def files(
         columns: The column names, for a CSV file without a header row or to replace its names.
         delimiter: The CSV field delimiter. By default a comma, semicolon, tab or `|` is detected.
         decimal: The decimal mark of numbers in CSV files, `"."` or `","`. Detected by default.
-        date_order: `"dmy"`, `"mdy"` or `"ymd"`, for CSV dates such as 01/02/2024. Detected by default.
+        date_order: `"dmy"`, `"mdy"` or `"ymd"`, for dates such as 01/02/2024 in CSV files or with
+            `line_time`. Detected by default.
         types: The types of CSV columns, such as `{"zip": "string", "price": "decimal"}`. The name `"*"`
             matches all other columns. By default the types are inferred.
         envelopes: Whether a JSON object that has only record fields, such as `timestamp` and `value`,
@@ -87,6 +94,9 @@ def files(
             columns cannot be distinguished is then skipped.
         append: Whether each file has only new rows or corrections by `key`, even if it has the name of an earlier
             file. This silences the warnings that the topic keeps earlier rows.
+        line_time: Whether a record's timestamp is the time in its line, and not that of the import. A line without
+            one takes its predecessor's, and a time without a zone is local. A new topic then has no retention.
+        record_headers: Headers to add to every record, such as `{"service": "shop"}`. The name `file` is reserved.
 
     Raises:
         ConfigError: An option is invalid or conflicts with another, or a CSV path names a spreadsheet.
@@ -104,14 +114,10 @@ def files(
     }
     if groups is not None:
         csv_options(format, **layout)  # raises if any is set
-    csv = csv_options(
-        "csv" if groups else format,
-        **layout,
-        decimal=decimal,
-        date_order=date_order,
-        types=types,
-        null_values=null_values,
-    )
+    cells_format = "csv" if groups else format
+    csv = csv_options(cells_format, **layout, decimal=decimal, types=types, null_values=null_values)
+    dates = csv_options("csv" if line_time else cells_format, date_order=date_order)
+    _check_line_time(line_time, replace, format)
     _reject_spreadsheets(names, format)
     start = None if first_line is None else _compile_first_line(first_line)
     keys = _key_columns(key, has_columns=bool(format or pattern))
@@ -124,7 +130,19 @@ def files(
         raise ConfigError(message, option="exclude")
     envelopes = envelopes and items is None and not replace
     options = FileOptions(
-        format, complete or replace, start, groups, csv, envelopes, items, keys, strip_cr, excluded, append
+        format,
+        complete or replace,
+        start,
+        groups,
+        csv._replace(date_order=dates.date_order),
+        envelopes,
+        items,
+        keys,
+        strip_cr,
+        excluded,
+        append,
+        line_time,
+        _record_headers(record_headers),
     )
     return TableFiles(names, options) if replace else FileSource(names, options)
 
@@ -160,6 +178,26 @@ def _check_replace(replace: bool, append: bool, format: str | None) -> None:
         )
     if replace and append:
         raise ConfigError("replace and append contradict each other; choose one", option="append")
+
+
+def _check_line_time(line_time: bool, replace: bool, format: str | None) -> None:
+    if line_time and (replace or format == "parquet"):
+        message = (
+            "line_time (--line-time) is for logs, and cannot be combined with replace or with Parquet files"
+        )
+        raise ConfigError(message, option="line_time")
+
+
+def _record_headers(given: HeadersLike | None) -> Headers:
+    try:
+        headers = check_headers(given or ())
+    except SerializationError as error:
+        raise ConfigError(f"record_headers: {error}", option="record_headers") from None
+    for name, _ in headers:
+        if name in IMPORT_HEADERS:
+            message = f"the header {name!r} is reserved for the source itself; choose another name"
+            raise ConfigError(message, option="record_headers", value=name)
+    return headers
 
 
 def _compile_first_line(first_line: str) -> re.Pattern[bytes]:

@@ -14,11 +14,10 @@ Sources: `streamlog.files` for compressed and UTF-16 input.
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -44,7 +43,7 @@ from streamlog.connectors.files.file_listing import (
     reading_order,
     reason_of,
 )
-from streamlog.connectors.files.file_names import CSV_NAME, has_data_extension, is_log_path, stem_of
+from streamlog.connectors.files.file_names import CSV_NAME, has_data_extension, stem_of
 from streamlog.connectors.files.file_reader import FileReader, Rules, Segment
 from streamlog.connectors.files.file_records import (
     DOCUMENT_BYTES_MAX,
@@ -63,14 +62,15 @@ from streamlog.connectors.files.file_reports import (
     warn_of_new_export,
 )
 from streamlog.connectors.files.last_rows import LastRows
+from streamlog.connectors.files.line_times import AcceptedTimes, LineTimes
 from streamlog.connectors.files.multiline_records import MultilineRecords
 from streamlog.connectors.files.parquet_reader import RowSegment, parquet_segments
-from streamlog.connectors.files.pattern_records import PatternRecords
+from streamlog.connectors.files.pattern_records import PatternRecords, time_group
 from streamlog.connectors.files.repeated_keys import RepeatedKeys
 from streamlog.connectors.files.rotated_files import RotatedFiles
 from streamlog.connectors.files.row_keys import with_keys
+from streamlog.connectors.files.source_options import FileOptions
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
-from streamlog.connectors.running.excluded_columns import ExcludedColumns
 from streamlog.connectors.running.replaced_rows import has_row_keys
 from streamlog.connectors.running.row_descriptions import described_files
 from streamlog.connectors.running.source import Batch, Source
@@ -81,7 +81,6 @@ from streamlog.files.column_states import ColumnStates
 from streamlog.files.column_types import DATE_ORDERS, types_of
 from streamlog.files.csv_inference import Column
 from streamlog.files.csv_layout import Layout
-from streamlog.files.csv_options import CsvOptions
 from streamlog.files.csv_reader import Exclusion
 from streamlog.record import Record
 from streamlog.runtime import INFO, Logger
@@ -99,47 +98,6 @@ LAKE_HIDDEN: Final = "._"
 """In a directory of Parquet files, names such as `_SUCCESS` and `_positions` are not data."""
 
 
-class FileOptions(NamedTuple):
-    """The validated options of `files`."""
-
-    format: str | None
-    complete: bool
-    first_line: re.Pattern[bytes] | None
-    pattern: re.Pattern[str] | None
-    csv: CsvOptions
-    envelopes: bool
-    items: str | None
-    key: tuple[str, ...]
-    strip_cr: bool
-    excluded: ExcludedColumns
-    append: bool
-
-    def holds_table(self, path: str) -> bool:
-        """Return whether a file is probably an export. JSON Lines without a key may also be a log."""
-        if self.format == "json":
-            return bool(self.key or self.items or re.search(r"\.json\b", path, re.IGNORECASE))
-        return self.format is not None
-
-    def holds_data(self, path: str) -> bool:
-        """Return whether a file's records are probably data to keep, as opposed to the lines of a log."""
-        if self.format == "parquet" or (self.holds_table(path) and has_data_extension(path)):
-            return True
-        if self.first_line or self.pattern or is_log_path(path):
-            return False
-        return self.format is not None or has_data_extension(path)
-
-    def may_rotate(self, path: str) -> bool:
-        """Return whether a file may be a log. Exports are known by the paths that the user has given."""
-        return not (self.holds_table(path) and self.holds_data(path))
-
-    @property
-    def parsing(self) -> str:
-        """A description of the options that decide what a record is."""
-        given = {"format": self.format, "items": self.items, "key": ",".join(self.key)}
-        given["exclude"] = ",".join(sorted(self.excluded.names))
-        return " ".join(f"{name}={value}" for name, value in given.items() if value) or "no format"
-
-
 class FileSource(Source):
     """A source that tails files.
 
@@ -148,7 +106,8 @@ class FileSource(Source):
         growing: Those of them whose last record has only whole lines, and is copied once the file is idle.
         earlier_reads: Set by the worker, so that files which the topic already has are not copied again.
         has_generated_name: Whether `streamlog connect` has named the connector after its paths.
-        topic_config: The options for a new topic. Rows of a table do not expire, unlike log lines.
+        topic_config: The options for a new topic. Rows of a table do not expire, unlike log lines. Nor do lines
+            with their own times, because a backfill would expire immediately.
     """
 
     _needs_whole_documents = False
@@ -165,7 +124,7 @@ class FileSource(Source):
         self._hidden = LAKE_HIDDEN if options.format == "parquet" else "."
         found = [file.path for file in Listing(paths, self._hidden).files]
         self._has_data = all(map(options.holds_data, found or paths))
-        self.topic_config = TABLE_TOPIC if options.format or self._has_data else None
+        self.topic_config = TABLE_TOPIC if options.format or options.line_time or self._has_data else None
         self._renamed_columns: RenamedColumns | None = None
         self._new_paths: set[str] = set()
         """The files that were read from their start since the source was last idle."""
@@ -174,6 +133,7 @@ class FileSource(Source):
         self._seen_types: set[tuple[str, str]] = set()
         """The name and type of each column that this source has read."""
         self._topic_types: TopicTypes | None = None
+        self._accepted_times: AcceptedTimes | None = None
         self._clock = SystemClock()
         self._last_rows = LastRows(self._clock)
         self._reports = Reports()
@@ -204,6 +164,11 @@ class FileSource(Source):
         """The number of files and lines that were skipped."""
         return self._reports.count
 
+    @property
+    def has_line_times(self) -> bool:
+        """Whether the records get the times of their lines."""
+        return self._options.line_time
+
     def attach(self, destination: Destination) -> None:
         super().attach(destination)
         cluster = destination.cluster
@@ -224,6 +189,8 @@ class FileSource(Source):
             )
         if self._has_data:
             destination.open_table(topic)
+        if self._options.line_time:
+            self._accepted_times = AcceptedTimes(cluster, topic)
         self._compare_columns_with(destination)
         described = described_files(key, is_table=table is not None)
         if has_rows and key and table is None and not destination.is_transformed:
@@ -577,18 +544,19 @@ class FileSource(Source):
             self._reports.clear_file(path)
             self._done[path] = file
             return
-        refine = partial(self._refined, path, log)
+        headers = (("file", os.fsencode(given_path)), *options.record_headers)
         if options.format == "parquet":
-            yield from self._read_rows(file, number, parquet_segments(file, self._logs, number, refine))
+            segments = parquet_segments(file, self._logs, number, headers, partial(self._refined, path, log))
+            yield from self._read_rows(file, number, segments)
             return
         is_quiet = self._is_older(file, QUIET_MS)
         is_finished = self._is_older(file, FINISHED_MS)
         has_moved = log.name != path
         # A writer may complete its line just after the rename, which sets only the status change time.
         is_closed = has_moved and is_finished and self._age_ms(os.stat(path).st_ctime_ns) >= FINISHED_MS
-        split = splitter = self._splitter(file, log, is_finished)
-        if options.key or options.excluded:
-            split = refined(split, refine, log)
+        splitter = self._splitter(file, log, is_finished)
+        split = self._refined_splitter(splitter, file, log)
+        is_plain = splitter is lines and options.pattern is None
         bytes_max = DOCUMENT_BYTES_MAX if options.format == "json" else LINE_BYTES_MAX
         rules = Rules(
             split,
@@ -596,14 +564,14 @@ class FileSource(Source):
             options.complete or is_closed,
             is_quiet,
             is_csv=options.format == "csv",
-            headers=(("file", os.fsencode(given_path)),),
+            headers=headers,
             needs_whole_documents=self._needs_whole_documents and options.format == "json",
         )
         reader = FileReader(file, self._logs, number, rules, self._reports)
         is_first = not reader.start
         for segment in reader.segments():
             if is_first and options.format != "csv":
-                self._check_first_line(path, segment.content, split is lines)
+                self._check_first_line(path, segment.content, is_plain)
             if reader.continues_line and not (options.complete or options.format):
                 warn_of_content(
                     path, "has grown after its last line was read without a newline, so that line is split"
@@ -626,7 +594,7 @@ class FileSource(Source):
                 self._check_first_line(path, reader.remainder, False)
             if has_moved and not is_closed:
                 return
-        may_wait = split is not lines and options.format != "json"  # the last record may only need more time
+        may_wait = not is_plain and options.format != "json"  # the last record may only need more time
         if not reader.remainder or not may_wait or (is_finished if options.format == "csv" else is_quiet):
             self._done[path] = file
 
@@ -716,19 +684,28 @@ class FileSource(Source):
                 with open_listed(file) as content:
                     records.look(content.read(CHUNK_BYTES))
             return records
-        split: Split = rows if CSV_NAME.search(self._links.get(file.path, file.path)) else lines
         if options.first_line is not None:
-            split = MultilineRecords(options.first_line, file, log)
+            return MultilineRecords(options.first_line, file, log)
+        return rows if CSV_NAME.search(self._links.get(file.path, file.path)) else lines
+
+    def _refined_splitter(self, split: Split, file: ListedFile, log: Log) -> Split:
+        """Add the steps that follow splitting. A line is dated before a pattern or `exclude` can drop its time."""
+        options = self._options
+        if options.line_time:
+            group = None if options.pattern is None else partial(time_group, options.pattern)
+            split = LineTimes(split, file, log.parser, options.csv.date_order, self._accepted_times, group)
         if options.pattern is not None:
-            return PatternRecords(
+            split = PatternRecords(
                 split,
                 options.pattern,
                 log.parser,
                 options.csv,
-                warn,
+                partial(warn_of_content, file.path),
                 file.modified_ns // 1_000_000,
                 reports_unmatched=not options.excluded,
             )
+        if options.key or options.excluded:
+            split = refined(split, partial(self._refined, file.path, log), log)
         return split
 
     def _check_first_line(self, path: str, content: bytes, is_plain: bool) -> None:

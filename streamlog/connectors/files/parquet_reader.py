@@ -17,7 +17,7 @@ from streamlog.connectors.files.file_content import CHUNK_BYTES, MARK_BYTES, che
 from streamlog.connectors.files.file_identity import Logs
 from streamlog.connectors.files.file_listing import ListedFile
 from streamlog.files.parquet_rows import ParquetRows, spooled
-from streamlog.record import Record
+from streamlog.record import Headers, Record
 
 
 class RowSegment(NamedTuple):
@@ -37,7 +37,11 @@ class RowSegment(NamedTuple):
 
 
 def parquet_segments(
-    file: ListedFile, logs: Logs, number: str, refine: Callable[[list[Record]], list[Record]]
+    file: ListedFile,
+    logs: Logs,
+    number: str,
+    headers: Headers,
+    refine: Callable[[list[Record]], list[Record]],
 ) -> Iterator[RowSegment]:
     """Yield the rows that have not been read, after `refine`. The log is advanced before each segment."""
     start = logs[number].parser.get("rows", 0)
@@ -50,7 +54,7 @@ def parquet_segments(
         content.seek(max(0, size - MARK_BYTES))
         tail = content.read()
         rows = ParquetRows(content, file.path)
-        headers = (("file", os.fsencode(file.path)), *rows.headers)
+        headers = (*headers, *rows.headers)
         for values in rows.batches(start):
             records = refine([Record(value=value, headers=headers) for value in values])
             if not start:

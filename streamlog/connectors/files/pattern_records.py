@@ -15,6 +15,7 @@ from datetime import date, datetime, timezone
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from streamlog.connectors.files.file_records import Split
 from streamlog.errors import ConfigError
@@ -48,6 +49,21 @@ def compile_pattern(pattern: str) -> re.Pattern[str]:
     raise ConfigError(f"pattern={pattern!r} {problem}", option="pattern", value=pattern)
 
 
+def time_group(pattern: re.Pattern[str], value: bytes) -> str | None:
+    """Return the group `time` of a record as it is written, or None if the record does not have it."""
+    found = pattern.search(_searched_part(pattern, value)[0])
+    return None if found is None else found.groupdict().get("time")
+
+
+def _searched_part(pattern: re.Pattern[str], value: bytes) -> tuple[str, str]:
+    """Return the part of a record to which a pattern applies, and the lines after it."""
+    text = _COLOURS.sub("", value.decode("utf-8", "backslashreplace")).replace("\r\n", "\n").rstrip("\r")
+    if "\n" not in text or pattern.flags & re.DOTALL or "\\n" in pattern.pattern:
+        return text, ""
+    line, _, rest = text.partition("\n")
+    return line, rest
+
+
 class PatternRecords:
     """A `file_records.Split` that parses the lines or multiline records of one file."""
 
@@ -77,7 +93,6 @@ class PatternRecords:
         self._pattern = pattern
         self._log = log
         self._options = options
-        self._is_multiline = bool(pattern.flags & re.DOTALL) or "\\n" in pattern.pattern
         self._warn = warn
         self._reports_unmatched = reports_unmatched
         self._warned = {missing_problem(_NO_VALUE)}
@@ -93,15 +108,14 @@ class PatternRecords:
         if rows:
             for (index, row), types in zip(rows.items(), self._types(list(rows.values())), strict=True):
                 typed = (*headers, (HEADER, types)) if types else headers
-                records[index] = Record(value=msgspec.json.encode(row), headers=typed)
+                records[index] = replace(records[index], value=msgspec.json.encode(row), headers=typed)
         return records, size
 
     def _parse(self, value: bytes) -> dict[str, str | None] | None:
-        text = _COLOURS.sub("", value.decode("utf-8", "backslashreplace")).replace("\r\n", "\n").rstrip("\r")
-        line, _, rest = (text, "", "") if self._is_multiline else text.partition("\n")
+        line, rest = _searched_part(self._pattern, value)
         found = self._pattern.search(line)
         if found is None:
-            if text and self._reports_unmatched:
+            if (line or rest) and self._reports_unmatched:
                 message = (
                     f"has lines that do not match the pattern and were copied unchanged, such as {line!r:.80}"
                 )

@@ -263,3 +263,25 @@ def test_the_manuals_http_configuration(cli: Any, monkeypatch: pytest.MonkeyPatc
         Path("api.toml").write_text(settings.replace("https://api.example.org", server.url))
         assert cli("connect", "run", "api.toml").text.startswith("copied 1 record ")
     assert server.requests[0].headers["authorization"] == "Bearer abc"
+
+
+@pytest.mark.parametrize("is_configured", [False, True])
+def test_lines_are_dated_and_labeled(cli: Any, is_configured: bool) -> None:
+    Path("logs/a.log").write_text("2020-01-05T10:00:00Z INFO up\n")
+    Path("a.toml").write_text(
+        '[a]\nfrom = "logs/a.log"\nto = "lines"\nline_time = true\nrecord_headers = { service = "a=b" }\n'
+    )
+    flags = "logs/a.log", "lines", "--line-time", "--header", "service=a=b"
+    result = cli("connect", *(("run", "a.toml") if is_configured else flags))
+    assert "the new topic lines has no retention" in result.err
+    [record] = cli("consume", "lines", "--format", "json").text.splitlines()
+    assert "1578218400000" in record and re.search(r'"service",? ?:? ?"a=b"', record)
+    [command] = re.findall(r"`streamlog (topics alter .*) --dir", result.err)
+    assert cli(*command.split()).code == 0
+    assert not cli("connect", *flags).err.count("no retention")
+
+
+def test_line_options_need_files(cli: Any) -> None:
+    cli("connect", "logs/a.log", "lines", "--header", "file=x").failed(2, "'file' is reserved")
+    cli("connect", "lines", "./out.txt", "--header", "a=b").failed(2, "--header needs input files")
+    cli("connect", "lines", "./out.txt", "--line-time").failed(2, "--line-time needs input files")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from streamlog import connectors
-from streamlog.connectors.files.file_source import FileOptions
+from streamlog.connectors.files.source_options import FileOptions
 from tests.connectors import importing
 from tests.connectors.conftest import values
 
