@@ -548,7 +548,14 @@ class FileSource(Source):
         if options.format == "parquet":
             segments = parquet_segments(file, self._logs, number, headers, partial(self._refined, path, log))
             yield from self._read_rows(file, number, segments)
-            return
+        else:
+            yield from self._read_text(file, number, headers)
+
+    def _read_text(self, file: ListedFile, number: str, headers: Headers) -> Iterator[Segment]:
+        """Yield the new records of a text file, and then note whether its end is still to be read."""
+        path = file.path
+        options = self._options
+        log = self._logs[number]
         is_quiet = self._is_older(file, QUIET_MS)
         is_finished = self._is_older(file, FINISHED_MS)
         has_moved = log.name != path
