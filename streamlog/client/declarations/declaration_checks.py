@@ -74,7 +74,7 @@ class DeclarationCheck:
         missing = _fields(changes, MISSING)
         is_settled = True
         if self._declared.is_new and not {self._key.format, self._value.format} <= set(_UNCHECKED):
-            records, is_settled = sample_records(self._cluster, self._topic)
+            records, is_settled = _sample(self._cluster, self._topic)
             self._jobs, has_all_jobs = self._sample_jobs()
             records += self._jobs.values()
             is_settled = is_settled and has_all_jobs
@@ -199,7 +199,12 @@ def _fields(changes: Iterable[Change], kind: str) -> str:
     return ", ".join(sorted({change.field for change in changes if change.kind == kind}))
 
 
-def sample_records(cluster: ClusterClients, topic: str) -> tuple[list[Record], bool]:
+def sample_keys(cluster: ClusterClients, topic: str) -> list[bytes]:
+    """Return the keys that the check of a new declaration would see."""
+    return [record.key for record in _sample(cluster, topic)[0] if record.key]
+
+
+def _sample(cluster: ClusterClients, topic: str) -> tuple[list[Record], bool]:
     """Return records from both ends of the partitions, except dead letters, and whether there are no others."""
     records: list[Record] = []
     try:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from streamlog.client import serde
-from streamlog.client.declarations.declaration_checks import sample_records
+from streamlog.client.declarations.declaration_checks import sample_keys
 from streamlog.client.declarations.descriptions import declarations_of
 from streamlog.values.described_values import UNDECODABLE
 from streamlog.values.keys import field_names, in_order
@@ -26,7 +26,7 @@ def stored_key_order(cluster: ClusterClients, topic: str, codec: serde.Serde[Any
         return ()
     if declarations := declarations_of(cluster, topic):
         return max(declaration.key.field_order if declaration.key else () for declaration in declarations)
-    keys = [record.key for record in sample_records(cluster, topic)[0] if record.key]
+    keys = sample_keys(cluster, topic)
     order = field_names(keys[0]) if keys else ()
     encode = codec.serialize_key or codec.serialize
     if len(order) > 1:

@@ -82,7 +82,7 @@ from streamlog.files.column_types import DATE_ORDERS, types_of
 from streamlog.files.csv_inference import Column
 from streamlog.files.csv_layout import Layout
 from streamlog.files.csv_reader import Exclusion
-from streamlog.record import Record
+from streamlog.record import Headers, Record
 from streamlog.runtime import INFO, Logger
 from streamlog.runtime.clock import SystemClock
 from streamlog.values.descriptions import FILES, TABLE
