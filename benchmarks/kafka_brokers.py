@@ -54,6 +54,21 @@ def free_ports(count: int) -> list[int]:
             probe.close()
 
 
+def new_cluster_id() -> str:
+    # The prefix keeps the ID from starting with a hyphen, which Kafka's tools would take for an option.
+    return base64.urlsafe_b64encode(b"streamlog" + os.urandom(7)).decode().rstrip("=")
+
+
+def format_storage(java: list[str], properties: Path, cluster_id: str) -> None:
+    """Create the log directory that a node's properties file names."""
+    subprocess.run(
+        [*java, "kafka.tools.StorageTool", "format", "-t", cluster_id, "-c", str(properties)],
+        check=True,
+        capture_output=True,
+        timeout=START_SECONDS,
+    )
+
+
 @contextmanager
 def kafka_brokers(
     directory: Path,
@@ -68,7 +83,7 @@ def kafka_brokers(
     broker's ports. The brokers are added to `processes`, for `restart_brokers`.
     """
     libraries = kafka_libraries(version)
-    cluster_id = base64.urlsafe_b64encode(b"streamlog" + os.urandom(7)).decode().rstrip("=")
+    cluster_id = new_cluster_id()
     free = free_ports(2 * count)
     ports, controllers = free[:count], free[count:]
     overrides = "".join(f"{name}={value}\n" for name, value in (options or {}).items())
@@ -91,12 +106,7 @@ def kafka_brokers(
                 "share.coordinator.state.topic.min.isr=1\n"
                 + overrides.format(port=port, controller=controller)
             )
-            subprocess.run(
-                [*java, "kafka.tools.StorageTool", "format", "-t", cluster_id, "-c", str(properties)],
-                check=True,
-                capture_output=True,
-                timeout=START_SECONDS,
-            )
+            format_storage(java, properties, cluster_id)
             servers.append(
                 subprocess.Popen(
                     [*java, "kafka.Kafka", str(properties)],

@@ -23,25 +23,25 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.fixture(scope="session")
-def kafka(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
+def kafka(kafka_jars: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
     """The broker's addresses without and with authentication. Skips the test if Kafka is unavailable."""
     with running(tmp_path_factory, "kafka") as addresses:
         yield addresses
 
 
 @pytest.fixture(scope="session")
-def another_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def another_url(kafka_jars: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The URL of a second cluster, started by the first test that needs it."""
     with running(tmp_path_factory, "another-kafka") as addresses:
         yield f"kafka://{addresses[0]}"
 
 
-@contextmanager
-def running(tmp_path_factory: pytest.TempPathFactory, name: str) -> Iterator[list[str]]:
+@pytest.fixture(scope="session")
+def kafka_jars() -> None:
+    """Skip the test unless it can start Kafka."""
     pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`: pip install -e '.[kafka]'")
     from benchmarks.harness import UnavailableError
     from benchmarks.kafka_brokers import is_fetched, kafka_libraries
-    from tests.integration.kafka.broker import shared_broker
 
     if not is_fetched() and "CI" not in os.environ:
         pytest.skip(
@@ -51,6 +51,12 @@ def running(tmp_path_factory: pytest.TempPathFactory, name: str) -> Iterator[lis
         kafka_libraries()
     except UnavailableError as error:
         pytest.skip(str(error))
+
+
+@contextmanager
+def running(tmp_path_factory: pytest.TempPathFactory, name: str) -> Iterator[list[str]]:
+    from tests.integration.kafka.broker import shared_broker
+
     base = tmp_path_factory.getbasetemp()
     run = base.parent if "PYTEST_XDIST_WORKER" in os.environ else base
     with shared_broker(run / name) as addresses:

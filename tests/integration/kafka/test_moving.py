@@ -18,7 +18,7 @@ from tests.integration.moved_shop import check_move_there_and_back, finish_all_b
 
 
 def test_whole_application_moves_there_and_back(
-    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+    kafka_jars: None, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     def mirror(source: str, target: str) -> None:
         done = subprocess.run(
