@@ -6,7 +6,7 @@
     view       one row of a table that another process's persistent query maintains, in SQL
     events     the ten events of one key of an event store, in SQL
     newest     the newest 20 records of a topic
-    history    the ten records of one key of that topic, which is a scan
+    history    the ten records of one key of that topic, which is a scan unless `--index` is given
 
 Another process owns the directory, and each topic has four partitions. A figure is the median time of one read, with a
 different key each time. Each kind of read opens the directory again, so its first read includes whatever it loads.
@@ -61,14 +61,16 @@ def order(number: int) -> Order:
     )
 
 
-def declare(cluster: streamlog.Cluster, name: str) -> Any:
-    return cluster.declare_topic(name, key=str, value=Order, partitions=4, table=name == "open_orders")
+def declare(cluster: streamlog.Cluster, name: str, **options: Any) -> Any:
+    return cluster.declare_topic(
+        name, key=str, value=Order, partitions=4, table=name == "open_orders", **options
+    )
 
 
-def own(path: Path, rows: int, ready: Any, done: Any) -> None:
+def own(path: Path, rows: int, index: bool, ready: Any, done: Any) -> None:
     """Fill the directory, and keep its query running until the reads are done."""
     with streamlog.open(path, shared=True) as cluster:
-        table, orders = declare(cluster, "open_orders"), declare(cluster, "orders")
+        table, orders = declare(cluster, "open_orders", index=index), declare(cluster, "orders", index=index)
         cluster.event_store("ledger", key="str", value=streamlog.serde.json(Order), partitions=4)
         with cluster.producer() as producer:
             for value in map(order, range(rows)):
@@ -174,11 +176,11 @@ def overhead_bytes(path: Path, rows: int) -> float:
     return (kept - sum(len(f"k{id}") + len(msgspec.json.encode(order(id))) for id in range(rows))) / rows
 
 
-def measure(folder: Path, rows: int, clock: Callable[[], float]) -> float:
+def measure(folder: Path, rows: int, index: bool, clock: Callable[[], float]) -> float:
     """Print the times for one size, and return the result of `overhead_bytes`."""
     spawn, path = multiprocessing.get_context("spawn"), folder / "streamlog"
     ready, done = spawn.Event(), spawn.Event()
-    owner = spawn.Process(target=own, args=(path, rows, ready, done))
+    owner = spawn.Process(target=own, args=(path, rows, index, ready, done))
     owner.start()
     try:
         while not ready.wait(1):
@@ -196,6 +198,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--rows", type=int, nargs="+", default=[100_000, 1_000_000], help="at least 5,000")
+    parser.add_argument("--index", action="store_true", help="declare the topics with index=True")
     parser.add_argument("--dir", default=".", help="a folder on the disk to measure")
     parser.add_argument(
         "--cpu", action="store_true", help="measure this thread's CPU time, on a busy machine"
@@ -207,9 +210,12 @@ def main(arguments: Sequence[str] | None = None) -> None:
     for rows in options.rows:
         with TemporaryDirectory(dir=options.dir) as folder:
             overheads[rows] = measure(
-                Path(folder).absolute(), rows, time.thread_time if options.cpu else time.perf_counter
+                Path(folder).absolute(),
+                rows,
+                options.index,
+                time.thread_time if options.cpu else time.perf_counter,
             )
-    for rows, overhead in overheads.items():
+    for rows, overhead in () if options.index else overheads.items():
         print(
             f"\nWith {rows:,} rows, the replica needs their keys and values plus {overhead:.0f} bytes for each."
         )

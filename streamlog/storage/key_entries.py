@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from itertools import accumulate, repeat
 from typing import Final
 
 import msgspec
@@ -43,6 +44,8 @@ INDEXED_SLICE_BYTES: Final = 128 * 1024
 """The size of the batches that one turn deletes or compacts in an indexed log, where each record takes time."""
 
 _KEYS: Final = frozenset({"key"})
+_NOWHERE: Final = 2**32 - 1
+_SHORT_BYTES_MAX: Final = 255
 _PAYLOAD_START: Final = BATCH_START + CRC_START
 _CRC: Final = slice(_PAYLOAD_START - 4, _PAYLOAD_START)
 
@@ -167,22 +170,22 @@ class EntryChanges:
 
 
 def _locations(batch: Batch) -> tuple[Sequence[bytes | None], list[bytes]]:
-    """Return the keys of an uncompressed batch, and each record's location. That is empty if it has none."""
+    """Return the keys of an uncompressed batch, and each record's location. That is empty if it has none.
+
+    This is most of the cost of indexing, so it works on whole columns.
+    """
     keys, values, headers, timestamps, deltas = batch.columns()
-    batch_crc = batch.crc.to_bytes(4, "big")
-    last_delta = batch.last_offset_delta
-    pack = INDEX_LOCATION.pack
-    key_starts = _starts(batch.payload, keys)
-    value_starts = _starts(batch.payload, values)
-    locations = []
-    for key, value, has_headers, timestamp, delta, key_start, start in zip(
-        keys, values, headers, timestamps, deltas, key_starts, value_starts, strict=True
-    ):
-        if key is None or value is None or has_headers or key_start < 0 or start < 0:
-            locations.append(b"")
-            continue
-        unchecked = pack(last_delta - delta, timestamp, key_start, len(key), start, len(value), 0)
-        locations.append(unchecked[:-4] + crc32c(batch_crc + unchecked + value).to_bytes(4, "big"))
+    key_starts, key_sizes = _positions(batch.payload, keys)
+    value_starts, value_sizes = _positions(batch.payload, values)
+    distances = list(map(batch.last_offset_delta.__sub__, deltas))
+    fields = distances, timestamps, key_starts, key_sizes, value_starts, value_sizes
+    unchecked = map(INDEX_LOCATION.pack, *fields, repeat(0))
+    checked = zip(repeat(batch.crc.to_bytes(4, "big")), unchecked, [value or b"" for value in values])
+    locations = list(map(INDEX_LOCATION.pack, *fields, map(crc32c, map(b"".join, checked))))
+    if any(headers) or _NOWHERE in key_starts or _NOWHERE in value_starts:
+        for index, starts in enumerate(zip(key_starts, value_starts, strict=True)):
+            if headers[index] or _NOWHERE in starts:
+                locations[index] = b""
     return keys, locations
 
 
@@ -203,21 +206,29 @@ def _by_slot(slots: list[int | None], locations: list[bytes]) -> dict[int | None
     return located
 
 
+def _positions(payload: bytes, fields: Sequence[bytes | None]) -> tuple[list[int], list[int]]:
+    """Return the position and the size of each key or value in an uncompressed batch."""
+    if all(fields) and max(sizes := list(map(len, fields))) <= _SHORT_BYTES_MAX:  # type: ignore[arg-type]
+        # In a columnar batch, such fields follow each other, each after two bytes of msgpack.
+        first = payload.find(fields[0] or b"")
+        starts = list(accumulate(map((2).__add__, sizes[:-1]), initial=first))
+        if first >= 0 and payload.startswith(fields[-1] or b"", starts[-1]):
+            return starts, sizes
+    return list(_starts(payload, fields)), [len(field or b"") for field in fields]
+
+
 def _starts(payload: bytes, fields: Sequence[bytes | None]) -> Iterator[int]:
-    """Yield the position of each key or value in an uncompressed batch, or -1.
+    """Yield the position of each field, or `_NOWHERE`.
 
     They are stored in order, and any occurrence of the same bytes will do, so neither layout has to be parsed.
     """
-    previous = None
-    start = -1
-    position = 0
+    previous, start, position = None, -1, 0
     for field in fields:
         if field != previous:
-            previous = field
-            start = -1 if field is None else payload.find(field, position)
+            previous, start = field, -1 if field is None else payload.find(field, position)
             if field and start >= 0:
                 position = start + len(field)
-        yield start
+        yield start if start >= 0 else _NOWHERE
 
 
 def located_records(

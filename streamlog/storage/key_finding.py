@@ -20,7 +20,7 @@ from streamlog.format.batch import ControlType
 from streamlog.storage.key_entries import LOOKUP_INDEX
 from streamlog.storage.key_reading import IndexReader, is_transactional
 from streamlog.storage.key_slots import FORM_SLOTS, NO_KEY_SLOT, KeyForm, slot_of
-from streamlog.storage.keys import INDEX_KEY
+from streamlog.storage.keys import INDEX_KEY, KEY
 
 if TYPE_CHECKING:
     from streamlog.record import Record
@@ -69,6 +69,15 @@ class KeyFinder(IndexReader):
     def has_keyless_records(self) -> bool:
         """Return whether any record may lack a key."""
         return any(self._ascending(NO_KEY_SLOT, self._start_offset, self._high_watermark))
+
+    def has_entries(self, search: KeySearch) -> bool:
+        """Return whether a search may find anything. Unlike the others, this result does not depend on the offsets."""
+        cursor = self._reader.cursor()
+        for slot, _ in self._targets(search):
+            first = LOOKUP_INDEX.key(self._log_id, slot)
+            if cursor.set_range(first) and cursor.key()[: KEY.size] == first[: KEY.size]:
+                return True
+        return False
 
     def latest(self, search: KeySearch, skipped: Collection[int] = ()) -> list[Record]:
         """Return the last committed record of each stored key, apart from those at the `skipped` offsets."""

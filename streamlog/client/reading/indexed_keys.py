@@ -5,7 +5,7 @@ The index can be incomplete, or be removed during a read. Each caller therefore 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
@@ -63,6 +63,28 @@ class IndexedKeys:
         self._backend = cast("LogBackend", backend_of(cluster))
         self._topic = topic
 
+    def partitions_without(self, topic_id: str, views: Sequence[ReplicaState], search: KeySearch) -> set[int]:
+        """Return some partitions in which a search finds nothing, although it has all records of their views.
+
+        A key can be in any partition, and opening each takes longer than searching it. If one store has all
+        partitions, a single snapshot rules out most of them.
+        """
+        empty: set[int] = set()
+        if len(views) <= 2:
+            return empty
+        with suppress(TooManyStraysError, ClosedError, *TRANSIENT_ERRORS):  # `search` handles these
+            topic = self._backend.topic(self._topic)
+            store = topic.partitions[0].replicas
+            if topic.topic_id != topic_id or len(store) > 1:
+                return empty
+            partition = self._backend.partition(self._topic, 0)
+            with self._backend.leader_of(partition).reader.open(partition)[1] as snapshot:
+                for number, (image, view) in enumerate(zip(topic.partitions, views, strict=False)):
+                    finder = KeyFinder(snapshot, image.log_id, self._topic, number, _offsets_of(view))
+                    if image.replicas == store and finder.is_complete and not finder.has_entries(search):
+                        empty.add(number)
+        return empty
+
     def search(
         self, topic_id: str, number: int, end_offset: int, read: Callable[[KeyFinder], ResultT]
     ) -> tuple[ReplicaState, ResultT]:
@@ -90,8 +112,7 @@ class IndexedKeys:
                         continue
                     if view.high_watermark < end_offset:
                         check_end_known(partition, view)
-                    offsets = view.log_start_offset, view.last_stable_offset, view.high_watermark
-                    finder = KeyFinder(snapshot, partition.log_id, self._topic, number, offsets)
+                    finder = KeyFinder(snapshot, partition.log_id, self._topic, number, _offsets_of(view))
                     is_same_log = partition.topic_id == topic_id and view.high_watermark >= end_offset
                     if not (is_same_log and finder.is_complete):
                         raise IncompleteIndexError
@@ -127,6 +148,10 @@ class IndexedKeys:
             if page:
                 yield columns_of(page[::-1] if is_backward else page, ALL_FIELDS), offsets
             count = min(8 * count, PAGE_RECORDS)
+
+
+def _offsets_of(view: ReplicaState) -> tuple[int, int, int]:
+    return view.log_start_offset, view.last_stable_offset, view.high_watermark
 
 
 def _page(records: Iterator[Record], count_max: int) -> tuple[list[Record], bool]:

@@ -71,13 +71,16 @@ class IndexedRows:
         search = search_for(keys, spelling.forms)
         is_query = check is not None or None in keys
         topic_id, views = self._follower.views()
-        searched_views, records, undecided = [], list[Record](), list[Record]()
+        searched_views, records, undecided = list(views), list[Record](), list[Record]()
         is_regular = True
+        widest = search_for(keys, spelling.forms, with_keyless=True) if is_query else search
+        empty = self._index.partitions_without(topic_id, views, widest)
         for number, view in enumerate(views):
-            view, hits = self._hits(
+            if number in empty:
+                continue
+            searched_views[number], hits = self._hits(
                 topic_id, number, view.high_watermark, search, is_query, update is not None
             )
-            searched_views.append(view)
             records += hits.records
             undecided += hits.undecided
             is_regular = is_regular and not hits.has_keyless_records

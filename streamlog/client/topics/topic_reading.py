@@ -181,9 +181,12 @@ class TopicReading:
             return
         index = indexed_keys.IndexedKeys(self.cluster, self.topic)
         search = indexed_keys.search_for(self._keys, forms)
+        topic_id, views = self.fix_start()
+        for number in index.partitions_without(topic_id, views, search):
+            unread.pop(number, None)
         for number, offsets in list(unread.items()):
             with suppress(*indexed_keys.UNUSABLE):
-                for page, rest in index.pages(self.fix_start()[0], number, offsets, search, self._last):
+                for page, rest in index.pages(topic_id, number, offsets, search, self._last):
                     unread[number] = rest
                     yield page
                     if tails is not None and len(tails[number]) == self._last:

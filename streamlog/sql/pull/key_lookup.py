@@ -196,8 +196,10 @@ class KeyLookup:
         index = IndexedKeys(self._cluster, self._topic.name)
         topic_id, views = LogFollower(self._cluster, self._topic.name).views()
         records: list[Record] = []
+        empty = index.partitions_without(topic_id, views, search)
+        ranges = {number: offsets for number, offsets in stable_ranges(views).items() if number not in empty}
         try:
-            for number, offsets in stable_ranges(views).items():
+            for number, offsets in ranges.items():
                 for page, _ in index.pages(topic_id, number, offsets, search):
                     check_cancelled()
                     records += records_in(self.spelling.select(page, keys))

@@ -14,10 +14,11 @@ import streamlog
 from streamlog import aio, pitfalls
 from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions.key_indexes import KeyIndexes
+from streamlog.broker.partitions.reading import LogReader
 from streamlog.client.reading import indexed_keys
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.topics.table_replica import LIMIT_VARIABLE, TableReplica, replica_of
-from streamlog.errors import ConfigError, TopicAlreadyExistsError
+from streamlog.errors import ConfigError, StoreFullError, TopicAlreadyExistsError
 from streamlog.format import resent_headers
 from streamlog.sql.columns.scan import Scan
 from streamlog.storage import key_finding, key_index
@@ -122,7 +123,7 @@ def fill(cluster, topic, keys, rounds=1):
 
 
 def declare(cluster, name="t", key=str, table=True, **options):
-    return cluster.declare_topic(name, key=key, value=Account, table=table, partitions=2, **options)
+    return cluster.declare_topic(name, key=key, value=Account, table=table, partitions=3, **options)
 
 
 def cents_of(records):
@@ -242,7 +243,7 @@ class Twins:
         elif action == "clean":
             self.cluster.clean()
             replica_of(self.cluster, "p").close()  # it would keep a row that a resent copy has replaced
-        elif len(self.topics[0]) < 4:
+        elif len(self.topics[0]) < 5:
             for topic in self.topics:
                 topic.add_partitions(len(topic) + 1)
 
@@ -376,6 +377,51 @@ def test_index_is_removed_during_a_read(cluster, monkeypatch):
     until(lambda: not entries(cluster))
     events.write(Account(9), key="a")
     assert cents_of([first, *records]) == list(range(9))
+
+
+def test_row_that_is_compacted_during_a_lookup_is_found(cluster, monkeypatch):
+    def open_with_an_old_view(reader, partition):
+        monkeypatch.undo()
+        view = partition.view
+        table.write(Account(2), key="a", partition=0)
+        table.write(Account(3), key="b", partition=0)
+        cluster.clean()
+        return view, reader.environment.snapshot()
+
+    table = declare(cluster, index=True, min_cleanable_dirty_ratio=0)
+    table.write(Account(1), key="a", partition=0)
+    monkeypatch.setattr(LogReader, "open", open_with_an_old_view)
+    assert table.get("a") == Account(2)
+
+
+def test_full_store_can_delete_records_and_rebuilds_the_index(tmp_path):
+    with streamlog.open(tmp_path, sync="off", disk_bytes_max=24 << 20) as cluster:
+        events = declare(cluster, table=False, index=True)
+        with pytest.raises(StoreFullError):
+            for start in range(0, 10**6, 4000):
+                fill(cluster, events, [f"key {number}" for number in range(start, start + 4000)])
+        for partition in events:
+            partition.delete_records(partition.high_watermark - 10)
+        until(lambda: len(entries(cluster)) <= 4000, seconds=60)
+        events.write(Account(1), key="new")
+        assert cents_of(events.read(key="new")) == [1]
+        assert problems(cluster) == []
+
+
+def test_failover_keeps_the_index_of_each_replica(tmp_path):
+    with streamlog.open(tmp_path, sync="off", brokers=3) as cluster:
+        table = declare(cluster, replication_factor=3, index=True)
+        for cents in range(3):
+            table.write(Account(cents), key="a", partition=0)
+            leader = cluster.brokers[table[0].leader]
+            leader.crash()
+            with only_the_index():
+                assert table.get("a") == Account(cents)
+            leader.start()
+            until(lambda: len(table[0].isr) == 3)
+    with streamlog.open(tmp_path, mode="r") as reader, only_the_index():
+        assert declare(reader).get("a") == Account(2)
+        assert not reader.verify().problems
 
 
 def test_new_index_frees_the_copy(cluster, monkeypatch):

@@ -1,5 +1,6 @@
 """The shortcuts of lookups and counters."""
 
+import tracemalloc
 from unittest import mock
 
 import pytest
@@ -40,3 +41,19 @@ def test_first_lookups_share_the_search_for_deleted_tables(cluster, monkeypatch)
                 table.delete()
     assert search.call_count <= 6
     assert table_replica.replica_of(cluster, "t9")._rows is None
+
+
+@pytest.mark.parametrize("limit", ["0", "1"])
+def test_highly_compressed_table_is_read_in_bounded_memory(cluster, monkeypatch, limit):
+    monkeypatch.setenv(table_replica.LIMIT_VARIABLE, limit)
+    table = cluster.declare_topic(
+        "t", key=int, value=bytes, table=True, partitions=2, compression_type="zstd"
+    )
+    for key in range(300):
+        table.write(b"%d" % key + bytes(400_000), key=key)
+    tracemalloc.start()
+    try:
+        assert table.get(7).startswith(b"7\0")
+        assert tracemalloc.get_traced_memory()[1] < 25_000_000  # of 120 MB
+    finally:
+        tracemalloc.stop()
