@@ -361,8 +361,8 @@ class RequestHandler:
         return due_ms if due_ms > self.clock.monotonic_ms() else None
 
     def has_slow_commit(self) -> bool:
-        """Return whether an injected slow-disk fault has left a committed turn unfinished, even if its delay is over by
-        now.
+        """Return whether an injected slow-disk fault has left a committed turn unfinished, even if its delay has
+        passed.
         """
         turn = self.unfinished
         return turn is not None and turn.slow_commit_ms is not None
@@ -768,8 +768,8 @@ class RequestHandler:
             pending.on_done = None  # last, so that an interrupt repeats the callback instead of losing it
 
     def _break(self, turn: Turn, error: Exception) -> None:
-        """Stop the handler for good and fail its requests, because a committed turn could not be applied to its state
-        in memory.
+        """Stop the handler and fail its requests, because a committed turn could not be applied to its
+        state in memory.
         """
         self._broken = error
         for pending in turn.requests:

@@ -226,10 +226,10 @@ class ClusterReader:
                 self.directory.is_overwritten = True
 
     def _reject_unprotected(self) -> None:
-        """Raise ReadOnlyError if the directory has an owner.
+        """Raise ReadOnlyError if another process is writing to the directory, which this reader cannot read safely.
 
-        Called when this reader cannot register in LMDB's lock file. An owner could then overwrite pages while
-        they are being read.
+        This is called only for a reader that could not register in LMDB's lock file. The writer could then
+        overwrite pages while they are being read.
         """
         owner = self.owner()
         if owner is not None:

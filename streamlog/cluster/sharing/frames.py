@@ -26,7 +26,7 @@ COMPATIBLE_VERSION: Final = "0.1.0"
 """The oldest release that can share a directory with this one. `Hello` and `Ask` carry it as their version."""
 FRAME_BYTES_MAX: Final = 1 << 30
 FIRST_FRAME_BYTES_MAX: Final = 1 << 20
-"""The limit for a connection that has not been admitted as a guest."""
+"""The largest frame that the host accepts from a peer before it has admitted that peer as a guest."""
 _LENGTH: Final = Struct(">I")
 
 
@@ -45,7 +45,9 @@ class Hello(Frame, frozen=True):
     protocol: int
     version: str
     visitor: bytes
-    """An encoded `Visitor`, which is decoded only if the versions match."""
+    """An encoded `Visitor`, which describes the connecting process. It is decoded only if the protocol
+    versions match.
+    """
 
 
 class Visitor(msgspec.Struct, frozen=True):
@@ -56,7 +58,7 @@ class Visitor(msgspec.Struct, frozen=True):
     terms: Terms
     producer_ids_wanted: Annotated[int, msgspec.Meta(ge=0, le=1000)]
     priority: int = 0
-    """The owner hands the directory over if its own priority is lower."""
+    """The process's priority for owning the directory. An owner with a lower one hands the directory over to it."""
 
 
 class Terms(msgspec.Struct, frozen=True):
@@ -64,7 +66,10 @@ class Terms(msgspec.Struct, frozen=True):
 
     sync: str | None
     options: dict[str, Any]
-    """The cluster options that were given. Unless `adopts`, only remembered ones may have their default."""
+    """The cluster options that the process passed.
+
+    Unless `adopts` is set, an option that has its default value is listed only if the directory stores that option.
+    """
     brokers: Any = None
     adopts: bool = False
     """Whether the process takes the owner's values for whatever it did not specify."""
@@ -110,7 +115,10 @@ class Call(Frame, frozen=True):
 
 
 class AwaitAccepted(Frame, frozen=True):
-    """A request for whether a group request was answered, once its coordinator has answered or parked it."""
+    """Asks the host to reply once the coordinator has seen the group request `request_number`.
+
+    The reply says whether that request was answered, or was set aside to be answered later.
+    """
 
     number: int
     request_number: int
@@ -135,11 +143,15 @@ class UnwatchGroup(Frame, frozen=True):
 
 
 class Listen(Frame, frozen=True):
-    """A request for one `Changed`, as soon as a watched partition has changed since the previous one."""
+    """Asks the host to send one `Changed` frame, as soon as a watched partition has changed since the previous one."""
 
 
 class Ask(Frame, frozen=True):
-    """A request for the handlers of all processes. It is the only frame on its connection."""
+    """A request that the owner passes to the handlers of every process that shares the directory, to collect their
+    answers.
+
+    It is the only frame that is sent on its connection.
+    """
 
     protocol: int
     version: str
@@ -161,7 +173,10 @@ class Answers(Frame, frozen=True):
 
 
 class Status(Frame, frozen=True):
-    """The state of the brokers. It precedes every reply that depends on it."""
+    """The host's report on its brokers: whether there are replicas, and the versions of the leaders and the metadata.
+
+    It is sent before any reply that depends on it.
+    """
 
     has_replicas: bool
     leaders_version: int
@@ -220,7 +235,9 @@ FromHost: TypeAlias = (
 
 
 class _EndTxn(msgspec.Struct):
-    """The fields of `EndTxn` that a guest may set."""
+    """The schema for decoding a guest's request to end a transaction. It omits the fields of `EndTxn` that only the
+    owner sets.
+    """
 
     producer_id: int
     producer_epoch: int
@@ -230,7 +247,7 @@ class _EndTxn(msgspec.Struct):
 
 
 class _TxnOffsetCommit(events.OffsetCommit, frozen=True, kw_only=True):
-    """The fields of `TxnOffsetCommit` that a guest may set."""
+    """The schema for decoding a guest's transactional offset commit. It omits the fields that only the owner sets."""
 
     producer_id: int
     producer_epoch: int
@@ -291,11 +308,18 @@ def reply_to(request: api.CoordinatorRequest, value: bytes) -> Any:
 # -- errors --------------------------------------------------------------------------------------------------
 
 _ErrorFields: TypeAlias = tuple[str, str, list[tuple[str, Any, bool]], Any]
-"""The class name, the message, each attribute with whether it is a tuple, and the cause."""
+"""The form of an exception in a frame: its class name, message, attributes and cause.
+
+Each attribute is (name, value, whether the value is a tuple), because msgpack turns tuples into lists.
+"""
 
 
 def _describe(value: object) -> object:
-    """Encode an error. Any other unknown object is an invalid argument, so its `repr` is enough."""
+    """Convert an object that msgpack cannot encode. An exception becomes `_ErrorFields`, and anything else its `repr`.
+
+    Such another object can only be a caller's invalid argument, which the owner will reject, so its `repr` is
+    enough.
+    """
     if not isinstance(value, BaseException):
         return repr(value)
     if not isinstance(value, StreamlogError):

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 ACCEPTANCE_MS_MAX: Final = 200
 """The longest wait for the coordinator to confirm that it has a request. `poll(0)` must not hang on a stopped owner."""
 LOOKUP_MS: Final = 1_000
-"""How long to wait for the owner to return committed offsets. After that, the guest reads them from the log itself."""
+"""The time limit for the owner to return committed offsets. After that, the guest reads them from the log."""
 
 
 class GuestGroups:

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from streamlog.cluster.sharing.transport import Listener, Transport
 
 ACTIVE_MS: Final = 1_000
-"""How long Python's thread switch interval stays shortened after the last request from another process."""
+"""The time for which Python's thread switch interval stays shortened after another process's last request."""
 CALLS_MAX: Final = 256
 REFRESH_MS: Final = 50
 RELAY_POLL_MS: Final = 20

@@ -29,7 +29,7 @@ from streamlog.runtime import ERROR, WARNING, Logger, Runtime, Task
 FAILURE_PAUSE_MS: Final = 100
 ASKS_MAX: Final = 64
 ANSWER_MS_MAX: Final = 5_000
-"""How long the server waits for a peer to read the answer to its `Ask`, before it closes the connection."""
+"""The time that a peer gets to read the answer to its `Ask`, before the server closes the connection."""
 
 
 class Session:

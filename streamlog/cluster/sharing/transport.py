@@ -56,7 +56,7 @@ class Listener(Protocol):
 
 
 class Poller(Protocol):
-    """The object on which one thread waits for its connections."""
+    """Lets one thread wait for activity on many connections and listeners, like `select`."""
 
     def add(self, source: Any) -> None:
         """Add a connection or a listener."""

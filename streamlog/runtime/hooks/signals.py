@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 EXIT_CODE: Final = 128 + signal.SIGTERM
 STOP_MS_MAX: Final = 300_000
-"""How long runs may take to finish their current records after SIGTERM, before the process is killed.
+"""The time that runs get to finish their current records after SIGTERM, before the process is killed.
 
 It equals the default `max_poll_interval_ms`. Supervisors have their own, shorter limits.
 """
@@ -86,7 +86,7 @@ class _Process:
         self.is_terminating = False
         self.exiting_event_loops: set[AbstractEventLoop] = set()
         self.asyncio_handler: Any = None
-        """The Ctrl-C handler that `asyncio.run` installed, saved here while ours replaces it."""
+        """The Ctrl-C handler that `asyncio.run` installed, saved here while streamlog's replaces it."""
         self.owes_interrupt = False
         """Whether a Ctrl-C is held back until the loops have stopped."""
 
