@@ -152,11 +152,18 @@ class Broker(RequestHandler):
                 producers = load_producers(snapshot, image.log_id, state)
                 has_index_work = is_unfinished(snapshot, image.log_id, is_indexed(topic.config))
             partition = Partition(
-                self, topic, number, image, self.topic_config(topic), state, self.topic_meters(name)
+                home=self,
+                topic=topic,
+                number=number,
+                image=image,
+                config=self.topic_config(topic),
+                state=state,
+                meters=self.topic_meters(name),
             )
             partition.producers = producers
             if producers is not None:
-                partition.state = partition.view = producers.stabilized(state)
+                partition.state = producers.stabilized(state)
+                partition.view = partition.state
             if self.replication is not None:
                 self.replication.on_loaded(partition, image)
             elif image.leader_epoch:  # replication may start later, and needs the epoch history
@@ -196,7 +203,8 @@ class Broker(RequestHandler):
 
     def _coordinate(self, turn: Turn, pending: Pending, request: Any) -> object:
         """Handle the first request of a type, and route later ones directly to its coordinator."""
-        decide = self.deciders[type(request)] = self.coordinators.of(type(request)).decide
+        decide = self.coordinators.of(type(request)).decide
+        self.deciders[type(request)] = decide
         return decide(turn, pending, request)
 
     def begin_with_reserve(self, turn: Turn) -> None:

@@ -214,16 +214,8 @@ class Environment:
         filesystem.prepare_directory(path, DATA_FILE, read_only)
         if not allow_network_fs:
             filesystem.reject_network_file_system(path)
-        for known in _environments.valuerefs():
-            left = known()
-            if left is not None and left.location == path and left.closing:
-                left.close()  # its last snapshot should have closed it, but was interrupted
-        if not read_only and not os.path.exists(os.path.join(path, DATA_FILE)):
-            create_store(path)
-        if not has_data(path):
-            raise CorruptStoreError(f"{os.path.join(path, DATA_FILE)} is empty", path=path)
-        if failed_syncs.is_recorded(path):
-            failed_syncs.check_store(path, read_only, verify_file)
+        _finish_interrupted_close(path)
+        _prepare_data_file(path, read_only)
         allocate_lock_file(path, max_readers + PINS_MAX * is_journaled, read_only, _is_open_here)
         if platform.IS_WINDOWS:  # now, because LMDB is about to extend the file
             check_complete(path, map_size.expected_bytes(path))
@@ -620,6 +612,23 @@ class Environment:
                     self._live_engine().set_mapsize(sizes[0])
                 return
             ThreadWaiter().wait(1)
+
+
+def _finish_interrupted_close(path: str) -> None:
+    for known in _environments.valuerefs():
+        left = known()
+        if left is not None and left.location == path and left.closing:
+            left.close()  # its last snapshot should have closed it, but was interrupted
+
+
+def _prepare_data_file(path: str, read_only: bool) -> None:
+    """Create a missing data file unless `read_only`. Reject an empty one, and verify one whose sync has failed."""
+    if not read_only and not os.path.exists(os.path.join(path, DATA_FILE)):
+        create_store(path)
+    if not has_data(path):
+        raise CorruptStoreError(f"{os.path.join(path, DATA_FILE)} is empty", path=path)
+    if failed_syncs.is_recorded(path):
+        failed_syncs.check_store(path, read_only, verify_file)
 
 
 def _check_options(sync: str, disk_bytes_max: int | None) -> None:

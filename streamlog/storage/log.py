@@ -389,7 +389,8 @@ def truncate_tail(
     With `bytes_max`, stop after about that many bytes. In that case `done` is false, and `log_end_offset` is
     the log's current end.
     """
-    deleted_bytes = deleted_batches = 0
+    deleted_bytes = 0
+    deleted_batches = 0
     end_offset = from_offset
     max_timestamp = -1
     done = True
@@ -457,7 +458,8 @@ def _delete_forward(
 
     With None, delete all of the log's LMDB keys, including its checkpoints.
     """
-    deleted_bytes = deleted_batches = 0
+    deleted_bytes = 0
+    deleted_batches = 0
     done = True
     entries = None if below_number is None else EntryChanges(transaction, log_id)
     try:

@@ -26,7 +26,8 @@ def config_to_apply(
     It does not know yet that it was deposed. With a lower minimum it would commit records that its successor,
     an eligible replica, does not have.
     """
-    leadership, minimum = partition.leadership, broker.metadata.min_isr_for_elr(topic)
+    leadership = partition.leadership
+    minimum = broker.metadata.min_isr_for_elr(topic)
     if leadership is None or minimum is None:
         return config
     if leadership.leader_epoch != topic.partitions[partition.number].leader_epoch:

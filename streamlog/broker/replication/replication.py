@@ -134,7 +134,8 @@ class Replication:
             if error is not None or type(pending.request) not in _FOLLOWER_REQUESTS:
                 return False
         for draft in turn.partition_drafts.values():
-            state, before = draft.state, draft.before
+            state = draft.state
+            before = draft.before
             if state.log_start_offset != before.log_start_offset or state.leader_epoch != before.leader_epoch:
                 return False
             is_leader = draft.leadership is not None or draft.has_one_replica
@@ -145,8 +146,10 @@ class Replication:
     def apply(self, turn: Turn) -> None:
         """Apply a turn's drafts, and notify the followers and the parked requests. Idempotent."""
         for draft in turn.partition_drafts.values():
-            partition, leadership = draft.partition, draft.leadership
-            state, before = draft.state, draft.before
+            partition = draft.partition
+            leadership = draft.leadership
+            state = draft.state
+            before = draft.before
             if draft.producers and partition.producers is not None:
                 partition.producers.take(draft, turn.wall_ms)
             partition.leadership = leadership
@@ -258,17 +261,18 @@ class Replication:
         self.newest.pop(partition, None)
 
     def _become_leader(self, turn: Turn, draft: PartitionDraft, of: PartitionImage) -> None:
-        partition, state = draft.partition, draft.state
+        partition = draft.partition
+        state = draft.state
         entered = known_epochs(draft.epochs, state).entered(of.leader_epoch, state.log_end_offset)
         leadership = rules.become_leader(
-            self._broker.id,
-            of.leader_epoch,
-            of.replicas,
-            of.isr,
-            of.partition_epoch,
-            state.log_end_offset,
-            turn.now_ms,
-            self._unavailable(of),
+            broker_id=self._broker.id,
+            leader_epoch=of.leader_epoch,
+            replicas=of.replicas,
+            isr=of.isr,
+            partition_epoch=of.partition_epoch,
+            log_end_offset=state.log_end_offset,
+            now_ms=turn.now_ms,
+            unavailable=self._unavailable(of),
         )
         leadership.check_invariants()
         # Begin the transaction first, so that nothing is staged if the disk is full. It may use the reserved
@@ -291,7 +295,8 @@ class Replication:
             self._broker.after_turn(turn, lambda: self.peers.retries.attempt(partition, load))
 
     def _become_follower(self, turn: Turn, draft: PartitionDraft, of: PartitionImage) -> None:
-        partition, state = draft.partition, draft.state
+        partition = draft.partition
+        state = draft.state
         self.stage_epochs(turn, draft, known_epochs(draft.epochs, state))
         draft.lead(None)
         draft.state = msgspec.structs.replace(state, leader_epoch=max(state.leader_epoch, of.leader_epoch))
@@ -318,7 +323,13 @@ class Replication:
         partition = draft.partition
         epochs = {broker_id: known.broker_epoch for broker_id, known in self.peers.image.brokers.items()}
         updated = rules.updated(
-            leadership, of.replicas, of.isr, of.partition_epoch, self._unavailable(of), turn.now_ms, epochs
+            leadership=leadership,
+            replicas=of.replicas,
+            isr=of.isr,
+            partition_epoch=of.partition_epoch,
+            unavailable=self._unavailable(of),
+            now_ms=turn.now_ms,
+            broker_epochs=epochs,
         )
         if updated is leadership:
             return
@@ -333,7 +344,8 @@ class Replication:
         # A follower that was ineligible at its last fetch may be eligible now, but it will not fetch
         # again while the partition is idle, so check here. It must not be lagging: below the minimum ISR the
         # high watermark stands still, so a follower that was just removed would otherwise qualify again.
-        end_offset, limits = draft.state.log_end_offset, self.isr_proposals.limits
+        end_offset = draft.state.log_end_offset
+        limits = self.isr_proposals.limits
         joining = [
             follower
             for follower, progress in updated.followers.items()
@@ -447,7 +459,8 @@ class Replication:
 
     def move_high_watermark(self, turn: Turn, draft: PartitionDraft) -> None:
         """Stage the high watermark that results from the draft's current state."""
-        leadership, state = draft.leadership, draft.state
+        leadership = draft.leadership
+        state = draft.state
         if leadership is None:
             return
         mark = rules.high_watermark(

@@ -79,9 +79,7 @@ ATTEMPTS_MAX: Final = 20
 RELEASE_MS: Final = 2000
 WATERMARK_GRACE_MS: Final = 2000
 OWNER_POLL_MS: Final = 50
-"""How often a waiting reader checks whether the owner has died, while the owner's stored high watermark
-lags its log.
-"""
+"""The interval at which a waiting reader checks for the owner's death, while a stored high watermark lags its log."""
 
 ResultT = TypeVar("ResultT")
 
