@@ -9,6 +9,7 @@ from typing import Any
 from zlib import crc32
 
 import streamlog
+from streamlog.backends.local.admin import brokers_of
 from streamlog.testing import MovingClock, Simulation
 
 # The IDs are not sorted, so that a test can tell the first replica from the one with the lowest ID.
@@ -49,6 +50,10 @@ class Brokers:
 
     def log_end_offset(self, topic: str, leader: int) -> int:
         """Return the offset after the leader's last record in partition 0, whether or not it is replicated."""
+        raise NotImplementedError
+
+    def high_watermark(self, topic: str, broker: int) -> int:
+        """Return the high watermark that a leader or follower of partition 0 knows."""
         raise NotImplementedError
 
     def now(self) -> float:
@@ -92,6 +97,10 @@ class EmbeddedBrokers(Brokers):
 
     def log_end_offset(self, topic, leader):
         return self.cluster.topic(topic)[0].replica_states()[leader].log_end_offset
+
+    def high_watermark(self, topic, broker):
+        replica = brokers_of(self.cluster).peers.running(broker).partitions.get((topic, 0))
+        return -1 if replica is None else replica.state.high_watermark
 
 
 class ListeningBrokers(EmbeddedBrokers):

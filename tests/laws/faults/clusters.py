@@ -111,8 +111,11 @@ class Cluster(ABC):
         assert self.create_assigned(topic.name, [list(replicas or BROKERS)] * partitions, config) == "ok"
         topic.state()
         assert topic.send("a") == "ok"
-        # Followers learn the high watermark from their next fetch, which no client can observe.
-        self.brokers.sleep(self.brokers.watch_seconds)
+        # A follower that became the leader before it had learned the high watermark could hide the record.
+        self.brokers.until(
+            lambda: all(self.brokers.high_watermark(topic.name, one) == 1 for one in replicas or BROKERS),
+            "the followers know the high watermark",
+        )
         return topic
 
     def coordinator(self, internal_topic: str) -> int:

@@ -16,7 +16,7 @@ from tests.laws.faults.brokers import BROKERS, A, Brokers
 from tests.laws.faults.clusters import GROUPS, TRANSACTIONS
 from tests.laws.faults.network_clients import NetworkCluster
 from tests.laws.faults.scenarios import Answers, Scenario
-from tests.wire.wire_client import WireClient
+from tests.wire.wire_client import WireClient, fetch
 
 CONTROLLER = 3
 START_SECONDS = 300
@@ -113,6 +113,12 @@ class KafkaBrokers(Brokers):
         with WireClient(self.addresses[leader]) as client:
             response = client.call("ListOffsets", 7, replica_id=DEBUGGING_REPLICA, topics=[wanted])
         return response["topics"][0]["partitions"][0]["offset"]
+
+    def high_watermark(self, topic, broker):
+        with WireClient(self.addresses[broker]) as client:
+            return fetch(client, topic, 0)[
+                "high_watermark"
+            ]  # Kafka's followers serve consumers too (KIP-392).
 
     def _properties(self, node: int) -> Path:
         return self._directory / f"{node}.properties"

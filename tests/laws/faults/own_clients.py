@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from streamlog import TopicPartition
-from streamlog.errors import StreamlogError
+from streamlog.errors import NetworkError, StreamlogError
 from tests.laws.faults.brokers import SimulatedBrokers
 from tests.laws.faults.clusters import Cluster, PartitionView, Reader, Writer
 
@@ -27,6 +27,10 @@ def outcome(call: Callable[[], object]) -> str:
     try:
         call()
     except StreamlogError as error:
+        # The producer and the leader wait equally long, so either may report a timeout. The producer's own report
+        # gets the name of the leader's, as librdkafka's does in `network_clients.py`.
+        if isinstance(error, NetworkError) and str(error).startswith("no response"):
+            return "REQUEST_TIMED_OUT"
         return ERROR_NAMES.get(error.code, type(error).__name__)
     return "ok"
 
