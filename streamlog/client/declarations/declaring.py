@@ -21,7 +21,7 @@ from streamlog.client.handles import Formats
 from streamlog.client.serde import SchemaSerde, TypedSerde
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.transactions.sent_keys import declared_tables
-from streamlog.core.cluster.topic_changes import INDEX, is_indexed, validate_topic_name
+from streamlog.core.cluster.topic_changes import INDEX, validate_topic_name
 from streamlog.errors import ReadOnlyError, TopicAlreadyExistsError
 from streamlog.errors.wording import invalid_argument
 from streamlog.files.empty_addresses import note_declaration
@@ -54,7 +54,7 @@ def declare_topic(
         if not isinstance(flag, bool):
             raise invalid_argument(option, flag, "True or False")
     formats = Formats(declared_serde(key, "key"), declared_serde(value, "value"), table)
-    wants_index = is_indexed(overrides) if INDEX in overrides else None
+    wants_index = {"true": True, "false": False}.get(overrides.get(INDEX, ""))
     if wants_index:
         check_indexable(name, formats.key)
     keys = encoding_of(formats.key)

@@ -131,7 +131,7 @@ class TableReplica:
                 is_undecided = update is not None and self._progress.is_undecided(*update, spelling)
         if rows is None:
             if self._limit_bytes:
-                self._warn_of_size(is_indexed=indexed is not None)
+                self._warn_of_size(index_would_help=spelling.forms is not None and indexed is None)
             return self._find_by_scan(topic_id, views, keys, spelling, check, update)
         if self.hidden_writes is not None:
             self.hidden_writes.check(views, keys, spelling)
@@ -157,10 +157,10 @@ class TableReplica:
                 self._rows = None
         return indexed
 
-    def _warn_of_size(self, is_indexed: bool) -> None:
+    def _warn_of_size(self, index_would_help: bool) -> None:
         message = f"its rows need more than {self._limit_bytes >> 20} MB, so each lookup scans its keys"
         remedy = None
-        if is_indexed or self._follower.is_remote:
+        if self._follower.is_remote or not index_would_help:
             message += " (index=True cannot serve this lookup)"
             remedy = (
                 f"Set the environment variable {LIMIT_VARIABLE} to a higher limit, or to 0 to scan on purpose"

@@ -337,6 +337,7 @@ def test_declaration_adds_keeps_and_removes_the_index(kind, tmp_path, monkeypatc
         for cents in 4, 5:
             declare(cluster, index=True)
             assert (read_format(tmp_path).number, declare(cluster).config["index"]) == (4, "true")
+            assert declare(cluster, index=None).config["index"] == "true"
             with only_the_index():
                 assert cents_of(table.read(key=keys[0])) == list(range(cents))
             declare(cluster, index=False)
