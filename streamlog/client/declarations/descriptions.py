@@ -5,6 +5,7 @@ The topic of `flow_registry` has these records for each topic ID and distinct de
     topic:NAME:ID:DIGEST           its outline as JSON, which is all that earlier releases read and write
     topic:NAME:ID:DIGEST:DIGEST    an array with the accepted types of its keys and values, which they skip
     topic:NAME:ID:output:DIGEST    the `values.output_types` of one application, which they skip too
+    topic:NAME:ID:tables           the `files.source_tables` of a database source, which they also skip
 
 Several classes can have one outline. Their accepted types count only while that outline is stored.
 
@@ -35,6 +36,7 @@ from streamlog.errors import (
     TopicAlreadyExistsError,
     UnknownTopicOrPartitionError,
 )
+from streamlog.files.source_tables import SourceTable
 from streamlog.values.accepted_types import Accepted
 from streamlog.values.descriptions import Description, contradiction, merged
 from streamlog.values.output_types import OutputTypes, common_types
@@ -45,6 +47,7 @@ if TYPE_CHECKING:
 
 TIMEOUT_MS: Final = 30_000
 _OUTPUT: Final = b"output:"
+_TABLES: Final = b"tables"
 
 
 class _Details(msgspec.Struct, array_like=True):
@@ -77,6 +80,7 @@ class _Stored:
         self._details: dict[bytes, _Details] = {}
         self.outputs: dict[bytes, OutputTypes] = {}
         """The types of each application, by the digest of its name."""
+        self.tables: list[SourceTable] = []
         self._outdated: list[bytes] = []
         """The keys that belong to deleted topics of the same name."""
         self._prefix = f"topic:{topic}:{backend_of(cluster).topic(topic).topic_id}:".encode()
@@ -86,6 +90,8 @@ class _Stored:
                 with suppress(msgspec.DecodeError):
                     if key.startswith(self._prefix + _OUTPUT):
                         self.outputs[key.rpartition(b":")[2]] = msgspec.json.decode(value, type=OutputTypes)
+                    elif key == self._prefix + _TABLES:
+                        self.tables = msgspec.json.decode(value, type=list[SourceTable])
                     elif value.startswith(b"["):
                         self._details[key] = msgspec.json.decode(value, type=_Details)
                     else:
@@ -155,6 +161,11 @@ class _Stored:
                 if types != self.outputs.get(writer, OutputTypes())
             }
         )
+
+    def write_tables(self, tables: list[SourceTable]) -> None:
+        """Store the tables of a source, if they have changed."""
+        if tables != self.tables:
+            self._store({self._prefix + _TABLES: msgspec.json.encode(tables) if tables else None})
 
     def _store(self, changes: dict[bytes, bytes | None]) -> bool:
         if not changes:
@@ -254,6 +265,23 @@ def output_types_of(cluster: ClusterClients, topic: str) -> OutputTypes:
         return common_types(list(_Stored(cluster, topic, warns=False).outputs.values()))
     except (UnknownTopicOrPartitionError, AuthorizationError):
         return OutputTypes()
+
+
+def store_source_tables(cluster: ClusterClients, topic: str, tables: list[SourceTable]) -> None:
+    """Store the database tables that an existing topic copies, in place of the earlier ones."""
+    _Stored(cluster, topic, warns=False).write_tables(tables)
+
+
+def source_tables_of(cluster: ClusterClients, topic: str) -> list[SourceTable]:
+    """Return the database tables that a topic copies, unless it has a class or the records of another source."""
+    try:
+        stored = _Stored(cluster, topic, warns=False)
+    except (UnknownTopicOrPartitionError, AuthorizationError):
+        return []
+    descriptions = stored.by_key.values()
+    has_class = any(description.columns for description in descriptions)
+    has_one_source = sum(bool(description.source) for description in descriptions) == 1
+    return stored.tables if has_one_source and not has_class else []
 
 
 class Declared(NamedTuple):

@@ -10,7 +10,6 @@ import msgspec
 from streamlog import pitfalls
 from streamlog.connectors.databases.column_values import NUMBER, as_integer
 from streamlog.connectors.databases.postgres_changes import NEW_KEY, TABLE, TRUNCATED
-from streamlog.connectors.databases.postgres_rows import UNAVAILABLE
 from streamlog.connectors.running.schema_headers import (
     SCHEMA_HEADERS,
     key_schema,
@@ -21,6 +20,7 @@ from streamlog.connectors.running.schema_headers import (
 from streamlog.files.change_headers import is_change
 from streamlog.files.column_types import ColumnTypes, types_of
 from streamlog.files.json_numbers import LOSSLESS, quote_non_finite
+from streamlog.files.source_tables import UNAVAILABLE
 from streamlog.record import Record
 from streamlog.values.numbers import DECODER
 

@@ -6,7 +6,7 @@ Nothing here modifies the database. The checks run before the connector creates 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Any, Final, NamedTuple
 
 from streamlog.connectors.databases.postgres_publications import is_blocked
@@ -189,12 +189,19 @@ def layout(table: Table) -> dict[str, Any]:
     }
 
 
-def column_changes(connection: Any, table: Table, before: dict[str, Any]) -> Iterator[Limitation]:
-    """Yield the columns that have received values outside the log since `before`, an earlier `layout`."""
+def column_changes(
+    connection: Any, table: Table, before: dict[str, Any], completed: Container[str]
+) -> Iterator[Limitation]:
+    """Yield the columns that have received values outside the log since `before`, an earlier `layout`.
+
+    The `completed` columns are omitted, because readers give earlier rows their defaults.
+    """
     oids, is_rewritten = [part.oid for part in table.parts], layout(table)["file"] != before["file"]
     for number, name in table.columns_by_number.items():
         old = before["columns"].get(number)
-        if old == name or not (old or connection.execute(_FILLED, [oids, name, is_rewritten]).fetchall()):
+        if old == name or name in completed:
+            continue
+        if not (old or connection.execute(_FILLED, [oids, name, is_rewritten]).fetchall()):
             continue
         change = f"renamed from {old!r}" if old else "added with a default"
         message = f"it was {change}, so rows that were copied earlier lack its values"

@@ -16,11 +16,10 @@ import msgspec
 
 from streamlog.connectors.databases.postgres_changes import UPDATED, Incomplete
 from streamlog.connectors.databases.postgres_tables import Catalog, quoted
+from streamlog.files.source_tables import UNAVAILABLE
 from streamlog.record import Record
 from streamlog.runtime import ThreadWaiter
 
-UNAVAILABLE: Final = "__unavailable"
-"""The header that lists, as a JSON array, the columns whose values are in neither the log nor the table."""
 VISIBLE_POLL_MS: Final = 10
 VISIBLE_POLLS_MAX: Final = 1_000
 
@@ -39,7 +38,7 @@ def complete(connection: Any, catalog: Catalog, records: list[Record], incomplet
 
     If a row or column has since been deleted, its values are left out. That change follows later in the log.
     """
-    _wait_until_visible(connection, {change.transaction_id for change in incomplete})
+    wait_until_visible(connection, {change.transaction_id for change in incomplete})
     groups: dict[tuple[Any, ...], list[Incomplete]] = {}
     for change in incomplete:
         groups.setdefault((change.relation.oid, change.relation.keys, change.missing), []).append(change)
@@ -62,7 +61,7 @@ def _completed(record: Record, incomplete: Incomplete, values: dict[str, Any]) -
     return msgspec.structs.replace(record, value=msgspec.json.encode(row), headers=tuple(headers.items()))
 
 
-def _wait_until_visible(connection: Any, transaction_ids: set[int]) -> None:
+def wait_until_visible(connection: Any, transaction_ids: set[int]) -> None:
     """Wait until queries see these transactions. A commit appears in the log before it becomes visible."""
     for _ in range(VISIBLE_POLLS_MAX):
         [(snapshot,)] = connection.execute("SELECT pg_current_snapshot()::text").fetchall()

@@ -29,9 +29,10 @@ from streamlog.connectors.databases import postgres_checks as checks
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.postgres_changes import TABLE, Changes, Relation, TextRowDecoder
+from streamlog.connectors.databases.postgres_columns import CapturedColumns
 from streamlog.connectors.databases.postgres_log import ChangeLog, format_lsn, parse_lsn
 from streamlog.connectors.databases.postgres_publications import Publications, publishes_updates
-from streamlog.connectors.databases.postgres_rows import complete
+from streamlog.connectors.databases.postgres_rows import complete, wait_until_visible
 from streamlog.connectors.databases.postgres_snapshot import (
     BYTES_MAX,
     ROWS_MAX,
@@ -261,6 +262,7 @@ class PostgresSource(Source):
         for table in catalog.referenced_first():
             self._open_topic(table.relation)
         position = yield from self._snapshot(connection, catalog, position)
+        self._columns(connection, catalog).store(catalog.referenced_first(), position)
         self._wait_for_slot(connection)
         with closing(ChangeLog(self._arguments())) as log:
             log.start(self._slot, position["lsn"], catalog.publications, connection)
@@ -285,6 +287,9 @@ class PostgresSource(Source):
             key_types, is_object=True, is_unique=True, location=location if is_alone else None
         )
         self.destination.describe(topic, rows)
+
+    def _columns(self, connection: Any, catalog: Catalog) -> CapturedColumns:
+        return CapturedColumns(connection, catalog, self.destination, self._excluded)
 
     # -- connections -----------------------------------------------------------------------------------------
 
@@ -349,7 +354,7 @@ class PostgresSource(Source):
             lsn, snapshot = log.create_slot(None)
             _import_snapshot(connection, snapshot)
         with _locks_released(connection):
-            reviewed = self._reviewed(connection, catalog.tables(), position)
+            reviewed = self._reviewed(connection, catalog, catalog.tables(), position)
         added = [table for table in catalog.referenced_first() if table.name not in position["tables"]]
         return restart_tables(connection, added, {**reviewed, **start_snapshot(connection, [])}, lsn)[1]
 
@@ -408,7 +413,7 @@ class PostgresSource(Source):
             raise ConnectorError(f"{cause}. Changes are lost; {checks.NEW_SNAPSHOT}")
         if "snapshot" in position:
             checks.check_readable(connection, tables)
-        return self._reviewed(connection, tables, position)
+        return self._reviewed(connection, catalog, tables, position)
 
     def _current_tables(self, connection: Any, catalog: Catalog) -> list[Table]:
         """Look up the tables, after making sure that the connector's publication does not block updates."""
@@ -463,11 +468,14 @@ class PostgresSource(Source):
                 )
         return None
 
-    def _reviewed(self, connection: Any, tables: list[Table], position: Position) -> Position:
+    def _reviewed(
+        self, connection: Any, catalog: Catalog, tables: list[Table], position: Position
+    ) -> Position:
         """Warn about changes that the log does not report, and return `position` with current identifiers."""
         self._warn(checks.limitations(connection, tables, self._publication is None))
+        defaults = self._columns(connection, catalog).store(catalog.referenced_first(), position)
         for table, layout in zip(tables, position.get("layouts", ()), strict=False):
-            self._warn(checks.column_changes(connection, table, layout))
+            self._warn(checks.column_changes(connection, table, layout, defaults.get(table.name, ())))
         identifiers = self._identifiers(tables)
         before, now = position.get("memberships", ()), identifiers.get("memberships", ())
         message = (
@@ -521,9 +529,17 @@ class PostgresSource(Source):
     ) -> Iterator[Batch]:
         from psycopg.adapt import Transformer
 
+        columns = self._columns(connection, catalog)
+        known = {table.root.oid: table.relation.columns for table in catalog.referenced_first()}
+
         def logged_relation(*definition: Any) -> Relation | None:
             if relation := catalog.logged_relation(*definition):  # the log repeats it after a migration
                 self._open_topic(relation)
+                if known.setdefault(relation.oid, relation.columns) != relation.columns:
+                    known[relation.oid] = relation.columns
+                    if changes.transaction is not None and not columns.are_visible(relation):
+                        wait_until_visible(connection, {changes.transaction.id})
+                    columns.store(catalog.referenced_first(), position)
             return relation
 
         changes = Changes(TextRowDecoder(Transformer(connection)), logged_relation)
@@ -559,7 +575,7 @@ class PostgresSource(Source):
                 tables = self._current_tables(connection, catalog)
                 cause = self._table_problem(tables, position)
                 if cause is None:
-                    return self._reviewed(connection, tables, position)
+                    return self._reviewed(connection, catalog, tables, position)
             self._warn([checks.Limitation("cdc-changes-lost", cause, "changes are lost", _NEW_SNAPSHOT)])
         except LockNotAvailable:
             pass  # the application is altering a table; the next check sees the result

@@ -39,7 +39,7 @@ from streamlog.connectors.databases.table_names import NameSource, is_table_name
 from streamlog.connectors.running.connector import IS_STOPPING
 from streamlog.connectors.running.destination import TABLE_TOPIC
 from streamlog.connectors.running.excluded_columns import NO_COLUMNS, ExcludedColumns
-from streamlog.connectors.running.row_descriptions import described_rows
+from streamlog.connectors.running.row_descriptions import described_rows, source_table
 from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.files.column_types import DATES, native_headers
@@ -196,6 +196,9 @@ class QuerySource(Source):
                     if position and not reader.copied_columns:
                         reader.copied_columns = self.destination.written_columns()
                 reader.check_new_columns()
+                if end is None and self.destination is not None and reader.description is not None:
+                    table = source_table(reader.types, reader.description)
+                    self.destination.describe_tables(self.destination.topic, [table])
                 if end is not None:
                     pause.wait(self._settle_ms)
                 polls = 0
@@ -380,6 +383,11 @@ class _Reader:
             elif type(self._after) is int and self._is_serial:
                 self._check_reuse(connection, self._after)
             return end
+
+    @property
+    def types(self) -> dict[str, str | None]:
+        """The types of the copied columns, as the last call of `end` found them."""
+        return self._types
 
     def _describe(self, connection: Any) -> Description:
         names = list(self._types)

@@ -24,7 +24,7 @@ Source: Kafka Connect's JDBC sink (upsert, delete on null, auto.evolve).
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import chain, islice
@@ -68,6 +68,7 @@ from streamlog.connectors.running.sink import Batches, Sink, Written
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.errors.wording import invalid_argument
+from streamlog.files.source_tables import SourceTable
 from streamlog.record import Record
 
 OFFSETS: Final = "streamlog_offsets"
@@ -112,6 +113,7 @@ class SqlSink(Sink):
 
     keeps_positions = True
     waits_for_records = True
+    copies_tables = True
     reads = "columns"
     first_records_max = 2_000
     records_max = 10_000
@@ -129,6 +131,8 @@ class SqlSink(Sink):
         self._has_checked_keys = False
         self._erased_columns = ErasedColumns(database)
         self._missing_columns = MissingColumns()
+        self._defaults: dict[str, dict[tuple[str, str], RowEntry]] = {}
+        """For each table, a row with the defaults of added columns from each topic and source table."""
         self._written: Written = lambda positions=None: iter(())
         self._own_tables: set[TableName] = set()
         self._destinations: set[tuple[str, str]] = set()
@@ -148,6 +152,42 @@ class SqlSink(Sink):
 
     def expect_untyped_decimals(self, fields: set[str]) -> None:
         self._definitions.untyped_decimals |= fields
+
+    def expect_defaults(self, example: Record, table: SourceTable) -> Collection[str]:
+        [name] = self._table_names([example])
+        entry = entry_of(example)
+        fields = {column.name: (entry.fields or {})[column.name] for column in table.added}
+        self._defaults.setdefault(name, {})[example.topic, table.name] = msgspec.structs.replace(
+            entry, fields=fields
+        )
+        target = self._existing(name, example)
+        if target is None or self._definitions.may_evolve(target):
+            return fields
+        return list(filter(target.has_column, fields))
+
+    def create_table(self, example: Record) -> None:
+        [name] = self._table_names([example])
+        entry = entry_of(example)
+        # No record needs the table yet, so the connector does not fail if its user may not create it.
+        with suppress(ConnectorError):
+            if (target := self._existing(name, example)) is not None:
+                self._add_defaults(name, target, [entry])
+            elif not self._invalid_table(name, example):
+                self._check_not_dropped(name)
+                self._load(name, example, [entry])
+
+    def _add_defaults(self, name: str, target: Target, entries: list[RowEntry]) -> Target:
+        """Add the columns with defaults that `entries` have, even as null, and fill them in the existing rows."""
+        for defaults in self._defaults.get(name, {}).values() if self._definitions.may_evolve(target) else ():
+            fields = {
+                field: value
+                for field, value in (defaults.fields or {}).items()
+                if not target.has_column(field) and any(field in (entry.fields or ()) for entry in entries)
+            }
+            if fields:
+                added = msgspec.structs.replace(defaults, fields=fields)
+                target = self._load(name, added.record, [added], is_default=True) or target
+        return target
 
     def column_kinds(self, record: Record) -> Mapping[str, str]:
         [name] = self._table_names([record])
@@ -451,6 +491,8 @@ class SqlSink(Sink):
         return ValueError(f"{name!r:.100} is invalid or too long for a table name; rename it with transform=")
 
     def _table_changes(self, name: str, entries: list[RowEntry]) -> Identified:
+        if name in self._defaults and (existing := self._existing(name, entries[0].record)):
+            self._add_defaults(name, existing, entries)
         target = self._targets.get(name)
         if target is not None and target.has_columns_for(entries):
             self._targets[name] = target = self._definitions.typed(target, entries)
@@ -511,12 +553,17 @@ class SqlSink(Sink):
                     self._positions = {**self._positions, marker: 0}
         return self._identity.changes(target, entries, marker in self._positions)
 
-    def _load(self, name: str, record: Record, entries: list[RowEntry]) -> Target | None:
-        """Read the definition of a record's table, after giving it the columns that `entries` need."""
+    def _load(
+        self, name: str, record: Record, entries: list[RowEntry], is_default: bool = False
+    ) -> Target | None:
+        """Read the definition of a record's table, after giving it the columns that `entries` need.
+
+        If `is_default`, the only entry has the values that the existing rows get in the new columns.
+        """
         offsets = self._offsets
         with self._database.transaction() as connection:
             target = self._definitions.target_for(
-                connection, self._resolve(connection, name, record), entries
+                connection, self._resolve(connection, name, record), entries, is_default
             )
             if target is None:
                 return None

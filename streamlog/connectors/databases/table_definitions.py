@@ -45,8 +45,12 @@ class TableDefinitions:
         self._failures: dict[str, str] = {}
         """For each column that the last call of `widened` could not widen, the database's error."""
 
-    def target_for(self, connection: Any, name: TableName, entries: list[RowEntry]) -> Target | None:
+    def target_for(
+        self, connection: Any, name: TableName, entries: list[RowEntry], is_default: bool = False
+    ) -> Target | None:
         """Return a table that has a column for every field of `entries`, creating it if necessary.
+
+        If `is_default`, the existing rows get the values of the only entry in the columns that are added.
 
         Returns:
             The table, or `None` if it does not exist and the entries need no columns.
@@ -81,7 +85,11 @@ class TableDefinitions:
         for statement in statements:
             self._define(connection, partial(execute_raw, statement))
         target = read_target(self._database, connection, name, self._key, {})
-        if target.is_inferred:
+        if is_default:
+            fields = target.by_column(entries[0].fields)
+            row = target.converted({column: fields[column] for column in missing})
+            connection.execute(sa.update(target.table).values(row))
+        elif target.is_inferred:
             _fill_defaults(connection, target, missing, entries)
         return target
 

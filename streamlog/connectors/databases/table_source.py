@@ -43,13 +43,14 @@ from streamlog.connectors.databases.table_names import NameSource, resolve
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
 from streamlog.connectors.running.excluded_columns import NO_COLUMNS, ExcludedColumns
 from streamlog.connectors.running.positions import TrackedPosition
-from streamlog.connectors.running.row_descriptions import described_rows
+from streamlog.connectors.running.row_descriptions import described_rows, source_table
 from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.errors.wording import closest, plural
 from streamlog.files.column_types import native_headers
 from streamlog.record import Headers, Record
 from streamlog.runtime import ThreadedRuntime
+from streamlog.values.descriptions import Description
 from streamlog.values.numbers import ENCODER, with_finite_numbers
 
 ALL: Final = "*"
@@ -290,7 +291,7 @@ class TableSource(Source):
                 spool.seek(0)
                 return (msgspec.msgpack.decode(spool.read(size), type=list[_Change]) for size in sizes)
 
-            self._describe(table, topic, is_by_id)
+            rows = self._describe(table, topic, is_by_id)
             if is_first and self.destination is not None:
                 digests = (change[:2] for page in spooled() for change in page)
                 check_snapshot(self.destination, topic, self._dialect.location(), digests)
@@ -306,6 +307,9 @@ class TableSource(Source):
             for start in range(0, len(deleted), ROWS_MAX):
                 yield batch([(key, None, DELETED, None) for key in deleted[start : start + ROWS_MAX]])
             yield from map(batch, spooled())
+        if self.destination is not None:
+            types = self._excluded.without(table.types, table.clause.name)
+            self.destination.describe_tables(topic, [source_table(types, rows)])
 
     def _has_newly_hidden_rows(
         self, table: _Table, topic: str, position: TrackedPosition, is_empty: bool
@@ -343,12 +347,13 @@ class TableSource(Source):
         common = rows and sum(rows.pop(key, None) == digest for page in pages for key, digest, _, _ in page)
         return rows if common else {}
 
-    def _describe(self, table: _Table, topic: str, is_by_id: bool) -> None:
+    def _describe(self, table: _Table, topic: str, is_by_id: bool) -> Description:
+        location = self._dialect.location(), table.qualified_name
+        key_types = {name: table.types[name] for name in table.keys}
+        rows = described_rows(key_types, is_object=not is_by_id, is_unique=True, location=location)
         if self.destination is not None:
-            location = self._dialect.location(), table.qualified_name
-            key_types = {name: table.types[name] for name in table.keys}
-            rows = described_rows(key_types, is_object=not is_by_id, is_unique=True, location=location)
             self.destination.describe(topic, rows, deletes_old_keys=bool(table.keys) and not is_by_id)
+        return rows
 
     def _changes(self, table: _Table, missing: dict[bytes, int], is_by_id: bool) -> Iterator[list[_Change]]:
         """Yield the new and changed rows in pages, and remove the key of every row from `missing`."""

@@ -33,11 +33,13 @@ from typing import Final, Protocol, runtime_checkable
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.connectors.databases.entries import table_of
 from streamlog.connectors.files.stores import Store
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.sink import BatchLimits, Sink, Written
 from streamlog.files.arrow_types import ARROW_TYPES
 from streamlog.files.change_headers import warn_of_exported_history
+from streamlog.files.source_tables import SourceTable
 from streamlog.record import Record
 
 POSITIONS: Final = "_positions"
@@ -90,12 +92,17 @@ class TypedFormat(Protocol):
         """Return the wider of two column types."""
 
     def widening(
-        self, columns: Mapping[str, str], records: list[Record], written: Callable[[], Iterable[Record]]
+        self,
+        columns: Mapping[str, str],
+        records: list[Record],
+        written: Callable[[], Iterable[Record]],
+        table: SourceTable | None,
     ) -> Callable[[bytes], bytes | None]:
         """Return a function that converts a file to the columns that a topic's new `records` need.
 
         The function returns `None` if the file has them, and raises `WideningError` if a value would change.
-        `written` returns the records of the files, as far as the topic still has them.
+        `written` returns the records of the files, as far as the topic still has them. `table` has the
+        defaults of the columns that were added to the topic's source.
         """
 
 
@@ -125,10 +132,20 @@ class LakeSink(Sink):
         """The column types of each topic's files, merged across its partitions."""
         self._fixed: dict[str, set[str]] = {}
         """The columns of each topic that could not be widened."""
+        self._tables: dict[str, SourceTable] = {}
+        """The source table of each topic, if it has added columns."""
         self._written: Written = lambda positions=None: iter(())
 
     def prepare(self, connector: str, written: Written) -> None:
         self._written = written
+
+    def expect_defaults(self, example: Record, table: SourceTable) -> Collection[str]:
+        if (
+            table_of(example) is not None
+        ):  # The files have the rows of several tables, which need different values.
+            return ()
+        self._tables[example.topic] = table
+        return [column.name for column in table.added]
 
     def column_kinds(self, record: Record) -> Mapping[str, str]:
         return {
@@ -141,7 +158,7 @@ class LakeSink(Sink):
 
     def _use(self, format: Format) -> None:
         self.reads = getattr(format, "reads", None)
-        self.stores_keys_as_text = self.reads == "columns"
+        self.stores_keys_as_text = self.copies_tables = self.reads == "columns"
         self._format = format
         self._typed = format if isinstance(format, TypedFormat) else None
 
@@ -241,7 +258,9 @@ class LakeSink(Sink):
             name for name in self._store.walk() if (match := pattern.fullmatch(name)) and match[1] in marks
         ]
         new_records = [record for record in records if record.topic == topic]
-        widened = self._typed.widening(columns, new_records, partial(self._written_records, topic, stored))
+        widened = self._typed.widening(
+            columns, new_records, partial(self._written_records, topic, stored), self._tables.get(topic)
+        )
         may_fail = any(
             columns.get(name, kind) != kind for progress in stored for name, kind in progress.columns.items()
         )

@@ -55,7 +55,7 @@ from streamlog.connectors.files.parquet_columns import (
 from streamlog.connectors.files.stores import store_at
 from streamlog.connectors.running.extras import library
 from streamlog.connectors.running.refusals import Refused
-from streamlog.connectors.running.row_descriptions import file_of
+from streamlog.connectors.running.row_descriptions import file_of, schema_of_table
 from streamlog.connectors.running.schema_headers import ValueSchema, key_schema, key_versions, value_schema
 from streamlog.connectors.running.sink import BatchLimits
 from streamlog.errors import ConfigError
@@ -65,6 +65,7 @@ from streamlog.files.arrow_types import ARROW_TYPES, origin_types
 from streamlog.files.change_headers import is_change
 from streamlog.files.column_types import ColumnTypes, converter, types_of
 from streamlog.files.json_numbers import LOSSLESS, may_be_inexact
+from streamlog.files.source_tables import SourceTable
 from streamlog.files.typed_columns import (
     BatchTypes,
     Cells,
@@ -240,10 +241,16 @@ class ParquetFormat:
         return None if values is None else (kind, values)
 
     def widening(
-        self, columns: Mapping[str, str], records: list[Record], written: Callable[[], Iterable[Record]]
+        self,
+        columns: Mapping[str, str],
+        records: list[Record],
+        written: Callable[[], Iterable[Record]],
+        table: SourceTable | None,
     ) -> Callable[[bytes], bytes | None]:
-        """Return the conversion of earlier files. New columns get the defaults that the class of `records` has."""
+        """Return the conversion of earlier files. New columns get the defaults of the records' class or of `table`."""
         defaults = {name: schema for schema in _schemas(records) for name in schema.defaults}
+        if table is not None:
+            defaults |= dict.fromkeys((column.name for column in table.added), schema_of_table(table))
         return partial(self._widened, columns, defaults, ParquetCells(written))
 
     def _widened(

@@ -23,6 +23,8 @@ from streamlog.client.declarations.descriptions import (
     describe,
     description_of,
     descriptions_of,
+    source_tables_of,
+    store_source_tables,
 )
 from streamlog.client.reading.newest_record import newest_record
 from streamlog.connectors.running.committed_records import read_records
@@ -31,6 +33,7 @@ from streamlog.connectors.running.positions import stored_positions
 from streamlog.connectors.running.row_descriptions import could_have_written, file_of
 from streamlog.errors import ConnectorError, StreamlogError
 from streamlog.files.column_types import types_of
+from streamlog.files.source_tables import SourceTable
 from streamlog.values.descriptions import FILES, Description, Encoding
 
 if TYPE_CHECKING:
@@ -155,6 +158,14 @@ class Destination:
         elif any(other.source for other in stored) and not any(other.is_declared for other in stored):
             describe(self.cluster, topic, _OTHER_RECORDS)
         self._described[topic_id] = rows
+
+    def describe_tables(self, topic: str, tables: list[SourceTable]) -> bool:
+        """Store the columns of a described topic's tables, and return whether readers will use them.
+
+        Call this after the tables' first rows were written. A sink takes a table without records for an empty one.
+        """
+        store_source_tables(self.cluster, topic, [] if self.is_transformed else tables)
+        return source_tables_of(self.cluster, topic) == tables
 
     def is_only_source(self) -> bool:
         """Return whether the topic's records are the unchanged rows of this source, as far as that is described."""

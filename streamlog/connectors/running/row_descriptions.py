@@ -8,9 +8,12 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.connectors.running.schema_headers import ValueSchema
 from streamlog.files.change_headers import is_change
+from streamlog.files.source_tables import SourceColumn, SourceTable
 from streamlog.record import Record
 from streamlog.values.descriptions import FILES, TABLE, Description, Encoding
+from streamlog.values.numbers import DECODER
 from streamlog.values.shapes import Field, TypeShape
 
 _KINDS: Final = {
@@ -35,7 +38,7 @@ def described_rows(
         is_unique: Whether the source has at most one row for each key.
         location: See `Description.location`.
     """
-    kinds = {name: _KINDS.get((spec or "").partition(":")[0], "any") for name, spec in key_types.items()}
+    kinds = {name: _kind(spec) for name, spec in key_types.items()}
     if not kinds:
         return Description(value=Encoding("json"), location=location)
     if is_object:
@@ -47,6 +50,27 @@ def described_rows(
     return Description(
         key, Encoding("json"), TABLE if is_unique else None, key_columns=tuple(kinds), location=location
     )
+
+
+def source_table(types: Mapping[str, str | None], rows: Description) -> SourceTable:
+    """Return the columns of an imported table, given their types and the description of its rows."""
+    key = None
+    if rows.key is not None:
+        key = (
+            msgspec.json.encode(dict.fromkeys(rows.key_columns)).decode() if rows.key.format == "row" else "0"
+        )
+    return SourceTable(tuple(SourceColumn(name, spec) for name, spec in types.items()), key)
+
+
+def schema_of_table(table: SourceTable) -> ValueSchema:
+    """Return a source table's columns and defaults in the form in which sinks get those of a class."""
+    shapes = {column.name: TypeShape(_kind(column.type)) for column in table.columns}
+    defaults = {column.name: {"": DECODER.decode(column.default or "null")} for column in table.added}
+    return ValueSchema(shapes, may_have_decimals=True, described=tuple(shapes), defaults=defaults)
+
+
+def _kind(spec: str | None) -> str:
+    return _KINDS.get((spec or "").partition(":")[0], "any")
 
 
 def described_files(key: tuple[str, ...], *, is_table: bool) -> Description:

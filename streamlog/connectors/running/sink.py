@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Protocol
 
 import msgspec
 
 from streamlog.client.groups.worker import check_finished
+from streamlog.files.source_tables import SourceTable
 from streamlog.record import Record
 
 Batches = Iterator[list[Record] | None]
@@ -55,6 +56,8 @@ class Sink:
     """Whether the user has given the format of such a sink, which otherwise follows the name of its target."""
     stops_at_misfits = False
     """Whether a rejected record would stop the connector. The connector sets this."""
+    copies_tables = False
+    """Whether the sink implements `expect_defaults`, and if it can, `create_table`."""
     omits_unknown_fields = False
     """Whether to leave out a field whose column cannot be added, instead of failing. `parse_logs` sets this."""
     records_max = 2_000
@@ -88,6 +91,21 @@ class Sink:
         Each has its kind from `values.inference`, or an empty string if it has no type or another one.
         """
         return {}
+
+    def expect_defaults(self, example: Record, table: SourceTable) -> Collection[str]:
+        """Note the values that earlier rows have in the added columns of a source table.
+
+        Args:
+            example: A row of the table that has those values.
+            table: The source table.
+
+        Returns:
+            The added columns that the target has or can get.
+        """
+        return ()
+
+    def create_table(self, example: Record) -> None:
+        """Create the table for a row without writing it, or else add its columns that have defaults."""
 
     def check_target(self) -> None:
         """Warn if the target has lost records before `positions`. This is not called after a reset."""

@@ -72,6 +72,8 @@ HELD_BYTES_MAX: Final = 128 * 1024 * 1024
 """The size up to which a batch grows while the sink waits for later records."""
 HELD_MS_MAX: Final = 2_000
 """The time for which such a batch waits at the end of the topics."""
+TABLES_CHECK_MS: Final = 1_000
+"""The interval at which an idle sink looks for source tables that have no records."""
 FINISH_MS_MAX: Final = 1_000
 """The time for which a finite run reads on after the ends that its partitions had."""
 
@@ -102,6 +104,7 @@ class SinkConnector(Connector):
         self._recreated = RecreatedTopics(self, self._sink, self._has_started)
         self._written_ms: int | None = None
         """The time of the latest write."""
+        self._tables_due_ms = 0
         self._cancellation = Cancellation()
         self._group_id = SINK_PREFIX + name
         self._own_count = 0
@@ -297,6 +300,7 @@ class SinkConnector(Connector):
                     with suppress(CommitFailedError):  # no record depends on it
                         self._commit_idle(consumer, has_missed=self.missed > missed)
                     missed = self.missed
+                    self._create_missing_tables(consumer, is_at_end)
                 if self._recreated.replaced and (is_at_end or self._is_idle()):
                     self._recreated.check_end(self._records.batches(only_written=False))
                 if is_at_end:
@@ -307,6 +311,18 @@ class SinkConnector(Connector):
             self._write(self._batch, letters)
             self._commit(consumer)
             self.succeed(self._own_count)
+
+    def _create_missing_tables(self, consumer: Consumer, is_last_call: bool) -> None:
+        """Create what a source table has but no record shows, once all records are written."""
+        now_ms = self._runtime.clock.monotonic_ms()
+        if self._options.transform is not None or not (is_last_call or now_ms >= self._tables_due_ms):
+            return
+        self._tables_due_ms = now_ms + TABLES_CHECK_MS
+        tables = self._conversion.tables
+        # The first partition's reader does it, so that workers do not compete.
+        topics = [tp.topic for tp in consumer.assignment if tp.partition == 0]
+        if tables.refresh(topics) and self._is_at_end(consumer):
+            tables.create_missing()
 
     def _is_idle(self) -> bool:
         return (
@@ -408,6 +424,7 @@ class SinkConnector(Connector):
         """Pass a batch to the sink. Return False if `may_wait` is set and the sink needs more records."""
         own = records_for(self._group_id, records)
         self._own_count = len(own)
+        self._conversion.tables.refresh({record.topic for record in own})
         if self._start_batch is not None:
             self._start_batch(own)
         made, originals, undecodable, failed = self._conversion.converted(own, self._sql)

@@ -14,6 +14,7 @@ import msgspec
 
 from streamlog.client.record_serdes import bound_deserializer, declared_deserializers, record_deserializer
 from streamlog.client.services.schema_presence import may_have_schemas
+from streamlog.connectors.running.copied_tables import CopiedTables
 from streamlog.connectors.running.decided_records import with_decided_types
 from streamlog.connectors.running.described_records import DescribedRecords
 from streamlog.connectors.running.key_layouts import KeyLayouts
@@ -58,6 +59,7 @@ class SinkConversion:
         self._readings = readings
         sink.stops_at_misfits = refusals.policy.stops(ValueError("a value does not fit its column"))
         self._key_layouts = KeyLayouts(cluster)
+        self.tables = CopiedTables(cluster, sink)
         self._described: dict[str, DescribedRecords] = {}
         takes_objects = isinstance(sink, CustomSink) and sink.reads is None
         self._deserializers = {
@@ -115,7 +117,7 @@ class SinkConversion:
 
             decoded, originals = decoded_records(self._cluster, records, reads, refused, self._key_scales)
         if reads == "columns":
-            decoded = with_decided_types(self._cluster, decoded)
+            decoded = with_decided_types(self._cluster, self.tables.completed(decoded))
         if reads == "columns" and sql is not None:
             decoded = sql.with_types(decoded)
         if self._sink.stores_keys_as_text:

@@ -22,13 +22,14 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from functools import partial
-from itertools import islice
+from itertools import islice, repeat
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from streamlog.client.cancellation import check_cancelled
+from streamlog.client.declarations.descriptions import source_tables_of
 from streamlog.client.reading.committed_records import with_later_records
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
@@ -38,6 +39,7 @@ from streamlog.client.services.staleness import AddedPartitions
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.columns import Columns
 from streamlog.files.change_headers import is_change
+from streamlog.files.source_tables import AddedColumns, SourceColumn, example_row
 from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import Headers, TopicPartition
 from streamlog.sql import provenance
@@ -200,6 +202,8 @@ class TopicSource:
             read_lines = partial(read_committed, cluster, topic, fields=("value", "headers"))
         self._inference = Inference(self._topic_types, remembered, semantics, reading is not None, read_lines)
         self._inference.rare_columns = dict(rare_columns or {})
+        self._source_tables = [] if cluster is None else source_tables_of(cluster, topic)
+        self._added_columns = AddedColumns(self._source_tables)
         self._is_stored = semantics is not None
         self._warnings = SampleWarnings()
         self.registered: SchemaSample | None = None
@@ -351,6 +355,8 @@ class TopicSource:
         for name in names:
             if name in self._in_values or name in self._renamed:
                 fields |= self._layout.values.fields(self._renamed.get(name, name))
+                if self._added_columns:
+                    fields.add("headers")
             elif (field := self._field(name)) is not None:
                 fields |= {field, "value"} if self._may_hide_field(name) else {field}
                 if field in self._parts_with_schemas:
@@ -475,7 +481,9 @@ class TopicSource:
     @property
     def may_lack_columns(self) -> bool:
         """Whether a search of the records could find more columns."""
-        return self.is_sample or self._inference.has_text
+        return (
+            self.is_sample or self._inference.has_text or (not self.is_declared and bool(self._source_tables))
+        )
 
     def _sample(self) -> None:
         seen = 0
@@ -500,11 +508,33 @@ class TopicSource:
             if self.is_sample:
                 self._inference.add_later_files()
                 break
+        self._add_source_columns(has_records=seen > 0)
         self._inference.end_sample()
         self._use_inferred()
 
+    def _add_source_columns(self, has_records: bool) -> None:
+        """Add the columns of a copied table that its records may not show.
+
+        If the table has records, a column that they lack is not part of `*`. It is added when a query names it.
+        """
+        for table in () if has_records else self._source_tables:
+            self._add_example(table.columns, table.key)
+
+    def _add_example(self, columns: Sequence[SourceColumn], key: str | None = None) -> None:
+        value, headers = example_row(columns)
+        keys = [None if key is None else key.encode()]
+        self._inference.add(Columns(self.name, NO_PARTITION, range(1), None, keys, [value], [headers]))
+
+    def _completed(self, part: Columns) -> Columns:
+        """Give captured rows the defaults of the columns that their table has gained since."""
+        if not self._added_columns or not part.values:
+            return part
+        rows = map(self._added_columns.completed, part.values, part.headers or repeat(()))
+        values, headers = map(list, zip(*rows, strict=True))
+        return replace(part, values=values, headers=headers)
+
     def _add(self, part: Columns) -> None:
-        part = part if self.reading is None else self.reading.as_json(part)
+        part = self._completed(part if self.reading is None else self.reading.as_json(part))
         self._inference.add(part if self.registered is None else self.registered.add(part))
 
     def _use_inferred(self) -> None:
@@ -540,7 +570,9 @@ class TopicSource:
         return (self.columns, self.shown) != before
 
     def add_rare_column(self, name: str, parts: Iterable[Columns]) -> None:
-        """Add a column that only another log layout has. The records need their headers."""
+        """Add a column that only another log layout or the source table has. The records need their headers."""
+        for table in self._source_tables:
+            self._add_example([column for column in table.columns if column.name.lower() == name.lower()])
         self._inference.add_rare_column(name, parts)
         self._use_inferred()
 
@@ -744,7 +776,7 @@ class TopicSource:
     def _decode(self, part: Columns, names: Sequence[str], report: Report) -> Block:
         layout = self._layout
         original, part = part, self._self_contained(part)
-        part = part if self.reading is None else self.reading.as_json(part)
+        part = self._completed(part if self.reading is None else self.reading.as_json(part))
         if self.check_times is not None:
             self.check_times(part)
         in_values = [name for name in names if name in self._in_values or name in self._renamed]
@@ -837,7 +869,7 @@ class TopicSource:
         if type(values) not in (JsonValues, JsonLogValues) or not self.rare_columns.keys().isdisjoint(names):
             return None
         assert isinstance(values, JsonValues)
-        if self.reading is not None and self.reading.has_binary_values:
+        if self._added_columns or (self.reading is not None and self.reading.has_binary_values):
             return None
         if not self.is_declared and any(map(values.uses_cell_types, names)):
             return None

@@ -1,0 +1,165 @@
+"""A copy answers like its source for empty tables, and for columns that were added with a default."""
+
+import sqlite3
+from contextlib import closing
+from datetime import date, datetime
+from decimal import Decimal
+
+import pytest
+
+from streamlog import connectors
+from tests.connectors.conftest import cluster
+from tests.integration.connectors.postgres_database import Tables, copy, server, tables
+from tests.support.waiting import until
+
+__all__ = ["cluster", "server", "tables"]
+
+DEFAULTS = {  # The definition of the new column, its default, another value, and that value in Python.
+    "boolean": ("BOOLEAN DEFAULT true", True, "false", False),
+    "integer": ("INT DEFAULT 7", 7, "8", 8),
+    "text": ("TEXT DEFAULT 'a \"b\", {c}'", 'a "b", {c}', "'d'", "d"),
+    "empty": ("TEXT DEFAULT ''", "", "'d'", "d"),
+    "decimal": ("NUMERIC(5, 2) DEFAULT 1.5", Decimal("1.50"), "2", Decimal("2.00")),
+    "date": ("DATE DEFAULT '2026-01-05'", date(2026, 1, 5), "'2026-02-01'", date(2026, 2, 1)),
+    "timestamp": ("TIMESTAMP DEFAULT '2026-01-05 10:00'", datetime(2026, 1, 5, 10), "'2026-02-01'", datetime(2026, 2, 1)),
+    "array": ("INT[] DEFAULT '{1,2}'", [1, 2], "'{3}'", [3]),
+    "json": ("""JSONB DEFAULT '{"b": 1}'""", {"b": 1}, "'[]'", []),
+}  # fmt: skip
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def export(cluster, name: str, sink, topics=("t",), **options) -> None:
+    with connectors.Worker(cluster) as worker:
+        worker.sink(name, sink, list(topics), **options)
+        worker.run(stop_at_end=True)
+
+
+def evolving(name: str = "copy"):
+    return connectors.sql(f"sqlite:///{name}.db", auto_evolve=True)
+
+
+def in_sqlite(query: str, name: str = "copy") -> list[tuple]:
+    with closing(sqlite3.connect(f"{name}.db")) as database:
+        return database.execute(query).fetchall()
+
+
+@pytest.fixture
+def captured(cluster, tables: Tables) -> Tables:
+    """The table `t` with three rows, which are in the topic and in the SQLite database."""
+    tables.run(
+        "CREATE TABLE t (id INT PRIMARY KEY, a TEXT); INSERT INTO t VALUES (1, 'x'), (2, 'y'), (3, 'z')"
+    )
+    copy(cluster, tables.url, "t")
+    export(cluster, "copy", evolving())
+    return tables
+
+
+@pytest.mark.parametrize(("definition", "default", "literal", "other"), DEFAULTS.values(), ids=DEFAULTS)
+def test_earlier_rows_have_the_default(
+    cluster, captured, caplog, definition, default, literal, other
+) -> None:
+    parquet = pytest.importorskip("pyarrow.parquet")
+    export(cluster, "lake", connectors.parquet("lake"))
+    captured.run(f"ALTER TABLE t ADD b {definition}", "ALTER TABLE t ALTER b DROP DEFAULT")
+    captured.run("UPDATE t SET b = NULL WHERE id = 2")
+    assert len(copy(cluster, captured.url, "t")) == 1
+    export(cluster, "copy", evolving())
+    captured.run(f"UPDATE t SET b = {literal} WHERE id = 3", "VACUUM FULL t")
+    assert len(copy(cluster, captured.url, "t")) == 1
+    expected = [default, None, other]
+    assert [row.b for row in cluster.sql("SELECT * FROM t ORDER BY id")] == expected
+    assert [row.b for row in cluster.sql("SELECT b FROM t WHERE id = 1")] == [default]
+
+    export(cluster, "copy", evolving())
+    export(cluster, "later", evolving("later"))
+    export(cluster, "back", connectors.sql(captured.url, "back"))
+    assert captured.run("SELECT b FROM back ORDER BY id") == list(zip(expected))
+    query = "SELECT id, b FROM t ORDER BY id"
+    assert in_sqlite(query) == in_sqlite(query, "later")
+    export(cluster, "lake", connectors.parquet("lake"))
+    export(cluster, "later-lake", connectors.parquet("later"))
+    lake, later = (parquet.read_table(name).sort_by("_offset")["b"].to_pylist() for name in ("lake", "later"))
+    assert lake == later and lake[0] is not None and lake[3] is None
+    assert "cdc-column-changed" not in caplog.text
+
+
+def test_column_is_added_although_no_row_changes(cluster, captured) -> None:
+    captured.run("ALTER TABLE t ADD b INT DEFAULT 7, ADD c INT")
+    assert copy(cluster, captured.url, "t") == []
+    export(cluster, "copy", evolving())
+    assert in_sqlite("SELECT SUM(b) FROM t") == [(21,)]
+    assert tuple(cluster.sql("SELECT SUM(b), COUNT(c) FROM t")[0]) == (21, 0)
+    cluster.sql("CREATE TABLE totals AS SELECT b, COUNT(*) AS n FROM t GROUP BY b")
+    cluster.sql("CREATE TABLE own (id INT PRIMARY KEY, b INT) WITH (kafka_topic='t', value_format='JSON')")
+    assert list(map(tuple, cluster.sql("SELECT b, n FROM totals"))) == [(7, 3)]
+    assert cluster.sql("SELECT SUM(b) AS total FROM own")[0].total == 21
+
+
+def test_migration_while_the_connectors_run(cluster, captured) -> None:
+    with connectors.Worker(cluster) as worker:
+        worker.source("from-t", connectors.postgres(captured.url, "t"), to="t")
+        worker.sink("copy", evolving(), "t")
+        captured.run("INSERT INTO t VALUES (4, 'w')")
+        until(lambda: in_sqlite("SELECT COUNT(*) FROM t") == [(4,)])
+        captured.run("ALTER TABLE t ADD b INT DEFAULT 7; INSERT INTO t VALUES (5, 'v', NULL)")
+        until(lambda: in_sqlite("SELECT COUNT(*) FROM t") == [(5,)])
+    assert in_sqlite("SELECT b FROM t ORDER BY id") == [(7,)] * 4 + [(None,)]
+
+
+def test_table_that_may_not_be_altered_keeps_running(cluster, captured) -> None:
+    captured.run("ALTER TABLE t ADD b INT DEFAULT 7", "CREATE TABLE own (id INT PRIMARY KEY, a TEXT)")
+    copy(cluster, captured.url, "t")
+    export(cluster, "own", connectors.sql(captured.url, "own"))
+    assert captured.run("SELECT * FROM own ORDER BY id") == [(1, "x"), (2, "y"), (3, "z")]
+
+
+@pytest.mark.parametrize(
+    "migrations",
+    [
+        ["ADD b INT DEFAULT 7", "RENAME b TO c"],
+        ["DROP a, ADD a INT DEFAULT 7"],
+        ["ADD b FLOAT DEFAULT random()"],
+    ],
+)
+def test_values_that_cannot_be_known_are_reported(cluster, captured, caplog, migrations) -> None:
+    for migration in migrations:
+        assert "cdc-column-changed" not in caplog.text
+        captured.run(f"ALTER TABLE t {migration}")
+        copy(cluster, captured.url, "t")
+    assert "cdc-column-changed" in caplog.text
+
+
+def test_excluded_column_has_no_default(cluster, captured) -> None:
+    captured.run("ALTER TABLE t ADD secret TEXT DEFAULT 'hidden'")
+    copy(cluster, captured.url, "t", exclude="secret")
+    assert "secret" not in cluster.sql("SELECT * FROM t").columns
+
+
+@pytest.mark.parametrize("topic_per_table", [False, True])
+def test_several_tables(cluster, tables: Tables, topic_per_table: bool) -> None:
+    tables.run(
+        "CREATE TABLE a (id INT PRIMARY KEY); CREATE TABLE b (id INT PRIMARY KEY) PARTITION BY RANGE (id); "
+        "CREATE TABLE p PARTITION OF b DEFAULT; CREATE TABLE empty (id INT PRIMARY KEY, n INT, note TEXT); "
+        "INSERT INTO a VALUES (1); INSERT INTO b VALUES (2)"
+    )
+    topics = ["t.a", "t.b", "t.empty"] if topic_per_table else ["t"]
+    prefix = "t." if topic_per_table else ""
+
+    def run() -> None:
+        with connectors.Worker(cluster) as worker:
+            source = connectors.postgres(tables.url, ["a", "b", "empty"], topic_per_table=topic_per_table)
+            worker.source("from-t", source, to="t")
+            worker.sink("copy", evolving(), topics)
+            worker.run(stop_at_end=True)
+
+    run()
+    assert in_sqlite(f'SELECT id, n, note FROM "{prefix}empty"') == []
+    tables.run("ALTER TABLE a ADD x INT DEFAULT 7; ALTER TABLE b ADD x INT DEFAULT 8")
+    run()
+    assert [in_sqlite(f'SELECT x FROM "{prefix}{name}"') for name in "ab"] == [[(7,)], [(8,)]]
+    found = {tuple(row) for topic in topics[:2] for row in cluster.sql(f"SELECT id, x FROM TOPIC '{topic}'")}
+    assert found == {(1, 7), (2, 8)}
