@@ -156,10 +156,7 @@ class KafkaRunner:
 
     def run(self, scenario: Scenario) -> Answers:
         try:
-            if self._cluster is None:
-                self._cluster = self._start()
-            self._reset(self._cluster)
-            return scenario.run(self._cluster)
+            return scenario.run(self._healthy_cluster())
         except BaseException:
             self.close()  # The state of the brokers is unknown, so the next scenario gets new ones.
             raise
@@ -167,6 +164,17 @@ class KafkaRunner:
     def close(self) -> None:
         self._cluster = None
         self._stack.close()
+
+    def _healthy_cluster(self) -> NetworkCluster:
+        if self._cluster is not None:
+            try:
+                self._reset(self._cluster)
+            except AssertionError:
+                # Now and then, a broker that the previous scenario killed does not rejoin its cluster.
+                self.close()
+        if self._cluster is None:
+            self._cluster = self._start()
+        return self._cluster
 
     def _start(self) -> NetworkCluster:
         addresses = [self._stack.enter_context(reserved_address()) for _ in (*BROKERS, CONTROLLER)]
