@@ -390,7 +390,7 @@ class RecordAccumulator:
     ) -> None:
         """Append the records of a bulk send that belong to one partition, and add their locations to `segments`.
 
-        The C extension writes whole batches if it can. The rest is appended in slices of about one batch, so that
+        The C extension commits whole batches if it can. The rest is appended in slices of about one batch, so that
         individual records are measured only if a slice turns out too large.
         """
         topic = buffer.image.name

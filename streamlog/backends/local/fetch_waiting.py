@@ -121,10 +121,9 @@ class FetchGate:
         return max(0, self._begun_ms + self._wait_ms - self._clock.monotonic_ms())
 
     def _count(self, reader: LogReader, assigned: AssignedPartition, watch: Watch) -> tuple[int, bool]:
-        """Count the stored bytes from the fetch offset, stopping at `bytes_min`.
+        """Return the readable bytes from the fetch offset, and whether that offset is at the readable end.
 
-        Also return whether the fetch offset is at the end. Each batch is counted once, however often new
-        records arrive.
+        Counting stops at `bytes_min`. Each batch is counted once, however often new records arrive.
         """
         partition = assigned.replica
         counted = self._held[watch]

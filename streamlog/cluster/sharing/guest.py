@@ -463,7 +463,7 @@ class Guest(GuestReader):
 
 @contextmanager
 def _explaining_unknown_index(topic: str) -> Iterator[None]:
-    """Replace the error of an owner that does not know the option `index`."""
+    """Raise UnsupportedOperationError if the directory's owner is too old to know the topic option `index`."""
     try:
         yield
     except ConfigError as error:
