@@ -36,6 +36,8 @@ DRAIN_MS: Final = 5_000
 """A busy process gets no jobs for this long, so that it becomes free for the last attempt of a suspect."""
 SUSPECT_DUE_MS: Final = -1
 """Sorts suspects before all other waiting records."""
+NAMES_MAX: Final = 10
+"""The number of spans that a log message names."""
 
 
 class ShareDraft:
@@ -245,8 +247,7 @@ class ShareDraft:
                 # If a worker did not see its record die, another gets it for `on_error`.
                 is_unseen = before.has_grace and not span.member_id
                 if self.config.dead_letters is None and not is_unseen:
-                    first, last = job_name(*tp, span.first), job_name(*tp, span.end - 1)
-                    what = f"job {first}" if first == last else f"the jobs {first} to {last}"
+                    what = f"{plural(len(span), 'job')} ({_names_of(tp, span)})"
                     text = f"dropped {what} without a dead letter: {span.cause}"
                     self.losses.append(events.Loss("jobs-dropped", text, len(span)))
                     continue
@@ -387,7 +388,14 @@ class ShareDraft:
         count = sum(map(len, self.held_in_process(incarnation)))
         was_alone = count == 1
         if count:
-            text = f"a process died while it held {plural(count, 'job')}, which may run again"
+            names = [
+                _names_of(tp, span)
+                for tp, partition in self.partitions.items()
+                for span in partition.held
+                if span.member_id in own and not span.cause
+            ]
+            text = f"a process died while it held {plural(count, 'job')}, which may run again: "
+            text += ", ".join(names[:NAMES_MAX]) + (", ..." if len(names) > NAMES_MAX else "")
             self.warnings.append(("dead processes", text))
         limit = self.config.delivery_count_limit
 
@@ -467,6 +475,11 @@ def _without(span: Span, offsets: list[int]) -> list[Span]:
     firsts = [span.first, *(offset + 1 for offset in offsets)]
     ends = [*offsets, span.end]
     return [span.between(first, end) for first, end in zip(firsts, ends, strict=True) if first < end]
+
+
+def _names_of(tp: TopicPartition, span: Span) -> str:
+    first = job_name(*tp, span.first)
+    return first if len(span) == 1 else f"{first} to {job_name(*tp, span.end - 1)}"
 
 
 def _due_ms(span: Span) -> int:

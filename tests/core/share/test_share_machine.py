@@ -164,6 +164,7 @@ def test_suspect_does_not_wait_for_a_job_that_never_ends():
     group.fetch("a1", 1)
     group.fetch("b1", 1)
     group.send(events.EndProcess("b"))
+    assert group.warnings[0][1].endswith("may run again: t-0@1")
     assert group.fetch("a2", 1) == []
     group.now_ms += 5_000
     assert group.fetch("a2", 1) == [(T0, 1, 2)]
