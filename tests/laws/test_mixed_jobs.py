@@ -21,19 +21,19 @@ DELIVERIES_MAX = 400
 
 
 def raising(error):
-    def neighbor(enqueue):
+    def neighbor(job, enqueue):
         raise error()
 
     return neighbor
 
 
-def multiplying(error):
-    """Return a neighbor that adds another at each attempt, so that there are always new jobs."""
+def replaced_after(failures):
+    """Return a neighbor that adds another when it succeeds, so that there are always new jobs."""
 
-    def neighbor(enqueue):
+    def neighbor(job, enqueue):
+        if job.delivery_count <= failures:
+            raise Retry(after=0)
         enqueue()
-        if error is not None:
-            raise error()
 
     return neighbor
 
@@ -44,8 +44,8 @@ NEIGHBORS = {
     "backing_off": raising(lambda: Retry(counts=False)),
     "failing_without_delay": raising(lambda: Retry(after=0)),
     "failing": raising(ValueError),
-    "multiplying": multiplying(None),
-    "multiplying_and_failing": multiplying(lambda: Retry(after=0)),
+    "replaced": replaced_after(0),
+    "failing_and_replaced": replaced_after(3),
 }
 ATTEMPTS = {
     "healthy": [None],
@@ -87,7 +87,7 @@ def histories(path, backend, neighbor, attempts, places, workers, pace):
             if is_finished or workers[1]:
                 jobs.stop()
             if job.value == "neighbor":
-                neighbor(enqueue_neighbor)
+                neighbor(job, enqueue_neighbor)
             elif (error := attempts[len(seen[job.value]) - 1]) is not None:
                 raise error
 
