@@ -123,16 +123,16 @@ class _Selection:
         for text, kinds in references:
             self._add(text, kinds)
 
-    def _find_failed(self, texts: list[str]) -> FailedIndex:
-        topic = admin_of(self._cluster).share_groups().config(self._group_id).dead_letters if texts else None
+    def _find_failed(self, names: list[str]) -> FailedIndex:
+        topic = admin_of(self._cluster).share_groups().config(self._group_id).dead_letters if names else None
         return FailedIndex({} if topic is None else failed_names(self._cluster, self._group_id, topic))
 
-    def _find_enqueued(self, texts: list[str]) -> dict[Place, str]:
+    def _find_enqueued(self, names: list[str]) -> dict[Place, str]:
         if is_remote(
             self._cluster
         ):  # the lookup raises there, so make it only if a name has no other meaning
-            texts = [text for text in texts if text not in self._scheduled and not self._failed.find(text)]
-        places = set(filter(None, map(place_in, texts)))
+            names = [text for text in names if text not in self._scheduled and not self._failed.find(text)]
+        places = set(filter(None, map(place_in, names)))
         return admin_of(self._cluster).share_groups().states(self._group_id, places) if places else {}
 
     def _add(self, text: str, kinds: list[str]) -> None:
