@@ -591,7 +591,8 @@ class Stream(SuggestsNames, Generic[K, V]):
                 duplicates, whatever their keys, unless the result is None. By default, both the key and the
                 value must be equal.
             within: How long the first record is remembered, in event time, such as `"1h"` or `"forever"`. A
-                duplicate that arrives later is passed on, and is remembered in turn. This is required.
+                duplicate with a later time is passed on, and is remembered in turn. A late record is remembered
+                as long as a punctual one. This is required.
             store: The name of the state store. By default it is derived from the preceding steps.
 
         Returns:

@@ -1,12 +1,19 @@
 """Deduplication of a stream: only the first row of each group is passed on, and all rows without a group.
 
-The store holds the deadline of each group, under a hash if the group is long.
+The store holds two times for each group, under a hash if the group is long. The deadline is the last timestamp that
+makes a row a duplicate. The expiry is the last stream time at which the entry is kept, and is later than the deadline
+if the first row was late.
+
+    value   <deadline in decimal digits><expiry minus deadline in binary, with spaces for 0 and tabs for 1>
+
+The second part is whitespace because 0.3.0, which can share the store, parses the whole value with `int`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from hashlib import sha256
+from itertools import starmap
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.streams.rows.batch import RowBatch
@@ -21,7 +28,27 @@ if TYPE_CHECKING:
 HASHED_BYTES: Final = 32
 """The size of a hash. Only shorter groups are stored as they are, so the two forms cannot be confused."""
 _NO_DEADLINE: Final = b"-"
+_TO_WHITESPACE: Final = bytes.maketrans(b"01", b" \t")
+_TO_BITS: Final = bytes.maketrans(b" \t", b"01")
 Identify = Callable[[RowBatch], list[Any]]
+Entry = tuple[int, int]
+"""The deadline and the expiry of a group."""
+
+
+def _encode(deadline_ms: int, expires_ms: int) -> bytes:
+    if deadline_ms == expires_ms:
+        return _NO_DEADLINE if deadline_ms == FOREVER else b"%d" % deadline_ms
+    bits = f"{expires_ms - deadline_ms:b}".encode()
+    return b"%d%b" % (deadline_ms, bits.translate(_TO_WHITESPACE))
+
+
+def _decode(state: bytes) -> Entry:
+    if state == _NO_DEADLINE:
+        return FOREVER, FOREVER
+    digits = state.rstrip()
+    bits = state[len(digits) :].translate(_TO_BITS)
+    deadline_ms = int(digits)
+    return deadline_ms, deadline_ms + int(bits or b"0", 2)
 
 
 class Distinct(KeyedStep):
@@ -33,7 +60,7 @@ class Distinct(KeyedStep):
 
     def index(self, entries: Iterator[tuple[bytes, bytes]]) -> None:
         if self._lifetime.is_limited:
-            self.deadlines.extend((key, int(state)) for key, state in entries if state != _NO_DEADLINE)
+            self.deadlines.extend((key, _decode(state)[1]) for key, state in entries)
 
     def __call__(self, rows: RowBatch | None) -> RowBatch | None:
         self.index_restored()
@@ -43,9 +70,9 @@ class Distinct(KeyedStep):
 
     def _firsts(self, rows: RowBatch) -> RowBatch | None:
         lifetime = self._lifetime
-        deadlines = lifetime.deadlines(rows.keys, rows.shown, rows.timestamps)
+        expiries = self.expiry_times(lifetime, rows, rows.shown)
         if lifetime.until is not None:
-            rows, deadlines = self.in_time(rows, deadlines)
+            rows, expiries = self.in_time(rows, expiries)
             if not len(rows):
                 return None
         keys: list[Any] = rows.keys if self._identify is None else self._identify(rows)
@@ -53,24 +80,26 @@ class Distinct(KeyedStep):
             keys = [key if key is None or len(key) < HASHED_BYTES else sha256(key).digest() for key in keys]
         unique = [key for key in dict.fromkeys(keys) if key is not None]
         known = {
-            key: FOREVER if state == _NO_DEADLINE else int(state)
+            key: _decode(state)
             for key, state in zip(unique, self.store.entries.values_of(unique), strict=True)
             if state is not None
         }
-        added: dict[bytes, int] = {}
-        chosen = []
-        times = map(max, self.stream_times(rows.timestamps), rows.timestamps)
         is_final = lifetime.keep_ms is None
-        for index, (key, time_ms) in enumerate(zip(keys, times, strict=True)):
-            if key is None:
-                chosen.append(index)
-            elif key not in known or (not is_final and known[key] < time_ms):
-                known[key] = added[key] = deadlines[index]
-                chosen.append(index)
-        states = [_NO_DEADLINE if time_ms == FOREVER else b"%d" % time_ms for time_ms in added.values()]
-        self.put(list(added), states, rows.newest_ms)
+        deadlines = expiries if is_final else lifetime.deadlines(rows.keys, rows.shown, rows.timestamps)
+        added: dict[bytes, Entry] = {}
+        chosen = []
+        times = zip(keys, rows.timestamps, self.stream_times(rows.timestamps), strict=True)
+        for index, (key, timestamp, stream_ms) in enumerate(times):
+            if key in known:
+                deadline_ms, expires_ms = known[key]
+                if is_final or (timestamp <= deadline_ms and stream_ms <= expires_ms):
+                    continue
+            chosen.append(index)
+            if key is not None:
+                known[key] = added[key] = deadlines[index], expiries[index]
+        self.put(list(added), list(starmap(_encode, added.values())), rows.newest_ms)
         if lifetime.is_limited:
-            self.deadlines.extend(added.items())
+            self.deadlines.extend((key, expires_ms) for key, (_, expires_ms) in added.items())
         return rows if len(chosen) == len(rows) else rows.at(chosen)
 
 

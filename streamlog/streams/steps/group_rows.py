@@ -93,7 +93,7 @@ class GroupRowsStep(UpdatingStep):
         ids, values = (
             map(list, zip(*rows.shown, strict=True)) if is_table else (self._ids(len(rows)), rows.shown)
         )
-        deadlines = lifetime.deadlines(groups, values, rows.timestamps)
+        deadlines = self.expiry_times(lifetime, rows, values)
         # A change can have any timestamp of its batch, so lateness is judged by the time before the batch.
         now_ms, ends = self.store.now_ms, lifetime.until is not None and (is_table or len(self._inputs) == 1)
         oldest_ms = -1 if late_ms is None or is_table else now_ms - late_ms

@@ -28,7 +28,7 @@ class Lifetime(NamedTuple):
     Attributes:
         until: A function of the groups and their rows that returns, for each row, the last stream time at which
             its state can be needed, or None. Input for it that arrives afterwards is late.
-        keep_ms: How long other state is kept after the timestamp of its last row.
+        keep_ms: How long other state is kept after the time of its last row.
     """
 
     until: Callable[[list[Any], list[Value]], list[Any]] | None = None
@@ -41,7 +41,7 @@ class Lifetime(NamedTuple):
     def deadlines(
         self, groups: list[bytes | None], values: list[Value], timestamps: Sequence[int]
     ) -> list[int]:
-        """Return the last stream time at which each row is kept."""
+        """Return the last stream time at which each row is kept, given the times from which `keep_ms` counts."""
         keep_ms = self.keep_ms
         known = None if self.until is None else self.until(groups, values)
         if known is not None and not has_none(known):
@@ -96,6 +96,11 @@ class KeyedStep:
     def expire(self, items: list[bytes]) -> None:
         """Remove the state of the items whose deadlines have passed."""
         self.put(items, [None] * len(items))
+
+    def expiry_times(self, lifetime: Lifetime, rows: RowBatch, values: list[Value]) -> list[int]:
+        """Return the last stream time at which each row is kept. A late row is kept as long as a punctual one."""
+        times = rows.timestamps if lifetime.keep_ms is None else self.store.arrival_times(rows.timestamps)
+        return lifetime.deadlines(rows.keys, values, times)
 
     def stream_times(self, timestamps: Sequence[int]) -> list[int]:
         """Return the stream time at each of the next rows, and advance it past them."""

@@ -68,7 +68,7 @@ class StreamTop(UpdatingStep):
 
     def apply(self, *inputs: Any) -> Updates:
         (rows,) = inputs
-        deadlines = self._lifetime.deadlines(rows.keys, rows.shown, rows.timestamps)
+        deadlines = self.expiry_times(self._lifetime, rows, rows.shown)
         if self._lifetime.until is not None:
             rows, deadlines = self.in_time(rows, deadlines)
             if not len(rows):

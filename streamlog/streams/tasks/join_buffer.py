@@ -300,6 +300,9 @@ class JoinBuffer(StreamTime):
             ]
         value = _pack(msgspec.structs.replace(block, records=records, unmatched=unmatched))
         newest_ms = max(map(timestamp_of, block.records), default=max(0, self.next_now_ms))
+        if block.records and self._keep_ms < FOREVER:
+            # The changelog is trimmed by timestamp, and must keep a block of late records until it expires.
+            newest_ms = max(newest_ms, block.expires_ms - self._keep_ms)
         return ChangelogRecords([b"%dB" % block.number], [value], [newest_ms])
 
     def _drop(self, number: int) -> None:

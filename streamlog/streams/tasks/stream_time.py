@@ -61,6 +61,17 @@ class StreamTime:
         limit_ms = max(self.limit_ms - self.lag_ms, self.next_now_ms)
         return times if times[-1] <= limit_ms else [time if time < limit_ms else limit_ms for time in times]
 
+    def arrival_times(self, timestamps: Sequence[int]) -> list[int]:
+        """Return the time from which each of the next records is retained: its own, or stream time if that is later.
+
+        A watermark only postpones stream time, which can then jump to the highest time that the input has reached.
+        The records therefore count as having arrived at that time, or else the jump would expire the late ones.
+        """
+        seen_ms = max(self.newest_ms, self.next_now_ms)
+        if self.limit_ms == UNLIMITED:
+            return running_max(timestamps, seen_ms)
+        return [max(seen_ms, self.reached_ms, max(timestamps))] * len(timestamps)
+
     def catch_up(self) -> int:
         """Advance to the watermark that follows the batch's last record, and return the stream time."""
         self.next_now_ms = self._end_ms

@@ -84,12 +84,8 @@ def _join_streams(
         rows = _by_key(step, flow, spec, number)
         if spec.span_ms is None:
             other = untils[1 - number]
-            lifetime = _lifetime(step, flow, untils[number])
-            sides.append(
-                JoinSide(
-                    rows.node, rows.format, lifetime, late_ms=FOREVER if other is None else other.grace_ms
-                )
-            )
+            late_ms = FOREVER if other is None else other.grace_ms
+            sides.append(_side_without_span(step, flow, rows, untils[number], late_ms))
             continue
         span_ms = spec.span_ms[::-1] if number else spec.span_ms
         keep_ms = span_ms[1] + spec.grace_ms
@@ -124,15 +120,20 @@ def _duration(duration_ms: int) -> str:
     return "-" * (duration_ms < 0) + format_duration(abs(duration_ms))
 
 
-def _lifetime(step: StepContext, flow: RowFlow, until: ExpiryTime | None) -> Lifetime:
-    """Return the lifetime of a stream's rows. A bound that follows event time need not be computed for each."""
+def _side_without_span(
+    step: StepContext, flow: RowFlow, rows: KeyedInput, until: ExpiryTime | None, late_ms: int
+) -> JoinSide:
+    """Return a side with the lifetime of its rows. A bound that follows event time need not be computed for each."""
     if (
         until is not None
         and isinstance(until.expression, syntax.Name)
         and until.expression.name in flow.times
     ):
-        return Lifetime(keep_ms=flow.times[until.expression.name][1] + until.offset_ms + until.grace_ms)
-    return lifetime_of(step, flow, until)
+        keep_ms = flow.times[until.expression.name][1] + until.offset_ms + until.grace_ms
+        return JoinSide(rows.node, rows.format, Lifetime(keep_ms=keep_ms), late_ms=late_ms)
+    lifetime = lifetime_of(step, flow, until)
+    has_retention = lifetime.keep_ms is not None
+    return JoinSide(rows.node, rows.format, lifetime, late_ms=late_ms, has_retention=has_retention)
 
 
 def _by_key(

@@ -80,7 +80,7 @@ class SearchedKeys:
             side, key, record = batch.sides[index], batch.keys[index], records[index]
             now_ms = max(now_ms, min(record.timestamp, limit_ms))
             others = next(found[side, key]) if (side, key) in found else rules[side].others.get(key, ())
-            oldest_ms = now_ms - rules[side].keep_ms
+            oldest_ms = max(now_ms - rules[side].keep_ms, record.timestamp - rules[side].before_ms)
             yield (
                 index,
                 [other for other in others if other.number < record.number and other.timestamp >= oldest_ms],

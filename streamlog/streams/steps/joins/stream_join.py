@@ -12,7 +12,10 @@ record keeps its own timestamp and headers.
 
 One loop over a batch finds the candidate pairs. Conditions, results and serialization then work on columns.
 
-Invariant: the output depends only on the order of the records, not on how they are split into batches.
+With SQL's RETENTION, a late record is buffered as long as a punctual one, and the records' own times decide whether
+they match. A late record can also match one that has expired, until the buffer drops that record's block.
+
+Invariant: apart from that, the output depends only on the order of the records, not on how they are split into batches.
 
 Source: Kafka KStreamKStreamJoin.
 """
@@ -65,6 +68,7 @@ class JoinSide(NamedTuple):
         span_ms: How much earlier and how much later than a record its matches can be.
         reach_ms: If unmatched records are emitted, how long after its timestamp a record waits for a match.
         late_ms: Records that are more than this older than stream time are dropped and reported as late.
+        has_retention: Whether `lifetime.keep_ms` only limits the state, instead of following from a join window.
     """
 
     node: Node
@@ -73,6 +77,7 @@ class JoinSide(NamedTuple):
     span_ms: tuple[int, int] = (FOREVER, FOREVER)
     reach_ms: int | None = None
     late_ms: int = FOREVER
+    has_retention: bool = False
 
 
 class JoinBatch(NamedTuple):
@@ -147,7 +152,7 @@ class StreamJoin:
         pairs = JoinedPairs([], [], [], [])
         for indexes, others in self._candidates(batch, records, is_buffered):
             check_cancelled()  # the number of pairs in a batch can be quadratic
-            found = self._matching(batch, indexes, others)
+            found = self._matching(batch, *self._retained(batch, indexes, others))
             pairs.indexes.extend(found.indexes)
             pairs.others.extend(found.others)
             pairs.lefts.extend(found.lefts)
@@ -165,12 +170,7 @@ class StreamJoin:
     ) -> Iterator[tuple[list[int], list[BufferedRecord]]]:
         """Insert the records into the buffer. Yield their indexes and the other records that they may match."""
         buffer = self._buffer
-        rules = tuple(
-            CandidateRule(own, others, *side.span_ms, _keep_ms(other_side), side.late_ms)
-            for own, others, side, other_side in zip(
-                buffer.sides, buffer.sides[::-1], self._sides, self._sides[::-1], strict=True
-            )
-        )
+        rules = self._rule(0, batch), self._rule(1, batch)
         if self._searched is not None and self._searched.prepare(batch):
             yield from _in_pieces(self._searched.candidates(rules, batch, records, is_buffered))
             return
@@ -183,6 +183,43 @@ class StreamJoin:
                 is_buffered[index] = False
             if candidates:
                 yield indexes, candidates
+
+    def _rule(self, number: int, batch: JoinBatch) -> CandidateRule:
+        """Return the limits within which the records of one side of a batch find their candidates."""
+        side = self._sides[number]
+        other_side = self._sides[1 - number]
+        before_ms, after_ms = side.span_ms
+        keep_ms = _keep_ms(other_side)
+        if other_side.has_retention and keep_ms < FOREVER:
+            before_ms = keep_ms + max(0, max(batch.timestamps, default=0) - self._ceiling_ms)
+            keep_ms = FOREVER
+        buffered = self._buffer.sides
+        return CandidateRule(
+            buffered[number], buffered[1 - number], before_ms, after_ms, keep_ms, side.late_ms
+        )
+
+    @property
+    def _ceiling_ms(self) -> int:
+        """The highest stream time that the current batch can reach."""
+        return max(self._buffer.limit_ms, self._buffer.next_now_ms)
+
+    def _retained(
+        self, batch: JoinBatch, indexes: list[int], others: list[BufferedRecord]
+    ) -> list[list[Any]]:
+        """Return the candidate pairs that RETENTION allows.
+
+        It counts back from a record's own time, or from the watermark if that is earlier. A `CandidateRule` can
+        express only the first, so it is too generous if the batch has records ahead of the watermark.
+        """
+        ceiling_ms = self._ceiling_ms
+        keeps_ms = [_keep_ms(side) if side.has_retention else FOREVER for side in self._sides[::-1]]
+        if min(keeps_ms) == FOREVER or max(batch.timestamps) <= ceiling_ms:
+            return [indexes, others]
+        is_retained = [
+            other.timestamp >= min(batch.timestamps[index], ceiling_ms) - keeps_ms[batch.sides[index]]
+            for index, other in zip(indexes, others, strict=True)
+        ]
+        return _selected((indexes, others), is_retained)
 
     def _matching(self, batch: JoinBatch, indexes: list[int], others: list[BufferedRecord]) -> JoinedPairs:
         """Return the candidate pairs that satisfy the condition."""
@@ -253,10 +290,11 @@ class StreamJoin:
                 self._count(side, list(compress(batch.keys, [own and not kept for own, kept in flags])))
                 is_own = [own and kept for own, kept in flags]
             if any(is_own):
-                keys, own, values, timestamps = _selected(
-                    (batch.keys, records, batch.values, batch.timestamps), is_own
+                times = (
+                    self._buffer.arrival_times(batch.timestamps) if side.has_retention else batch.timestamps
                 )
-                yield number, keys, own, side.lifetime.deadlines(keys, values, timestamps)
+                keys, own, values, times = _selected((batch.keys, records, batch.values, times), is_own)
+                yield number, keys, own, side.lifetime.deadlines(keys, values, times)
 
     def _report_expired(self, batch: JoinBatch, pairs: JoinedPairs) -> None:
         """Count the unmatched records that are too old to be retained. Call this before they are observed."""
