@@ -80,6 +80,8 @@ class Query(Pipeline):
         sql = shop.cluster.sql
         if "listed" in self.definition:
             sql("CREATE TABLE IF NOT EXISTS listed AS SELECT key, shelf, price FROM products")
+        if "sums" in self.definition:
+            sql("CREATE TABLE IF NOT EXISTS sums AS SELECT key, SUM(units) AS n FROM sales GROUP BY key")
         sql(f"CREATE TABLE IF NOT EXISTS result AS {self.definition.format(shop.threshold)}")
         shop.has_running_queries = True
         sql.run(stop_at_end=True)
@@ -91,6 +93,13 @@ class Query(Pipeline):
     def edit(self, shop):
         query = self.definition.format(shop.threshold)
         shop.cluster.sql(f"CREATE OR REPLACE TABLE result WITH (on_change='rebuild') AS {query}")
+
+
+class View(Query):
+    """A query of other views, which an edit rebuilds without being asked to."""
+
+    def edit(self, shop):
+        shop.cluster.sql(f"CREATE OR REPLACE TABLE result AS {self.definition.format(shop.threshold)}")
 
 
 def database_sink(shop):
@@ -154,6 +163,8 @@ PIPELINES = {
     "sql_filter": Query(prices, "SELECT key, price FROM products WHERE price > {}"),
     "sql_table_sum": Query(shelf_prices, sql_sum("products")),
     "sql_view_sum": Query(shelf_prices, sql_sum("listed")),
+    "sql_view_filter": View(prices, "SELECT key, price FROM listed WHERE price > {}"),
+    "sql_view_of_sums": View(odd_totals, "SELECT key, n FROM sums WHERE n % 2 = 1 AND n > {}"),
     "sql_join": Query(revenue_now, sql_join("products")),
     "sql_view_join": Query(revenue_now, sql_join("(SELECT * FROM listed)")),
     "sql_having": Query(

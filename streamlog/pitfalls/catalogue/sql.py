@@ -36,7 +36,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "replaced-table-keeps-rows",
         "After CREATE OR REPLACE, a table has the rows of the earlier query until their keys are updated.",
-        "Run `REBUILD name` to compute all rows again.",
+        "Run `REBUILD name` to compute all rows again, or `ACCEPT name` to keep them.",
     ),
     Pitfall(
         "query-resumes-group",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -27,6 +27,7 @@ from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_te
 from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of, split_skip_idle
 from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded
+from streamlog.sql.persistent.edits import earlier_rows
 from streamlog.sql.persistent.edits.added_columns import column_starts, warn_of_partial_columns
 from streamlog.sql.persistent.edits.replacement import Replacement, deleted_input, split_decision
 from streamlog.sql.persistent.nested.query import NestedQuery
@@ -48,10 +49,6 @@ from streamlog.values.numbers import PRECISION_MAX
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
-
-_EARLIER_ROWS: Final = (
-    "its topic keeps the rows of its earlier query until their keys are updated, and a SELECT can return them"
-)
 
 
 def create(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
@@ -219,11 +216,9 @@ def _start(
         if replacement.is_edited and not replacement.rebuilds:
             sentences[0] = "; ".join([sentences[0], *replacement.notes])
         entry.has_earlier_rows = replacement.keeps_earlier_rows
+        entry.accepts_earlier_rows = entry.has_earlier_rows and replacement.accepts_earlier_rows()
         if replacement.needs_warning:
-            remedy = f"Run REBUILD {entry.name} to compute all rows again."
-            pitfalls.warn(
-                "replaced-table-keeps-rows", f"table {entry.name}", _EARLIER_ROWS, count=0, remedy=remedy
-            )
+            earlier_rows.warn_after_edit(entry)
     context.catch_up_queries.note_history(entry)
     before = context.catalogue.find(entry.name)
     if before is not None and made.kind == "STREAM":

@@ -132,11 +132,12 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
     with restoring_on_error(context, entry):
         if statement.what == "ACCEPT":
             state.accept(*Kind)
+            entry = replace(entry, accepts_earlier_rows=entry.has_earlier_rows)
         else:
             if include_late:
                 state.prepare_backfill(decision.allow_loss)
             is_done = state.rebuild(decision.allow_loss, include_late)
-            entry = replace(entry, has_earlier_rows=False)
+            entry = replace(entry, has_earlier_rows=False, accepts_earlier_rows=False)
             if not decision.allow_loss:
                 warn_of_partial_columns(context, entry)
     context.catch_up_queries.note_history(entry)

@@ -267,8 +267,8 @@ def test_row_leaves_a_narrowed_query(cluster, name, key):
     assert len(latest(cluster, "result")) == 6
 
 
-@pytest.mark.parametrize("name", ["filter", "subquery", "having", "rank"])
-def test_edited_view_of_declared_tables_equals_its_select(office, name):
+@pytest.mark.parametrize("name", ["filter", "subquery", "having", "rank", "view"])
+def test_edited_view_of_declared_tables_or_views_equals_its_select(office, name):
     office.work()
     office.fill()
     for least in (2, 6, 4):
@@ -282,7 +282,8 @@ def test_edited_view_of_declared_tables_equals_its_select(office, name):
 
 
 @pytest.mark.parametrize(
-    ("name", "remedy"), [("view", "option"), ("simple_having", "option"), ("simple_join", "statement")]
+    ("name", "remedy"),
+    [("simple_filter", "option"), ("simple_having", "option"), ("simple_join", "statement")],
 )
 def test_rebuild_after_the_edit(office, cluster, name, remedy):
     office.fill()
@@ -296,6 +297,49 @@ def test_rebuild_after_the_edit(office, cluster, name, remedy):
     assert office.result() == office.selected(6)
     assert len(latest(cluster, "result")) == 6
     assert cluster.sql(with_option).message.startswith("replaced")
+
+
+def test_edited_view_of_a_view_keeps_its_semantics(office, cluster):
+    office.fill()
+    query = "SELECT project AS id, COUNT(*) AS hours FROM below GROUP BY project HAVING COUNT(*) <> {}"
+    for excluded in (9, 4):
+        office.define(query, excluded)
+        assert len(office.result()) == 3 * (excluded == 9)
+    for number in IDS[::3]:
+        office.write(number, None)
+    rows = cluster.sql("SELECT id, hours FROM result")
+    assert (list(map(tuple, rows)), list(rows.warnings), warned()) == ([(0, 0)], [], {})
+
+
+@pytest.mark.parametrize("remedy", ["REBUILD result", "ACCEPT result", "WITH (on_change='accept')"])
+def test_each_select_warns_of_earlier_rows(office, cluster, remedy):
+    def warnings(name):
+        return [str(warning).split()[-1] for warning in cluster.sql(f"SELECT * FROM {name}").warnings]
+
+    office.fill()
+    office.define(FILTERS["simple_filter"], 2)
+    cluster.sql("CREATE TABLE copy AS SELECT * FROM result")
+    assert not warnings("copy")
+    for _ in range(2):  # a setup script repeats the statement
+        office.define(FILTERS["simple_filter"], 6)
+        assert warnings("result") == warnings("copy") == ["[replaced-table-keeps-rows]"]
+    if remedy.startswith("WITH"):
+        office.define(FILTERS["simple_filter"], 6, remedy)
+    else:
+        assert remedy in warned()["replaced-table-keeps-rows"]
+        cluster.sql(remedy)
+    office.define(FILTERS["simple_filter"], 6)
+    assert not warnings("copy")
+    assert office.result() == office.selected(6 if remedy.startswith("REBUILD") else 2)
+    office.define(FILTERS["simple_filter"], 7)
+    assert warnings("result")
+
+
+def test_select_from_a_table_that_was_edited_while_empty_has_no_warning(office, cluster):
+    for least in (2, 6):
+        office.define(FILTERS["simple_filter"], least)
+    office.fill()
+    assert not cluster.sql("SELECT * FROM result").warnings
 
 
 def test_edited_view_of_a_trimmed_table_keeps_its_rows(office, cluster):

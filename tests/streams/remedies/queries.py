@@ -76,6 +76,17 @@ def edit_and_accept(shop):
     shop.check_table(totals(shop.remaining, 50))
 
 
+@follows(", or ACCEPT {} to keep them")
+def earlier_rows_are_accepted(shop):
+    start(shop)
+    for lowest in (0, 10_000):
+        query = f"SELECT id, SUM(n) AS n FROM sales GROUP BY id HAVING SUM(n) > {lowest}"
+        shop.sql(f"CREATE OR REPLACE TABLE large AS {query}; SELECT * FROM large")
+    shop.sql(quoted(shop.warning("replaced-table-keeps-rows"), r"ACCEPT \w+"))
+    assert not shop.sql("SELECT * FROM large").warnings
+    shop.check_table(totals(shop.sales), "large")
+
+
 @follows("come from its query", "is filled by a query", "from its input, run REBUILD", expires=True)
 def column_added(shop):
     start(shop, "CREATE TABLE totals AS SELECT id, COUNT(*) AS c FROM sales GROUP BY id")

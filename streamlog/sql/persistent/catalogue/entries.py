@@ -83,6 +83,8 @@ class CatalogueEntry(msgspec.Struct):
     """For each column that a replacement added to a stream, in lowercase, its first offset in each partition."""
     has_earlier_rows: bool = False
     """Whether an edit has left rows of an earlier query in the table, and no rebuild has followed."""
+    accepts_earlier_rows: bool = False
+    """Whether the user has chosen to keep those rows, or the table was still empty."""
 
     @property
     def semantics(self) -> Semantics:

@@ -2,8 +2,8 @@
 
 The state is compared as that of any streams application, and is kept wherever that would keep it. A table that is
 only looked up is read again if other columns are needed. Any other change needs a decision in the option `on_change`:
-'accept' keeps the state, and 'rebuild' computes it and the query's table again. A nested view of tables is
-rebuilt without that option if its rows change, because it is meant to equal its SELECT.
+'accept' keeps the state, and 'rebuild' computes it and the query's table again. A nested view of tables, and
+any view of views, is rebuilt without that option if its rows change, because it is meant to equal its SELECT.
 """
 
 from __future__ import annotations
@@ -127,6 +127,16 @@ class Replacement:
         """Whether earlier rows remain after an edit, or although a rebuild was requested."""
         return self.keeps_earlier_rows and (self.changes_rows or self._decision.on_change == REBUILD)
 
+    def accepts_earlier_rows(self) -> bool:
+        """Return whether a SELECT need not warn of earlier rows. Call this after `apply` has stopped the old query."""
+        if self._decision.on_change == ACCEPT:
+            return True
+        if self._before.accepts_earlier_rows and not self.changes_rows:
+            return True
+        return not any(
+            part.high_watermark for part in self._context.cluster.topic(self._before.declared.topic)
+        )
+
     def _should_rebuild(self, conflicts: list[Finding]) -> bool:
         if self._decision.on_change is None:
             return self.changes_rows and not conflicts and self._is_repeatable_view()
@@ -142,10 +152,13 @@ class Replacement:
     def _is_repeatable_view(self) -> bool:
         """Return whether the result depends only on the current rows of tables, so that a rebuild loses nothing."""
         query = query_of(self._after)
+        planner = self._context.planner
+        sources = sources_of(query)
+        reads_views = all(planner.feeding([source.name]) for source in sources)
         return (
-            isinstance(self._queries[1], NestedQuery)
+            (isinstance(self._queries[1], NestedQuery) or reads_views)
             and self._new.owns_table
-            and all(self._context.planner.is_table(self._after, source) for source in sources_of(query))
+            and all(planner.is_table(self._after, source) for source in sources)
             and is_deterministic(query)
             and all(finding.name in self._reloaded for finding in self._new.refusals())
             and self._new.obstacle() is None

@@ -26,6 +26,7 @@ from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.common.lookups import combines_rows, looked_up
 from streamlog.sql.persistent.common.rules import STANDARD
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
+from streamlog.sql.persistent.edits import earlier_rows
 from streamlog.sql.persistent.planner import (
     Planner,
     can_hold_results,
@@ -120,6 +121,7 @@ class CatchUp:
         """
         done: set[str] = set()
         for entry in entries:
+            earlier_rows.warn_in_select(entry)
             if entry.is_paused:
                 self._check_paused(entry)
                 continue
