@@ -11,6 +11,7 @@ import pytest
 from streamlog import Streams, col, max_, max_by, min_by, pitfalls, session, sum_, tumbling
 from streamlog.files.column_types import HEADER
 from streamlog.testing import TopologyDriver
+from tests.streams.pricing import Pricing
 
 HOUR = 3_600_000
 
@@ -287,3 +288,20 @@ def test_state_is_a_mutable_mapping():
         for _ in range(3):
             driver.send("in", b"", key="k")
             assert driver.read("out") == [("k", {"results": use(model)})]
+
+
+@pytest.mark.parametrize("route", ["python", "derived", "sql"])
+@pytest.mark.parametrize("has_run", [False, True])
+@pytest.mark.parametrize("was_deleted", [False, True])
+def test_row_that_was_deleted_and_came_back_is_not_reported(cluster, route, has_run, was_deleted):
+    pricing = Pricing(cluster)
+    if was_deleted:
+        pricing.price_all(0, 40)
+        pricing.price_all(1, None)
+    if has_run:
+        pricing.run(route)
+    for farm in range(8):
+        pricing.pickup(farm, 2)
+    pricing.price_all(3, 50)
+    assert pricing.run(route) == [None] * 8
+    assert warned() == ["rows-newer-than-events"] * (not was_deleted)

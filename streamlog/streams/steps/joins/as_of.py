@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
@@ -49,24 +49,41 @@ class LookupSample:
         self.lookups = self.misses = 0
         self.missed_keys: Counter[bytes] = Counter()
         """The number of failed lookups of each sampled key."""
+        self._missed_ms: dict[bytes, int] = {}
+        """The earliest time for which each of those keys was looked up."""
 
-    def add(self, keys: Sequence[bytes | None], rows: Sequence[Value]) -> None:
+    def add(self, records: RowBatch, rows: Sequence[Value]) -> None:
         """Count lookups, given the row that each one found, until the sample is complete.
 
         An inner join that rarely misses is sampled indefinitely, because new keys can appear at any time.
         """
+        keys = records.keys
         if self.lookups >= SAMPLED_LOOKUPS:
             if not self.drops_misses or LOOKUPS_PER_RARE_MISS * self.misses > self.lookups:
                 return
             if not has_none(rows):
                 self.lookups += len(keys)
                 return
-        missed = [key for key, row in zip(keys, rows, strict=True) if row is None and key is not None]
+        lookups = enumerate(zip(keys, rows, strict=True))
+        missed = [(index, key) for index, (key, row) in lookups if row is None and key is not None]
         self.lookups = self.lookups + len(keys)
         self.misses = self.misses + len(missed)
-        for key in missed:
+        for index, key in missed:
             if key in self.missed_keys or len(self.missed_keys) < SAMPLED_KEYS:
+                time_ms = records.timestamps[index]
+                self._missed_ms[key] = min(time_ms, self._missed_ms.get(key, time_ms))
                 self.missed_keys[key] += 1
+
+    def clear_keys(self) -> None:
+        """Stop watching the keys that have been missed so far."""
+        self.missed_keys.clear()
+        self._missed_ms.clear()
+
+    def drop_deleted(self, deleted_ms: Mapping[bytes | None, int]) -> None:
+        """Stop watching the keys that were missed because their rows had been deleted, given the times of that."""
+        for key in deleted_ms.keys() & self._missed_ms.keys():
+            if key is not None and deleted_ms[key] <= self._missed_ms[key]:
+                del self.missed_keys[key], self._missed_ms[key]
 
     def early_lookups(self) -> list[int]:
         """Return the number of failed lookups of each missed key that has a row by now."""

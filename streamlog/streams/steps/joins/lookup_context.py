@@ -109,6 +109,23 @@ class LookupContext:
                 gap.add(rows)
         self._gaps[tp] = [*self._gaps.get(tp, ()), gap][-GAPS_MAX:]
 
+    def first_deletions(self, keys: Collection[bytes]) -> dict[bytes | None, int]:
+        """Return the time at which the rows of some keys were first deleted, as far as the table's topic shows."""
+        join = self._join
+        deleted_ms: dict[bytes | None, int] = {}
+        if not (join.is_table_repeatable or join.has_stored_keys):
+            return deleted_ms
+        steps = RepeatedSteps(self._rereader, join, join.parents[1] if join.is_table_repeatable else None)
+        sources = {node.topic: node for node in join.table_sources}
+        for tp in (tp for tp in self._committed if tp.topic in sources):
+            for columns in self._rereader.read(tp):
+                for rows in steps.rows(sources[tp.topic], columns):
+                    values = rows.shown if join.is_table_repeatable else rows.encoded or []
+                    for key, value, timestamp in zip(rows.keys, values, rows.timestamps, strict=True):
+                        if value is None and key in keys:
+                            deleted_ms[key] = min(timestamp, deleted_ms.get(key, timestamp))
+        return deleted_ms
+
     def before_batch(self) -> None:
         """Read the versions that were written before the records of the next batch."""
         if self.history is None and self._is_versioned and self._partitions and self._keeps_versions():

@@ -187,7 +187,7 @@ def join_table(
                 others = as_of.values(rows.keys, rows.order, changes)
             else:
                 others = context.values(task, as_of, rows, changes)
-            sample.add(rows.keys, others)
+            sample.add(rows, others)
             task.faults.note_lookups(node, others)
             if condition is not None:
                 others = _satisfying(task, condition, rows, others, node)
