@@ -1,6 +1,6 @@
 """The rules by which the readers of a table hold back its compaction, like PostgreSQL's replication slots.
 
-    committed offsets + the descriptions of programs --> readers --> without those stalled for 30 days --> holds
+    committed offsets + the descriptions of programs --> readers --> without those stalled for 45 days --> holds
 
 1. Every reader holds the tombstones from its committed offset on. A partition without a commit is held whole.
 2. A lookup join also holds the replaced versions. So does a program that computes a table for one.
@@ -14,7 +14,9 @@ from typing import Final
 
 import msgspec
 
-STALLED_MS_MAX: Final = 30 * 86_400_000
+STALLED_DAYS_MAX: Final = 45
+"""The time without progress after which a hold ends. It is well above the interval of a monthly job."""
+STALLED_MS_MAX: Final = STALLED_DAYS_MAX * 86_400_000
 
 Offsets = Mapping[str, Mapping[int, int]]
 """The committed offsets of one group, by topic and partition."""

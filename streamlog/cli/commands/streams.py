@@ -1,4 +1,4 @@
-"""`streamlog streams [list]|run|describe|reset`: manage stream processing applications."""
+"""`streamlog streams [list]|run|describe|reset|delete`: manage stream processing applications."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import msgspec
 from streamlog.cli.arguments import Commands, Parser, add_command, add_kafka_config, whole
 from streamlog.cli.failures import CommandError, Terminated
 from streamlog.cli.interrupts import WAIT_MS_MAX
-from streamlog.cli.opening import reading
+from streamlog.cli.opening import reading, writing
 from streamlog.cli.terminal import Terminal
 from streamlog.errors.wording import plural
 from streamlog.runtime import ThreadedRuntime, platform
@@ -32,6 +32,10 @@ so workers and other commands can use it at the same time.
 Examples:
   streamlog streams run app.py --workers 4
   streamlog streams run app.py --stop-at-end --report"""
+DELETE = """\
+Deletes the application's offsets, state and internal topics, which also releases its holds on
+tables. Its input and output topics are kept. The application's code is not needed."""
+_OTHER_DELETIONS = {"query": "DROP or TERMINATE in `streamlog sql`", "group": "`streamlog groups delete`"}
 
 
 def add_parser(commands: Commands) -> None:
@@ -40,7 +44,7 @@ def add_parser(commands: Commands) -> None:
         commands,
         "streams",
         run_list,
-        "run, list, describe, plan and reset streams applications",
+        "run, list, describe, plan, reset and delete streams applications",
         LIST_DESCRIPTION,
     )
     streams = family.add_subparsers(
@@ -91,6 +95,10 @@ def add_parser(commands: Commands) -> None:
     accepting.add_argument("--was", metavar="STORE", help="the previous name of a renamed store")
 
     _add_reset(streams)
+
+    deleting = add_command(streams, "delete", run_delete, "delete a stopped application by its name", DELETE)
+    deleting.add_argument("name", metavar="NAME")
+    add_kafka_config(deleting)
 
 
 def _add_reset(streams: Any) -> None:
@@ -291,4 +299,25 @@ def run_reset(arguments: argparse.Namespace, terminal: Terminal) -> int:
                 terminal.note(f"{app.name}: rebuilt store {arguments.store}")
             else:
                 terminal.note(f"{app.name}: store {arguments.store} has no processed input to compute again")
+    return 0
+
+
+def run_delete(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    from streamlog.streams.deletion import delete_application, kind_of_program
+
+    name = arguments.name
+    with writing(arguments) as cluster:
+        kind = kind_of_program(cluster, name)
+        if kind is None:
+            raise CommandError(
+                f"no such application: {name}; `streamlog streams list` shows the applications"
+            )
+        if kind != "application":
+            remedy = _OTHER_DELETIONS.get(kind, "`streamlog connect delete`")
+            raise CommandError(f"{name} is a {kind}, not a streams application; use {remedy}")
+        delete_application(cluster, name)
+    if terminal.json:
+        terminal.document({"application": name, "deleted": True})
+    elif not terminal.quiet:
+        terminal.line(f"deleted application {name}")
     return 0

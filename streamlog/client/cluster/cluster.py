@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from re import Pattern
 from typing import TYPE_CHECKING, Any, NoReturn
+from weakref import ref
 
 from streamlog import pitfalls
 from streamlog.broker.partitions.min_isr import check_min_isr
@@ -20,6 +21,7 @@ from streamlog.client.cluster.monitoring import MonitoringMixin
 from streamlog.client.cluster.queues import ShareGroupsMixin
 from streamlog.client.cluster.registry import closes_in_thread, registry
 from streamlog.client.cluster.sql import SqlMixin
+from streamlog.client.cluster_core import is_remote
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.handles import (
     Formats,
@@ -45,12 +47,14 @@ if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
     from streamlog.client.cluster.registry import OpenCluster
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.groups.processing import ProcessRun
     from streamlog.client.report import Report
     from streamlog.client.topics.topic import Topic
+    from streamlog.config import ConsumerConfig
     from streamlog.config.keywords import TopicOptions
-    from streamlog.record import Record
+    from streamlog.record import Record, TopicPartition
     from streamlog.storage.cleaner_report import CleanerReport
 
 
@@ -355,6 +359,15 @@ class Cluster(
 
     # -- groups ----------------------------------------------------------------------------------------------
 
+    def _make_consumer(self, config: ConsumerConfig) -> Consumer:
+        from streamlog.client.consuming.consumer import engine_of
+
+        consumer = super()._make_consumer(config)
+        if config.group_id is not None and not is_remote(self):
+            # The cluster owns the engine, and must still be collected when the application drops it.
+            engine_of(consumer).gaps.check_resumed = partial(_check_resumed, ref(self), config.group_id)
+        return consumer
+
     @typed_as(signatures.consumer_group)
     def consumer_group(
         self,
@@ -626,3 +639,12 @@ class Cluster(
             opened.closing_thread = thread
             opened.unregister()
         opened.close()  # the threads of a shared directory need the lock until they have stopped
+
+
+def _check_resumed(
+    reference: ref[Cluster], group_id: str, topic: str, offsets: dict[TopicPartition, int]
+) -> None:
+    from streamlog.client.cluster.missed_deletions import check_deletions
+
+    if (cluster := reference()) is not None:
+        check_deletions(cluster, group_id, topic, offsets)

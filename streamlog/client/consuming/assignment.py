@@ -159,7 +159,7 @@ class Assignment:
             self.topics = ()
         self._on_assigned, self._on_revoked, self._on_lost = listeners
         if engine.membership is None:
-            engine.gaps.before_joining()
+            engine.gaps.before_joining(self.topics_wanted)
             engine.membership = engine.backend.join(self)
             engine.membership.counts = engine.traffic.member
         engine.membership.recheck_subscription()

@@ -5,6 +5,7 @@ Counts are differences of offsets, so they include transaction markers and recor
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
 from streamlog import pitfalls
@@ -39,6 +40,8 @@ class Gaps:
         This prevents a second report, because a rebalance finds the same gap again until an offset is committed.
         """
         self._topics_read: set[str] = set()
+        self.check_resumed: Callable[[str, dict[TopicPartition, int]], None] | None = None
+        """Gets each subscribed topic in which the group has committed offsets, with those offsets."""
 
     def take_count(self) -> int:
         """Return the number of records that were missed since the last call."""
@@ -46,7 +49,7 @@ class Gaps:
         self._taken = self.total
         return count
 
-    def before_joining(self) -> None:
+    def before_joining(self, subscribed: Callable[[], Collection[str]]) -> None:
         """Record the topics for which the group has committed offsets, before this consumer joins it.
 
         Checking later would be wrong: other members of a new group may have committed by then.
@@ -56,6 +59,10 @@ class Gaps:
         except StreamlogError:
             return  # joining waits for the coordinator, or reports the error
         self._topics_read = {tp.topic for tp in committed}
+        if self.check_resumed is not None and committed:
+            for topic in sorted(self._topics_read.intersection(subscribed())):
+                offsets = {tp: commit.offset for tp, commit in committed.items() if tp.topic == topic}
+                self.check_resumed(topic, offsets)
 
     def on_start(self, assigned: AssignedPartition, offset: int) -> None:
         """Report missed records if a partition without a committed offset starts at an `offset` above 0.

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.client.declarations.descriptions import descriptions_of
 from streamlog.client.groups.consumer_group import committed_with_metadata
 from streamlog.client.services.cluster_clients import admin_of
+from streamlog.core.table_holds import STALLED_DAYS_MAX
 from streamlog.errors import CommitFailedError, StreamlogError, UnknownTopicOrPartitionError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.values.descriptions import TABLE, merged
@@ -47,6 +48,14 @@ def _commit_starts(
     if tables:
         starts = {tp: consumer.position(tp) for tp in sorted(new) if tp.topic in tables}
         consumer.commit({tp: OffsetAndMetadata(offset, START) for tp, offset in starts.items()})
+
+
+def end_of_hold(kind: str) -> str:
+    """Return a clause for messages that explains why a kind of reader had no hold on a table's tombstones."""
+    return (
+        f"the {kind}'s hold on the table ends after {STALLED_DAYS_MAX} days without progress, and does not apply if "
+        "delete.retention.ms is set, or on Apache Kafka"
+    )
 
 
 def describe_holds(cluster: ClusterClients, topics: Iterable[str]) -> dict[str, list[dict[str, Any]]]:

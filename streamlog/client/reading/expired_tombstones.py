@@ -10,6 +10,7 @@ from streamlog.client.services.derived_topics import readable_config
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.record import TopicPartition
 
@@ -35,3 +36,9 @@ def may_have_missed_tombstones(
         or all(offsets.get(part.topic_partition, 0) >= part.high_watermark for part in partitions)
         or has_read_since(runtime_of(cluster).clock.wall_ms() - int(config.get("delete.retention.ms", 0)))
     )
+
+
+def has_record_since(consumer: Consumer, offsets: Mapping[TopicPartition, int], time_ms: int) -> bool:
+    """Return whether a record before a reader's next offsets has this time or a later one."""
+    firsts = consumer.offsets_for_times(dict.fromkeys(offsets, max(time_ms, 0)))
+    return any(first is not None and first.offset < offsets[tp] for tp, first in firsts.items())

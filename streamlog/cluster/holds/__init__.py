@@ -1,6 +1,8 @@
 """The records that compaction must keep in a table. `core.table_holds` has the rules.
 
-survey      the tables of a directory and their readers, for its owner and for other processes
-moved_keys  the tombstones that hide a row in another partition
-cleaning    the limits that both put on a run of the cleaner
+survey          the tables of a directory and their readers, for its owner and for other processes
+moved_keys      the tombstones that hide a row in another partition
+cleaning        the limits that both put on a run of the cleaner
+stalled_holds   the warning about a hold that has kept replaced rows for a week
+stored_batches  the scan of a replica, for moved keys and stalled holds
 """

@@ -18,6 +18,7 @@ import msgspec
 from streamlog.broker.partitions.maintenance import PutCheckpoints
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
 from streamlog.cluster.holds.moved_keys import MovedKeys
+from streamlog.cluster.holds.stalled_holds import StalledHolds
 from streamlog.cluster.holds.survey import (
     STALLS_KIND,
     Catalogue,
@@ -78,6 +79,7 @@ class TableHolds:
         self.catalogue = Catalogue({})
         self._stored = load_stalls(cluster.metadata.environment)
         self.stalls = dict(self._stored)
+        self.stalled = StalledHolds(cluster)
 
     def start_run(self, *, is_short: bool, is_vacuum: bool) -> RunLimits:
         return RunLimits(self, is_short, is_vacuum)
@@ -154,6 +156,7 @@ class RunLimits:
             self._limits = {}
         holds = [] if self._is_vacuum else survey.holds(table, self._holds.stalls)
         replicas = [replica for replica in _replicas(broker, table) if replica in self._ends]
+        self._holds.stalled.check(table, replicas, holds, self._is_short)
         moved = MovedKeys(self._cluster, table, replicas, self._is_short)
         for replica in replicas:
             self._limits[replica] = Limits(replica, self._ends[replica], holds, moved)

@@ -8,21 +8,17 @@ Memory is proportional to the number of tombstones, and one scan of the table se
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from streamlog.cluster.holds.stored_batches import unaborted_batches
 from streamlog.cluster.holds.survey import is_outage, leader_replica
 from streamlog.errors import StreamlogError
-from streamlog.storage import log
-from streamlog.storage.aborted import aborted_between
-from streamlog.storage.cleaned_transactions import CleanedTransactions
-from streamlog.storage.cleaner import YIELD_EVERY_BYTES
 
 if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
     from streamlog.cluster.cluster import BrokerCluster
     from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.format.batch import Batch
 
 SHORT_SCAN_BYTES_MAX: Final = 2 * 1024 * 1024
 """A short run has no time to scan a larger table, and does so only if it has gained partitions."""
@@ -64,7 +60,7 @@ class MovedKeys:
     def _scan(self) -> None:
         deleted: set[bytes | None] = set()
         for replica in self._replicas:
-            for batch in self._batches(replica):
+            for batch in unaborted_batches(self._cluster, replica):
                 if batch.delete_horizon_ms is not None:
                     deleted.update(key for key, value in batch.entries(0) if value is None)
         for number in range(len(self._table.partitions)):
@@ -73,7 +69,7 @@ class MovedKeys:
 
     def _find_rows(self, partition: Partition, keys: set[bytes | None]) -> None:
         stable_offset = partition.state.last_stable_offset
-        for batch in self._batches(partition):
+        for batch in unaborted_batches(self._cluster, partition):
             columns = batch.columns()
             if keys.isdisjoint(columns.keys):
                 continue
@@ -88,21 +84,3 @@ class MovedKeys:
                     self._rows.get(key, {}).pop(partition.number, None)
                 else:
                     self._rows.setdefault(key, {})[partition.number] = timestamp
-
-    def _batches(self, replica: Partition) -> Iterator[Batch]:
-        """Yield a replica's batches of records, except aborted ones. No snapshot stays open."""
-        view, snapshot = replica.home.reader.open_as_replica(replica)
-        offset = view.log_start_offset
-        with snapshot:
-            aborted = aborted_between(snapshot, replica.log_id, offset, view.log_end_offset)
-        transactions = CleanedTransactions(aborted, offset)
-        while True:
-            with replica.home.environment.snapshot() as snapshot:
-                batches = log.read(snapshot, replica.log_id, offset, view.log_end_offset, YIELD_EVERY_BYTES)
-            if not batches:
-                return
-            for batch in batches:
-                if not batch.is_control and not transactions.on_batch(batch) and batch.record_count:
-                    yield batch
-            offset = batches[-1].next_offset
-            self._cluster.runtime.give_way()

@@ -112,6 +112,7 @@ class SqlSink(Sink):
     """A sink that writes records as table rows."""
 
     keeps_positions = True
+    keeps_rows = True
     waits_for_records = True
     copies_tables = True
     reads = "columns"

@@ -46,6 +46,8 @@ class Sink:
     """Whether the sink keeps one row or document per key, although the user has not asked for that."""
     only_appends = False
     """Whether the target keeps every version of a row."""
+    keeps_rows = False
+    """Whether the target has the latest row of each key, until a tombstone deletes it."""
     reports_recreated_topics = False
     """Whether to warn of a recreated topic, although the target has no positions that would reveal it."""
     omits_keys = False

@@ -29,6 +29,7 @@ from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
 from streamlog.client.handles import Handle, name_of
+from streamlog.client.reading.expired_rows import warn_if_rows_expire
 from streamlog.client.services.internals import internal_producer
 from streamlog.client.services.offset_history import OffsetHistory
 from streamlog.client.services.sql_exports import SqlExport, sql_export
@@ -191,6 +192,8 @@ class SinkConnector(Connector):
         self._sql = sql_export(self.cluster, self.topics)
         self._cancellation = Cancellation()
         self._prepare_export(self._sql)
+        for topic in self.topics if self._sink.keeps_rows else ():
+            warn_if_rows_expire(self.cluster, topic, f"connector {self.name!r}")
         with closing(self._sink), ExitStack() as stack:
             if not self._sink.keeps_positions:
                 self._history.check(self.topics)

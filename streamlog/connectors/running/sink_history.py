@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.reading.expired_tombstones import may_have_missed_tombstones
+from streamlog.client.reading.expired_tombstones import has_record_since, may_have_missed_tombstones
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.connectors.running.sink import Sink
 from streamlog.connectors.running.sink_positions import current_positions
@@ -92,8 +92,7 @@ class SinkHistory:
     def _has_read_since(self, offsets: Mapping[TopicPartition, int], time_ms: int) -> bool:
         """Return whether the sink has written a record from this time or later."""
         with self._consumer() as consumer:
-            firsts = consumer.offsets_for_times(dict.fromkeys(offsets, max(time_ms, 0)))
-        return any(first is not None and first.offset < offsets[tp] for tp, first in firsts.items())
+            return has_record_since(consumer, offsets, time_ms)
 
     def _read(self, consumer: Consumer, tp: TopicPartition, end: int) -> Iterator[list[Record]]:
         while consumer.position(tp) < end:

@@ -198,6 +198,7 @@ class SearchSink(HttpSink):
         self.reports_recreated_topics = not append
         self._index = index
         self._key_ignore = key_ignore
+        self.keeps_rows = not (append or key_ignore)
         self.stores_keys_as_text = not key_ignore
         self.may_replace_events = key_ignore is None
         self._warns_about_keys = "%" in index

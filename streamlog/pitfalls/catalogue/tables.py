@@ -55,6 +55,24 @@ PITFALLS: Final = (
         "To leave the row alone, raise an exception in the function. To renew it, change a field such as a time.",
     ),
     Pitfall(
+        "expired-rows-kept",
+        "A view, store, join or sink keeps the rows of a table after they have expired, because that writes no "
+        "tombstone.",
+        "Read the table itself with `get`, `items` or a SELECT, which omit expired rows. Or end the expiry with "
+        '`alter_config(cleanup_policy="compact")` on the table, and delete rows by writing `None`.',
+    ),
+    Pitfall(
+        "versions-not-kept",
+        "A join looks up a table with `versioned=True`, but compaction may remove its earlier rows at any time.",
+        'Call `alter_config(min_compaction_lag_ms="30d")` on the table, with the age of the oldest records to be '
+        "joined. If no record is late, set it to 0.",
+    ),
+    Pitfall(
+        "hold-stalled",
+        "A lookup join that has made no progress for a week keeps compaction from removing a table's replaced rows.",
+        "Run it again, or release its hold with `streamlog streams delete NAME` or `TERMINATE name`.",
+    ),
+    Pitfall(
         "table-too-large",
         "A table's rows exceed the memory limit, so each lookup reads the whole topic.",
         "Declare the table with `index=True`, or set the environment variable STREAMLOG_TABLE_MEMORY_MB to a higher "

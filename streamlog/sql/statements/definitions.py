@@ -27,12 +27,12 @@ from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_te
 from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of, split_skip_idle
 from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded
-from streamlog.sql.persistent.edits import earlier_rows
 from streamlog.sql.persistent.edits.added_columns import column_starts, warn_of_partial_columns
 from streamlog.sql.persistent.edits.replacement import Replacement, deleted_input, split_decision
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
+from streamlog.sql.persistent.workers import earlier_rows
 from streamlog.sql.persistent.workers.dropped_fields import selects_all, warn_of_dropped
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.pull.row_history import RowHistory

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
+from streamlog.client.declarations.holds import end_of_hold
 from streamlog.errors.wording import plural
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.changes import StoreChange, compare_store, shortened_retention
@@ -414,8 +415,8 @@ def _resumed_store(
         yield Finding(Kind.CHANGED, name, problem, (REBUILD, ACCEPT) if offers_accept else (REBUILD,))
     elif count := facts.undeleted.get(name):
         problem = (
-            f"table {name!r} has {plural(count, 'row')} whose deletion compaction removed before it was read, "
-            "because the application was stopped for longer than delete.retention.ms"
+            f"table {name!r} has {plural(count, 'row')} whose deletion compaction removed before it was read: "
+            + end_of_hold("query" if parts.is_sql else "application")
         )
         yield Finding(Kind.UNDELETED, name, problem, (REBUILD,) if parts.is_sql else (PUBLISH, REBUILD))
     elif manifest and before.is_retired and before.retired_at != facts.offsets_of(store.inputs):

@@ -48,6 +48,7 @@ from streamlog.streams.running.planning import checked_deployment, plan_topology
 from streamlog.streams.running.reader import InputReader
 from streamlog.streams.running.retries import Retries
 from streamlog.streams.running.scheduler import Scheduler
+from streamlog.streams.running.table_checks import check_tables
 from streamlog.streams.running.topics import (
     all_partitions,
     make_computed_outputs,
@@ -197,6 +198,8 @@ class Engine:
         for name, topic, message in timing.warnings():
             pitfalls.warn(name, f"{program.subject}, topic {topic!r}", message, count=0)
         make_topics(program, cluster, plans)
+        if self._until is None:  # a rebuild runs under another name
+            check_tables(program, cluster)
         logs = {program.log_topic(spec) for spec, _ in program.topology.stores.values()}
         program.run.note_logs(cluster, logs)
         self._known_topics = {*program.outputs, *timing.moves}

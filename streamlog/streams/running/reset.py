@@ -47,6 +47,7 @@ from streamlog.streams.deployment.manifest import (
     write_recorded,
 )
 from streamlog.streams.deployment.outdated_outputs import note_outdated, note_published
+from streamlog.streams.deployment.parts import tables_written_by
 from streamlog.streams.deployment.publishing import Publication
 from streamlog.streams.deployment.rebuilt_times import corrected_times, keep_closed
 from streamlog.streams.deployment.replay_limits import find_obstacle, rebuilt_together
@@ -91,14 +92,15 @@ if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
 
-def _check_stopped(program: Program, action: str) -> None:
+def check_stopped(program: Program, action: str) -> None:
+    """Raise IllegalStateError if any process runs the application."""
     if program.run.engine is not None or program.cluster.consumer_group(program.name).members():
         raise IllegalStateError(f"application {program.name!r} is running; stop it before you {action}")
 
 
 def accept_finding(program: Program, name: str, was: str | None) -> None:
     """Implement `app.accept`."""
-    _check_stopped(program, "accept a change")
+    check_stopped(program, "accept a change")
     accept(program, deployment_of(program, program.cluster), name, was)
 
 
@@ -114,7 +116,7 @@ def check_include_late(store: str | None, include_late: object) -> None:
 
 def warn_of_loss(program: Program) -> None:
     """Warn if a full reset is about to delete results that cannot be computed again."""
-    _check_stopped(program, "reset it")
+    check_stopped(program, "reset it")
     with suppress(ConfigError, UnknownTopicOrPartitionError):  # a program that cannot run can still be reset
         if loss := deployment_of(program, program.cluster).reset_loss():
             pitfalls.warn(
@@ -127,7 +129,7 @@ def reset(
 ) -> None:
     """Implement `app.reset()` and `app.reset("store")`."""
     cluster = program.cluster
-    _check_stopped(program, "reset it")
+    check_stopped(program, "reset it")
     decisions = restore_input_moves(program, cluster)
     if store is None:
         _reset_all(program, cluster, [key for key in decisions.values if key.startswith(GROWN)])
@@ -187,20 +189,29 @@ def _recovers_all(program: Program, stores: list[str], publish: bool) -> bool:
     """Return whether the rebuild of some stores corrects every store and output that a late record affects."""
     nodes = program.topology.nodes
     affected = reached([node for node in nodes if node.drops_late], children_of(nodes).__getitem__)
-    are_rebuilt = all(node.store.name in stores for node in affected if node.store)
-    return are_rebuilt and (publish or not any(node.kind == "to" for node in affected))
+    # The buffer of a join holds no results. The rebuild of a later store repeats the join with all records.
+    repeated = upstream_of(program.topology.stores[name][1] for name in stores)
+    buffers = {node for node in repeated if node.meets and not node.is_table}
+    are_rebuilt = all(node.store.name in stores for node in affected - buffers if node.store)
+    sinks = [node for node in affected if node.kind == "to"]
+    return are_rebuilt and all(publish and set(tables_written_by(sink)) & set(stores) for sink in sinks)
 
 
 def _reset_all(program: Program, cluster: Cluster, grown: list[str]) -> None:
     """Delete everything but the knowledge of which inputs have gained partitions."""
     with suppress(ConfigError, UnknownTopicOrPartitionError):  # a program that cannot run can still be reset
         grown += deployment_of(program, cluster).grown_inputs()
+    delete_recorded(program, cluster)
+    write_recorded(cluster, program.name, dict.fromkeys(grown, "true"))
+
+
+def delete_recorded(program: Program, cluster: Cluster) -> None:
+    """Delete an application's offsets, internal topics and local files, including those of earlier versions."""
     manifest = read_recorded(cluster, program.name).manifest
     stores = {*recorded(cluster, program.name), *meanings_of(program)}
     if stores_topic(program.name) in cluster.topics:  # an interrupted reset must not look complete
         write_recorded(cluster, program.name, {**dict.fromkeys(stores, UNFINISHED), POSITION: None})
     _delete(program, cluster, stores, manifest.moves if manifest else ())
-    write_recorded(cluster, program.name, dict.fromkeys(grown, "true"))
     checkpoints = Checkpoints(program, cluster)
     checkpoints.clear()
     checkpoints.close()
@@ -390,7 +401,7 @@ def has_replayable_input(program: Program) -> bool:
 
 
 def _check_unchanged(program: Program, committed: Mapping[TopicPartition, int]) -> None:
-    _check_stopped(program, "reset it")
+    check_stopped(program, "reset it")
     if program.cluster.consumer_group(program.name).offsets() != committed:
         raise IllegalStateError(f"application {program.name!r} ran during the rebuild; repeat the rebuild")
 

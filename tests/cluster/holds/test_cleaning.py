@@ -100,11 +100,11 @@ def test_join_that_an_earlier_release_has_described_holds_versions(prices):
 
 
 @pytest.mark.parametrize("timestamp", [None, 1])
-def test_hold_ends_after_30_days_behind(prices, timestamp):
+def test_hold_ends_after_45_days_behind(prices, timestamp):
     lookup(prices)
     prices.wait("90d")  # it is not behind yet
     prices.change(timestamp=timestamp)
-    prices.clock.advance("15d")
+    prices.clock.advance("30d")
     prices.reopen()
     prices.path = prices.path.with_name("backup")
     prices.cluster.backup(prices.path)
@@ -122,10 +122,10 @@ def test_only_progress_renews_a_hold(prices, step):
     group(prices)
     prices.seal()
     prices.change()
-    prices.wait("20d")
+    prices.wait("30d")
     with prices.cluster.consumer(group_id="reader", enable_auto_commit=False) as consumer:
         consumer.commit({("prices", 0): 1 + step})
-    prices.wait("20d")
+    prices.wait("30d")
     assert prices.kept == ({"tombstones"} if step else set())
 
 
@@ -138,7 +138,7 @@ def test_markers_and_aborted_records_do_not_put_a_reader_behind(prices):
     ):
         producer.send(prices.table, 1, key="a").result()
         raise KeyError
-    prices.wait("40d")
+    prices.wait("50d")
     prices.change()
     prices.wait()
     assert prices.kept == BOTH

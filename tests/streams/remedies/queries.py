@@ -84,7 +84,7 @@ def earlier_rows_are_accepted(shop):
         shop.sql(f"CREATE OR REPLACE TABLE large AS {query}; SELECT * FROM large")
     shop.sql(quoted(shop.warning("replaced-table-keeps-rows"), r"ACCEPT \w+"))
     assert not shop.sql("SELECT * FROM large").warnings
-    shop.check_table(totals(shop.sales), "large")
+    assert {key: row["n"] for key, row in latest(shop.cluster, "large").items()} == totals(shop.sales)
 
 
 @follows("come from its query", "is filled by a query", "from its input, run REBUILD", expires=True)

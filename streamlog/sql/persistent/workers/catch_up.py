@@ -26,7 +26,6 @@ from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.common.lookups import combines_rows, looked_up
 from streamlog.sql.persistent.common.rules import STANDARD
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
-from streamlog.sql.persistent.edits import earlier_rows
 from streamlog.sql.persistent.planner import (
     Planner,
     can_hold_results,
@@ -35,6 +34,7 @@ from streamlog.sql.persistent.planner import (
     query_of,
     sources_of,
 )
+from streamlog.sql.persistent.workers import earlier_rows
 from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, polling
 from streamlog.sql.persistent.workers.supervisor import is_runnable
 from streamlog.sql.persistent.workers.view_versions import check_view_versions

@@ -1,0 +1,73 @@
+"""Warn a consumer group that returns to a table after compaction may have removed its unread tombstones.
+
+A removed tombstone leaves only a gap in the offsets, as a replaced row does. A gap is therefore reported if the group
+has been away for long enough that a tombstone could expire, and no hold has prevented that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from streamlog import pitfalls
+from streamlog.client.cluster_core import runtime_of
+from streamlog.client.declarations.holds import end_of_hold, is_table
+from streamlog.client.reading.compacted_offsets import is_compacted_after
+from streamlog.client.reading.expired_tombstones import has_record_since, may_have_missed_tombstones
+from streamlog.client.services.cluster_clients import admin_of
+from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.flow_registry import components
+from streamlog.errors import StreamlogError
+
+if TYPE_CHECKING:
+    from streamlog.client.services.cluster_clients import ClusterClients
+    from streamlog.record import TopicPartition
+
+_REMEDY: Final = (
+    "The group continues. If it keeps a copy of the table, remove the keys that the table's `items()` lacks"
+)
+
+
+def check_deletions(
+    cluster: ClusterClients, group_id: str, topic: str, offsets: Mapping[TopicPartition, int]
+) -> None:
+    """Check one topic of a group that is about to resume from its committed offsets."""
+    with suppress(StreamlogError):  # the consumer itself waits for leaders, and reports lasting errors
+        if _may_have_missed_deletions(cluster, group_id, topic, offsets):
+            message = (
+                "compaction has removed records that the group had not read, which may include deletions: "
+                + end_of_hold("group")
+            )
+            subject = f"group {group_id!r} on table {topic!r}"
+            pitfalls.warn("records-missed", subject, message, count=0, remedy=_REMEDY)
+
+
+def _may_have_missed_deletions(
+    cluster: ClusterClients, group_id: str, topic: str, offsets: Mapping[TopicPartition, int]
+) -> bool:
+    partitions = cluster.topic(topic).partitions
+    if any(partition.leader is None for partition in partitions):
+        return False  # waiting for a leader would delay the partitions that have one
+    has_read_since = partial(_has_read_since, cluster, offsets)
+    if not may_have_missed_tombstones(cluster, topic, offsets, has_read_since) or not is_table(
+        cluster, topic
+    ):
+        return False
+    component = components(cluster).get(f"group:{group_id}")
+    if component is not None and component.kind != "group":
+        return False  # applications, queries and sinks compare their own rows with the table
+    holds = admin_of(cluster).holds([topic]).get(topic, [])
+    if any(hold.keeps_tombstones and hold.reader.key == f"group:{group_id}" for hold in holds):
+        lag_ms = int(readable_config(cluster, topic)["max.compaction.lag.ms"])  # it overrides the hold
+        overdue_ms = runtime_of(cluster).clock.wall_ms() - lag_ms
+        if overdue_ms < 0 or has_read_since(overdue_ms):
+            return False
+    places = [partition.topic_partition for partition in partitions]
+    return any(is_compacted_after(cluster, tp, offsets.get(tp, 0)) for tp in places)
+
+
+def _has_read_since(cluster: ClusterClients, offsets: Mapping[TopicPartition, int], time_ms: int) -> bool:
+    with cluster.consumer() as consumer:
+        return has_record_since(consumer, offsets, time_ms)
