@@ -66,6 +66,7 @@ MAY_USE_CODE_METADATA = {
     "client/topics/missing_returns.py",
     "streams/rows/signatures.py",
     "streams/rows/step_names.py",
+    "values/function_sources.py",
 }
 """These read only the name, location or parameters of a code object, or compare it with another."""
 MAY_USE_PRIVATE_NAMES = {

@@ -158,8 +158,10 @@ class RowUpdate:
         """Raise ConfigError if the function has returned None by accident."""
         if returns_nothing(self._function, self._argument):
             is_accident = self._has_changed_argument(basis)
+        elif omits_a_result(self._function, self._argument):
+            is_accident = basis.row is not None or self._has_changed_argument(basis)
         else:
-            is_accident = basis.row is not None and omits_a_result(self._function)
+            is_accident = False
         if is_accident:
             raise ConfigError(
                 f"the function of update() ended without a result for the row {self._given_key!r:.80} of "

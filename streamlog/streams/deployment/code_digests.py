@@ -9,11 +9,8 @@ differ in every run. A function whose source is not available has an empty diges
 from __future__ import annotations
 
 import ast
-import linecache
 import os
-import warnings
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Iterator
 from functools import lru_cache, partial
 from operator import attrgetter, itemgetter
 from types import CodeType, FunctionType, MethodType
@@ -22,8 +19,7 @@ from zlib import crc32
 
 from streamlog.streams.rows.expressions import Expression
 from streamlog.streams.rows.topology import reached
-
-Definition = ast.Lambda | ast.FunctionDef | ast.AsyncFunctionDef
+from streamlog.values.function_sources import definitions_of
 
 _PACKAGE: Final = os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep
 _IGNORED_FIELDS: Final = ("ctx", "kind", "annotation", "returns", "type_comment", "decorator_list")
@@ -74,11 +70,8 @@ def _called(function: FunctionType) -> Iterator[FunctionType]:
 
 @lru_cache(1024)  # so that a running process is not misled by a file that has been replaced
 def _digest(code: CodeType) -> str:
-    linecache.checkcache(code.co_filename)
-    definitions = _definitions("".join(linecache.getlines(code.co_filename)))
-    candidates = [node for node in definitions.get(code.co_firstlineno, ()) if _could_be(node, code)]
     texts = set()
-    for node in candidates:
+    for node in definitions_of(code):
         bound = (
             part.arg if isinstance(part, ast.arg) else part.id
             for part in ast.walk(node)
@@ -87,34 +80,6 @@ def _digest(code: CodeType) -> str:
         variables = {name: number for number, name in enumerate(dict.fromkeys(bound))}
         texts.add(_text([node.args, node.body], variables))
     return checksum(texts.pop()) if len(texts) == 1 else ""
-
-
-@lru_cache(8)
-def _definitions(source: str) -> dict[int, list[Definition]]:
-    """Return the functions of a source file by their first line."""
-    definitions: dict[int, list[Definition]] = {}
-    with suppress(SyntaxError, ValueError, RecursionError), warnings.catch_warnings():
-        warnings.simplefilter("ignore")
-        for node in ast.walk(ast.parse(source)):
-            if isinstance(node, Definition):
-                first = min(part.lineno for part in (node, *getattr(node, "decorator_list", ())))
-                definitions.setdefault(first, []).append(node)
-    return definitions
-
-
-def _could_be(node: Definition, code: CodeType) -> bool:
-    """Tell the functions of one line apart. Python 3.10 has no columns, so only their parameters can differ."""
-    parameters = tuple(parameter.arg for parameter in (*node.args.posonlyargs, *node.args.args))
-    if (getattr(node, "name", "<lambda>"), parameters) != (
-        code.co_name,
-        code.co_varnames[: code.co_argcount],
-    ):
-        return False
-    if not isinstance(node, ast.Lambda):
-        return True
-    first, last = (node.lineno, node.col_offset), (node.end_lineno or 0, node.end_col_offset or 0)
-    spans: Iterable[Any] = getattr(code, "co_positions", tuple)()
-    return all(first <= (line, start) <= last for line, _, start, end in spans if end)
 
 
 def _text(node: object, variables: dict[str, int]) -> str:

@@ -51,6 +51,17 @@ def delegating(cart):
         raise LookupError
 
 
+def searching(cart):
+    for _ in cart.items:
+        return remove_last(cart)
+
+
+def filling(cart):
+    if cart.items:
+        return cart
+    cart.items.append("jam")
+
+
 def only_read(cart):
     assert cart.items == ["tea"]
 
@@ -87,6 +98,7 @@ def test_change_without_a_result_is_rejected(carts, function, key):
         add_and_delete,
         only_read,
         delegating,
+        searching,
         lambda cart: cart.remove(),
         lambda cart: None,
         lambda cart: remove_last(cart),
@@ -105,3 +117,8 @@ def test_branch_without_a_result_is_rejected_if_there_is_a_row(carts, function):
         carts.update("alice", function)
     assert carts.update("absent", function, default=Cart(["tea"])) is None
     assert carts.items() == [("alice", Cart(["tea"]))]
+
+
+def test_branch_that_changes_the_default_is_rejected(carts):
+    with pytest.raises(ConfigError, match="return the row"):
+        carts.update("absent", filling, default=Cart([]))

@@ -1,0 +1,56 @@
+"""Find the syntax tree of a function.
+
+The whole file is parsed, because the lines of a lambda or a nested function need not be valid Python by themselves.
+"""
+
+from __future__ import annotations
+
+import ast
+import linecache
+import warnings
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import lru_cache
+from types import CodeType
+from typing import Any
+
+Definition = ast.Lambda | ast.FunctionDef | ast.AsyncFunctionDef
+
+
+def definitions_of(code: CodeType, module_globals: dict[str, Any] | None = None) -> list[Definition]:
+    """Return the definitions from which a code object may have been compiled.
+
+    There are none if the source is not available, and several if the lambdas of one line cannot be distinguished.
+    With `module_globals`, the module's loader can supply a source that is not a file, as in a ZIP archive.
+    """
+    linecache.checkcache(code.co_filename)
+    definitions = _definitions("".join(linecache.getlines(code.co_filename, module_globals)))
+    return [node for node in definitions.get(code.co_firstlineno, ()) if _could_be(node, code)]
+
+
+@lru_cache(8)
+def _definitions(source: str) -> dict[int, list[Definition]]:
+    """Return the functions of a source file by their first line."""
+    definitions: dict[int, list[Definition]] = {}
+    with suppress(SyntaxError, ValueError, RecursionError), warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        for node in ast.walk(ast.parse(source)):
+            if isinstance(node, Definition):
+                first = min(part.lineno for part in (node, *getattr(node, "decorator_list", ())))
+                definitions.setdefault(first, []).append(node)
+    return definitions
+
+
+def _could_be(node: Definition, code: CodeType) -> bool:
+    """Tell the functions of one line apart. Python 3.10 has no columns, so only their parameters can differ."""
+    parameters = tuple(parameter.arg for parameter in (*node.args.posonlyargs, *node.args.args))
+    if (getattr(node, "name", "<lambda>"), parameters) != (
+        code.co_name,
+        code.co_varnames[: code.co_argcount],
+    ):
+        return False
+    if not isinstance(node, ast.Lambda):
+        return True
+    first, last = (node.lineno, node.col_offset), (node.end_lineno or 0, node.end_col_offset or 0)
+    spans: Iterable[Any] = getattr(code, "co_positions", tuple)()
+    return all(first <= (line, start) <= last for line, _, start, end in spans if end)
