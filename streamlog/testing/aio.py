@@ -185,6 +185,7 @@ async def drain(
     *,
     max_jobs: int = draining.JOBS_MAX,
     on_error: str | Callable[[Job[K_co, V_co], Exception], object] = "raise",
+    dead_letters: str | Handle | None = None,
 ) -> Report: ...
 @overload
 async def drain(
@@ -194,6 +195,7 @@ async def drain(
     *,
     max_jobs: int = draining.JOBS_MAX,
     on_error: str | Callable[[Record[K_co, V_co], Exception], object] = "raise",
+    dead_letters: str | Handle | None = None,
 ) -> Report: ...
 async def drain(
     queue: Any,
@@ -202,6 +204,7 @@ async def drain(
     *,
     max_jobs: int = draining.JOBS_MAX,
     on_error: str | Callable[[Any, Exception], object] = "raise",
+    dead_letters: str | Handle | None = None,
 ) -> Report:
     """Run the handler of a queue or consumer group in this task until nothing is due. It may be async.
 
@@ -223,7 +226,9 @@ async def drain(
             return await call(function)
 
     try:
-        run: DrainRun = await call(draining.start_run, group, handler, retries, max_jobs, on_error, stack)
+        run: DrainRun = await call(
+            draining.start_run, group, handler, retries, max_jobs, on_error, dead_letters, stack
+        )
         worker = await call(TaskWorker, run, group, stack)
         if (failure := await worker.work()) is not None:
             raise failure

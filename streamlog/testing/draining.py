@@ -19,6 +19,7 @@ from streamlog.testing.queue_drain import QueueDrain, QueueDrainPolicy
 from streamlog.testing.write_order import observe_writes
 
 if TYPE_CHECKING:
+    from streamlog.client.handles import Handle
     from streamlog.client.queues.job import Job
     from streamlog.client.report import Report
     from streamlog.record import K_co, Record, V_co
@@ -36,6 +37,7 @@ def drain(
     *,
     max_jobs: int = JOBS_MAX,
     on_error: str | Callable[[Job[K_co, V_co], Exception], object] = "raise",
+    dead_letters: str | Handle | None = None,
 ) -> Report: ...
 @overload
 def drain(
@@ -45,6 +47,7 @@ def drain(
     *,
     max_jobs: int = JOBS_MAX,
     on_error: str | Callable[[Record[K_co, V_co], Exception], object] = "raise",
+    dead_letters: str | Handle | None = None,
 ) -> Report: ...
 def drain(
     queue: Any,
@@ -53,6 +56,7 @@ def drain(
     *,
     max_jobs: int = JOBS_MAX,
     on_error: str | Callable[[Any, Exception], object] = "raise",
+    dead_letters: str | Handle | None = None,
 ) -> Report:
     """Run the handler of a queue or consumer group in this thread until nothing is due, including what it adds.
 
@@ -69,6 +73,8 @@ def drain(
         max_jobs: The number of jobs after which the queue counts as endless. Immediate retries are not counted.
         on_error: The policy for a last attempt that fails. `"skip"` and a function act as in `run`, so a job
             goes to its queue's `dead_letters`.
+        dead_letters: A topic for the jobs or records that still fail, as in `run`. The drain then continues with
+            the next one. For a queue, this sets its `dead_letters` option.
 
     Returns:
         The report of the run, whose `records` is the number of finished jobs.
@@ -83,7 +89,7 @@ def drain(
     __tracebackhide__ = True
     check_may_wait("drain")
     with ExitStack() as stack:
-        run = start_run(queue, handler, retries, max_jobs, on_error, stack)
+        run = start_run(queue, handler, retries, max_jobs, on_error, dead_letters, stack)
         worker = (QueueDrain if isinstance(queue, ShareGroup) else GroupDrain)(run, queue, stack)
         # The copy keeps the worker's context variables out of the rest of the test.
         if (failure := copy_context().run(complete, worker.work())) is not None:
@@ -97,15 +103,17 @@ def start_run(
     retries: int,
     max_jobs: int,
     on_error: Any,
+    dead_letters: str | Handle | None,
     stack: ExitStack,
 ) -> DrainRun:
     """Check the arguments of a drain, and register its run until `stack` is closed."""
     if isinstance(group, ShareGroup):
-        run = DrainRun(creator_of(group), group, handler, QueueDrainPolicy(on_error, retries), max_jobs)
+        policy: ErrorPolicy = QueueDrainPolicy(on_error, retries, dead_letters)
     elif isinstance(group, ConsumerGroup):
-        run = DrainRun(creator_of(group), group, handler, ErrorPolicy(on_error, retries), max_jobs)
+        policy = ErrorPolicy(on_error, retries, dead_letters=dead_letters)
     else:
         reject_argument("queue", group, "the result of cluster.share_group() or cluster.consumer_group()")
+    run = DrainRun(creator_of(group), group, handler, policy, max_jobs)
     stack.enter_context(stoppable(run))
     stack.callback(run.log.flush)
     return run

@@ -52,7 +52,9 @@ class GroupDrain(GroupWorker):
         self._backend = backend_of(run.cluster)
         self._postponed = _postponed.setdefault(self._backend, {})
         self._ranks: dict[TopicPartition, deque[Rank]] = {}
-        prepare_outputs(group, None, None)
+        run.letters = prepare_outputs(group, None, run.policy.dead_letters)
+        if run.letters is not None:
+            stack.callback(run.letters.close)
         self.consumer = stack.enter_context(
             group.consumer(enable_auto_commit=False, stop_at_end=False, on_assigned=self._pause)
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import ExitStack, nullcontext, suppress
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.backends.local.share_membership import LocalShareMembership
 from streamlog.client.groups.error_policy import ErrorPolicy, Reject, Retry
@@ -23,6 +23,7 @@ from streamlog.testing.replication import wait_for_followers
 from streamlog.testing.write_order import Rank
 
 if TYPE_CHECKING:
+    from streamlog.client.handles import Handle
     from streamlog.client.queues.job import Job
     from streamlog.client.queues.share_group import ShareGroup
 
@@ -32,10 +33,17 @@ STRAGGLER_POLLS: Final = 5
 
 
 class QueueDrainPolicy(ErrorPolicy):
-    """With "raise", ends the run for any error that is not deliberate, even if the queue has dead letters."""
+    """With "raise", ends the run for any error that is not deliberate, unless the call itself names dead letters.
+
+    The queue's own dead letters do not count, because they would hide a failed assertion in the handler.
+    """
+
+    def __init__(self, on_error: Any, retries: int, dead_letters: str | Handle | None) -> None:
+        super().__init__(on_error, retries, dead_letters=dead_letters)
+        self._raises = on_error == "raise" and dead_letters is None
 
     def stops(self, error: Exception) -> bool:
-        return not isinstance(error, (Retry, Reject)) if self.on_error == "raise" else super().stops(error)
+        return not isinstance(error, (Retry, Reject)) if self._raises else super().stops(error)
 
 
 class QueueDrain(QueueWorker):

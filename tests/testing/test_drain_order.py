@@ -12,6 +12,7 @@ import streamlog.aio
 from streamlog import Retry
 from streamlog.client.producing.write_hooks import unobserved
 from streamlog.connectors import dead_letters
+from streamlog.errors import ConfigError
 from streamlog.testing import aio, assert_records, drain
 from tests.support.backend_kinds import KINDS, cluster_of_kind
 from tests.support.named_warnings import warnings_as_errors
@@ -149,6 +150,25 @@ def test_on_error_gives_dead_letters(cluster, reader):
     assert drained(group, lambda job: 1 / job.value, on_error=on_error) == [0, 1]
     assert_records(cluster, "dead", ["0", "tea"])
     assert drained(group) == []
+
+
+@both
+@pytest.mark.parametrize(
+    "run", [drain, lambda *arguments, **options: asyncio.run(aio.drain(*arguments, **options))]
+)
+def test_dead_letters_as_in_run(cluster, reader, run):
+    tasks = declare(cluster)
+    tasks.write(0)
+    cluster.topic("tasks").write(b"tea")
+    tasks.write(1)
+    group = getattr(cluster, reader)("work", [tasks])
+    values = []
+    run(group, lambda job: values.append(job.value) or 1 / job.value, retries=1, dead_letters="dead")
+    assert values == [0, 0, 1]
+    assert_records(cluster, "dead", ["0", "tea"], ordered=False)
+    assert drained(group) == []
+    with pytest.raises(ConfigError, match="reads that topic"):
+        run(group, bool, dead_letters=tasks)
 
 
 @pytest.mark.parametrize("kind", KINDS)
