@@ -18,7 +18,9 @@ class PolledList(list[ItemT]):
     """The list that `poll` returns. It remembers its iterators, to detect a loop that ended before the last record."""
 
     _iterators: tuple[Iterator[ItemT], ...] = ()
-    _is_sliced = False
+    _indexes: set[int] | None = None
+    """The positions that were read by index. An indexed loop may follow a search that ended early, such as `any()`."""
+    _is_use_unknown = False
 
     def __iter__(self) -> Iterator[ItemT]:
         iterator = list.__iter__(self)
@@ -27,21 +29,35 @@ class PolledList(list[ItemT]):
         return iterator
 
     def __getitem__(self, index: Any) -> Any:
+        item = list.__getitem__(self, index)
         if type(index) is slice:
-            self._is_sliced = True  # the application may have kept the rest for later
-        return list.__getitem__(self, index)
+            self._is_use_unknown = True  # the application may have kept the rest for later
+        elif self._indexes is None:
+            self._indexes = {index % len(self)}
+        else:
+            self._indexes.add(index % len(self))
+        return item
+
+    def __reversed__(self) -> Iterator[ItemT]:
+        self._is_use_unknown = True
+        return list.__reversed__(self)
+
+    def copy(self) -> list[ItemT]:
+        self._is_use_unknown = True
+        return list.copy(self)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return list, (list(self),)
 
     def take_unread(self) -> list[ItemT]:
-        """Return the items at the end that no loop over this list reached, and forget the loops.
+        """Return the items at the end that neither a loop nor an index reached, and forget the loops.
 
-        Return an empty list if the list was never iterated or was sliced, because its use is then unknown.
+        Return an empty list if the list was never iterated, or was sliced, copied or reversed.
         """
         iterators = self._iterators
         self._iterators = ()
-        if not iterators or self._is_sliced:
+        if not iterators or self._is_use_unknown:
             return []
-        count = min(map(length_hint, iterators))
-        return self[-count:] if count else []
+        start = len(self) - min(map(length_hint, iterators))
+        indexes = self._indexes or ()
+        return [self[index] for index in range(start, len(self)) if index not in indexes]

@@ -60,14 +60,34 @@ def test_unread_records_are_counted(cluster, caplog, auto_commit, step):
         len,
         lambda records: (read_five(records), list(records)),
         lambda records: (read_five(records), records[5:]),
+        lambda records: (any(records), [records[index] for index in range(len(records))]),
+        lambda records: ([records[~index] for index in range(len(records))], any(records)),
+        lambda records: (any(records), list(reversed(records))),
+        lambda records: (any(records), records.copy()),
     ],
-    ids=["loop", "no loop", "search and loop", "rest kept"],
+    ids=[
+        "loop",
+        "no loop",
+        "search and loop",
+        "rest kept",
+        "search and index",
+        "index and search",
+        "reversed",
+        "copied",
+    ],
 )
 def test_other_uses_of_the_list_are_not_reported(cluster, caplog, use):
     with cluster.consumer_group("billing", ["orders"]).consumer() as consumer:
         use(poll_all(consumer))
         consumer.poll(0)
     assert reports(caplog) == []
+
+
+def test_indexed_loop_that_ends_early_after_a_search_is_reported(cluster, caplog):
+    with cluster.consumer_group("billing", ["orders"]).consumer() as consumer:
+        records = poll_all(consumer)
+        assert any(records) and all(records[index] for index in range(8))
+    assert "left 12 records unread" in reports(caplog)[0]
 
 
 def test_commit_inside_a_finished_loop_is_not_reported(cluster, caplog):
