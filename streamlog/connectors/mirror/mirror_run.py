@@ -47,7 +47,7 @@ from streamlog.connectors.mirror.mirror_resuming import missed_tombstones, warn_
 from streamlog.connectors.mirror.mirror_retention import synchronized_options
 from streamlog.connectors.mirror.mirror_schemas import Schemas
 from streamlog.connectors.mirror.mirror_state import copy_state, stored_states
-from streamlog.connectors.mirror.mirror_summary import summarize
+from streamlog.connectors.mirror.mirror_summary import summarize, table_cautions
 from streamlog.connectors.mirror.mirror_target import TopicPlanner
 from streamlog.connectors.mirror.mirror_topics import (
     MirroredTopic,
@@ -596,7 +596,7 @@ class Mirror:
             dict(groups or {}),
             tuple(moved),
             tuple(left),
-            tuple(self._queues.cautions),
+            (*self._queues.cautions, *table_cautions(self._source, self._target, self.topics)),
         )
 
     def _unfinished_topics(self) -> list[str]:

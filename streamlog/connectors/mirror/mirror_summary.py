@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
+from streamlog.client.declarations.descriptions import declarations_of
 from streamlog.client.declarations.holds import describe_holds
 from streamlog.client.scheduling.stored import SCHEDULE_PREFIX
 from streamlog.client.services.flow_registry import Component, components
@@ -17,6 +18,7 @@ from streamlog.client.services.sql_exports import CATALOGUE
 from streamlog.connectors.mirror.mirror_topics import LOCAL_OPTIONS
 from streamlog.errors import AuthorizationError
 from streamlog.streams.deployment.moving import STORES, applications
+from streamlog.values.descriptions import TABLE
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -61,6 +63,23 @@ def summarize(
     if is_remote(target):
         left += _lost_holds(source, topics)
     return sorted(moved), left
+
+
+def table_cautions(source: Cluster, target: Cluster, topics: Iterable[str]) -> list[str]:
+    """Say that Kafka lacks `update`, if a program has declared a table. Nothing records whether it calls `update`."""
+    if not is_remote(target):
+        return []
+    tables = [
+        repr(name)
+        for name in sorted(topics)
+        if any(declaration.kind == TABLE for declaration in declarations_of(source, name))
+    ]
+    if not tables:
+        return []
+    return [
+        f"update() is not available on Kafka; if a program calls it on {' or '.join(tables)}, send each change to "
+        "a topic with the row's key, and apply it to the table with cluster.process()"
+    ]
 
 
 def _lost_holds(source: Cluster, topics: Mapping[str, MirroredTopic]) -> Iterator[str]:

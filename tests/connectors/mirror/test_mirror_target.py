@@ -95,6 +95,15 @@ def test_locks_and_event_stores_are_reported_in_every_run(cluster, kafka):
         assert "its locks of 45000 ms" in report.cautions[0]
 
 
+def test_tables_get_a_caution_about_update_on_kafka(cluster, kafka):
+    cluster.declare_topic("orders", key=str, value=int, partitions=2)
+    cluster.declare_topic("prices", key=str, value=int, table=True, partitions=2)
+    assert predicted_mirror(cluster, kafka, topics="orders").cautions == ()
+    [caution] = predicted_mirror(cluster, kafka).cautions
+    assert caution.startswith("update() is not available on Kafka") and "on 'prices'," in caution
+    assert streamlog.mirror(cluster, ":memory:").cautions == ()
+
+
 def test_index_moves_to_a_directory_and_is_reported_on_kafka(cluster, kafka, tmp_path):
     cluster.create_topic("accounts", 2, index=True)
     [note] = predicted_mirror(cluster, kafka).left_behind
