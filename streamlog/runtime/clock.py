@@ -7,12 +7,14 @@
    use a `ManualClock`.
 4. Patching the `time` module, for example with freezegun, does not affect `SystemClock`. Waits take real
    time, so deadlines must use real time too. Record timestamps also come from the unpatched clock.
+   time-machine replaces the wall clock inside the interpreter, so it does move the timestamps.
 
 Sources: TigerBeetle's time.zig; aioquic's `now` arguments.
 """
 
 from __future__ import annotations
 
+import sys
 import time
 from typing import TYPE_CHECKING, Final
 
@@ -50,6 +52,18 @@ def applications_wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
+def real_wall_ms() -> int | None:
+    """Return the system's real time, which C libraries read, while time-machine is traveling. Otherwise return None."""
+    escape_hatch = getattr(sys.modules.get("time_machine"), "escape_hatch", None)
+    if escape_hatch is None:
+        return None
+    try:
+        real_ns: int | None = escape_hatch.time.time_ns() if escape_hatch.is_travelling() else None
+    except ValueError:  # another thread has just ended the travel
+        return None
+    return None if real_ns is None else real_ns // 1_000_000
+
+
 def thread_cpu_seconds() -> float:
     """Return the CPU time that the current thread has used."""
     seconds: float = _time.thread_time()
@@ -78,7 +92,7 @@ class Clock(Protocol):
 class SystemClock:
     """The operating system's clocks."""
 
-    __slots__ = ()
+    __slots__ = ("__weakref__",)
 
     wall_ns = staticmethod(_time.time_ns)
     monotonic_ns = staticmethod(_monotonic_ns)
@@ -128,6 +142,11 @@ class ManualClock:
     def set_wall_ms(self, wall_ms: int) -> None:
         """Set only the wall clock, as an administrator or NTP would."""
         self._wall_offset_ms = wall_ms - self._monotonic_ms
+
+
+def follows_system(clock: Clock) -> bool:
+    """Return whether a clock runs with the system's, perhaps ahead of it. That of a simulation does not."""
+    return isinstance(clock, SystemClock) or hasattr(clock, "wall_ahead_ms")
 
 
 def is_local_time_utc() -> bool:

@@ -2,12 +2,18 @@
 
 from datetime import datetime, timedelta, timezone
 
+import freezegun
 import pytest
 
+import streamlog
+from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime.clock import ManualClock, real_wall_ms
 from streamlog.testing import drain
 from tests.support.named_warnings import warnings_as_errors
 
 WARNING = "test-clock-ahead"
+PAST = datetime(2024, 3, 15, tzinfo=timezone.utc)
+needs_listener = pytest.mark.exclusive("the listener needs the brokers of this process")
 
 
 def in_days(days):
@@ -39,7 +45,7 @@ def test_time_machine_moves_both_clocks(jobs, time_machine):
             assert drain(jobs, bool).records == 1
 
 
-@pytest.mark.exclusive("the listener needs the brokers of this process")
+@needs_listener
 @pytest.mark.parametrize(
     ("before", "after", "remedy", "warnings", "kept"),
     [
@@ -67,3 +73,68 @@ def test_retention_of_a_kafka_clients_record(
         streamlog_clock.advance(after)
         streamlog_cluster.clean()
     assert len(list(orders.read())) == kept
+
+
+@pytest.mark.parametrize(
+    ("days", "warnings", "due"), [(-1, [], 1), (0, [], 1), (1, [WARNING], 1), (10**5, [], 0)]
+)
+def test_job_under_freezegun(jobs, days, warnings, due):
+    with freezegun.freeze_time(PAST), warnings_as_errors(*warnings):
+        jobs.schedule("tasks", b"1", at=in_days(days))
+        jobs.schedule("tasks", b"2", delay="1d")
+    assert drain(jobs, bool).records == due
+
+
+def produce(cluster, **options):
+    """Send a record with librdkafka, and return the name of its error, if any."""
+    errors = []
+    with cluster.listen() as listener:
+        config = {"bootstrap.servers": listener.bootstrap_servers, "log_level": 0}
+        producer = pytest.importorskip("confluent_kafka").Producer(config)
+        producer.produce("orders", b"tea", on_delivery=lambda error, _: errors.append(error), **options)
+        assert producer.flush(30) == 0
+    return errors[0] and errors[0].name()
+
+
+@needs_listener
+@pytest.mark.parametrize(
+    ("cluster_options", "topic_options", "ahead_ms", "error"),
+    [
+        ({}, {}, None, None),
+        ({}, {}, -86_400_000, "INVALID_TIMESTAMP"),
+        ({}, {}, 86_400_000, "INVALID_TIMESTAMP"),
+        ({}, {"message_timestamp_after_max_ms": "1h"}, None, "INVALID_TIMESTAMP"),
+        ({}, {"message_timestamp_before_max_ms": "1d"}, None, "INVALID_TIMESTAMP"),
+        ({"log_message_timestamp_after_max_ms": "2h"}, {}, None, "INVALID_TIMESTAMP"),
+        ({"runtime": ThreadedRuntime(ManualClock(10**12))}, {}, None, "INVALID_TIMESTAMP"),
+    ],
+    ids=["now", "yesterday", "tomorrow", "topic limit", "lower limit", "cluster limit", "virtual time"],
+)
+def test_real_time_is_accepted_at_a_past_date(time_machine, cluster_options, topic_options, ahead_ms, error):
+    time_machine.move_to(PAST)
+    with streamlog.open(":memory:", **cluster_options) as cluster:
+        orders = cluster.create_topic("orders", 2, **topic_options)
+        assert produce(cluster, timestamp=0 if ahead_ms is None else real_wall_ms() + ahead_ms) == error
+        assert len(list(orders.read())) == (error is None)
+
+
+@needs_listener
+@pytest.mark.parametrize(("before", "after", "warnings"), [(8, 0, [WARNING]), (0, 8, [])])
+def test_retention_under_time_machine(time_machine, before, after, warnings):
+    with streamlog.open(":memory:") as cluster, warnings_as_errors(*warnings):
+        orders = cluster.create_topic("orders", 2)
+        time_machine.move_to(in_days(before).timestamp())
+        produce(cluster)
+        time_machine.shift(timedelta(after))
+        cluster.clean()
+        assert not list(orders.read())
+
+
+@needs_listener
+@pytest.mark.parametrize(("days", "warnings"), [(0, [WARNING]), (-30, [])])
+def test_retention_under_freezegun(streamlog_cluster, days, warnings):
+    orders = streamlog_cluster.create_topic("orders", 2)
+    with freezegun.freeze_time(PAST), warnings_as_errors(*warnings):
+        produce(streamlog_cluster, timestamp=int(in_days(days).timestamp() * 1000))  # as kafka-python does
+        streamlog_cluster.clean()
+    assert not list(orders.read())

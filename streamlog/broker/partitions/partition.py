@@ -204,11 +204,11 @@ class Partition(Watched):
         self.view = None
         self.notify()
 
-    def admit(self, batch: Batch, now_ms: int) -> Batch:
+    def admit(self, batch: Batch, now_ms: int, real_ms: int | None = None) -> Batch:
         """Validate a client's batch against the topic's options, and return the batch to store.
 
         The batch is recompressed or given the log append time if the topic requires it. `now_ms` is the
-        wall-clock time. Nothing is written here.
+        wall-clock time. If a test has moved that, a timestamp near `real_ms` is valid too. Nothing is written here.
 
         Raises InvalidTopicError, RecordTooLargeError, InvalidTimestampError or InvalidRecordError.
 
@@ -250,7 +250,7 @@ class Partition(Watched):
         earliest = now_ms - config.message_timestamp_before_max_ms
         # The header has only the maximum timestamp, so a lower bound requires checking every record.
         if batch.max_timestamp > latest or earliest > 0:
-            self._check_timestamps(batch, earliest, latest, now_ms)
+            self._check_timestamps(batch, earliest, latest, now_ms, real_ms)
         return batch
 
     def _reject_size(self, batch: Batch) -> None:
@@ -264,13 +264,18 @@ class Partition(Watched):
             allowed_bytes=self.config.max_message_bytes,
         )
 
-    def _check_timestamps(self, batch: Batch, earliest: int, latest: int, now_ms: int) -> None:
+    def _check_timestamps(
+        self, batch: Batch, earliest: int, latest: int, now_ms: int, real_ms: int | None
+    ) -> None:
         timestamps = batch.columns().timestamps
         at_fault = [
             index
             for index, ms in enumerate(timestamps)
             if not earliest <= ms <= latest and ms != NO_TIMESTAMP
         ]
+        if real_ms is not None:
+            near_ms = self.config.message_timestamp_after_max_ms
+            at_fault = [index for index in at_fault if abs(timestamps[index] - real_ms) > near_ms]
         if at_fault:
             first = timestamps[at_fault[0]]
             raise InvalidTimestampError(

@@ -10,12 +10,13 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from streamlog.broker.partitions.event_stores import append_rejection
+from streamlog.broker.partitions.real_time import accepted_real_ms
 from streamlog.broker.partitions.row_updates import update_rejection
 from streamlog.broker.requests.api import AddPartitions, Produce, Produced
 from streamlog.broker.requests.conditional_batches import CONDITIONAL, as_stored
 from streamlog.broker.requests.update_batches import is_update, split_update
 from streamlog.broker.turns.pending import DEFER, Pending, Turn
-from streamlog.errors import InvalidTxnStateError, StreamlogError, VersionConflictError
+from streamlog.errors import InvalidTimestampError, InvalidTxnStateError, StreamlogError, VersionConflictError
 from streamlog.format.batch_header import LOG_APPEND_TIME, TRANSACTIONAL
 
 if TYPE_CHECKING:
@@ -44,7 +45,10 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
                 replication.check_leads(turn, draft, acks)
             if is_conditional and is_update(batch):
                 batch, row_condition = split_update(batch)
-            batch = partition.admit(batch, turn.wall_ms)
+            try:
+                batch = partition.admit(batch, turn.wall_ms)
+            except InvalidTimestampError:
+                batch = partition.admit(batch, turn.wall_ms, accepted_real_ms(broker, partition))
             known = None if batch.producer_id < 0 else _known(broker, turn, draft, batch, request)
         except StreamlogError as error:
             results.append(Produced(-1, -1, -1, error))

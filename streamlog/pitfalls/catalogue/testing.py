@@ -25,9 +25,10 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "test-clock-ahead",
-        "A test has advanced the cluster's clock but not the application's, so a job for later runs immediately, or "
-        "a Kafka client's new record expires.",
-        "Schedule with `delay=` instead of `at=`, or move both clocks with time-machine instead of `advance`.",
+        "After `advance`, time-machine or freezegun, the cluster's clock is ahead of the application's or a Kafka "
+        "client's. A job for later runs immediately, or a new record expires.",
+        "Schedule with `delay=` instead of `at=`. Give a Kafka client's record the timestamp "
+        "`streamlog_clock.wall_ms()`.",
     ),
     Pitfall(
         "reset-keeps-state",

@@ -81,7 +81,7 @@ def produce(exchange: Exchange) -> Message | None:
             return exchange.drop(f"the broker failed to process a request: {error!r}")
         results: Sequence[Produced] = pending.reply or [Produced(-1, -1, -1, error)] * len(entries)
         _count(exchange, entries, results)
-        if clock_skew.ahead_ms(exchange.broker.clock):
+        if clock_skew.earlier_times_ms(exchange.broker.clock):
             _note_timestamps(exchange, entries, results)
         _answer(exchange, entries, results, rejected)
 
