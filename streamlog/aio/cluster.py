@@ -900,6 +900,8 @@ class Topic(TopicInfo[K, V]):
         key: K,
         function: Callable[[RowT | None], Awaitable[RowT | NoneT] | RowT | NoneT],
         default: None = None,
+        *,
+        renew: bool | None = None,
     ) -> RowT | NoneT: ...
     @overload
     async def update(
@@ -907,14 +909,18 @@ class Topic(TopicInfo[K, V]):
         key: K,
         function: Callable[[RowT], Awaitable[RowT | NoneT] | RowT | NoneT],
         default: RowT,
+        *,
+        renew: bool | None = None,
     ) -> RowT | NoneT: ...
-    async def update(self, key: K, function: Callable[[Any], Any], default: Any = None) -> Any:
+    async def update(
+        self, key: K, function: Callable[[Any], Any], default: Any = None, *, renew: bool | None = None
+    ) -> Any:
         """Change a row of a table atomically, and return its new value. See `streamlog.Topic.update`.
 
         The function runs in the event loop, and may be a coroutine function. If the task is cancelled after the
         function has returned, its result may still be stored.
         """
-        return await update_row(self._workers, records_of(self._blocking), key, function, default)
+        return await update_row(self._workers, records_of(self._blocking), key, function, default, renew)
 
     async def add_partitions(self, total: int) -> None:
         """Increase the number of partitions.

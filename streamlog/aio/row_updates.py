@@ -19,7 +19,12 @@ _queues: Final[WeakValueDictionary[tuple[Workers, str, bytes], asyncio.Lock]] = 
 
 
 async def update_row(
-    workers: Workers, records: TopicRecords, key: Any, function: Callable[[Any], Any], default: Any
+    workers: Workers,
+    records: TopicRecords,
+    key: Any,
+    function: Callable[[Any], Any],
+    default: Any,
+    renew: bool | None,
 ) -> Any:
     """Update a row, and return its new value."""
     context = copy_context()  # it identifies the task's transaction and its `process` worker
@@ -37,7 +42,9 @@ async def update_row(
         while not await advance():
             pass
 
-    update = await workers.submit(partial(context.run, records.updating, key, function, default), waits=True)
+    update = await workers.submit(
+        partial(context.run, records.updating, key, function, default, renew), waits=True
+    )
     while not update.conflicts:
         if await advance():
             return update.value

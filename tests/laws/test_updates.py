@@ -6,7 +6,8 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from streamlog import aio
+from streamlog import Topic, aio
+from streamlog.aio.waiting import Workers
 from streamlog.client.services.appender import Appender
 from streamlog.client.topics.row_update import RowUpdate
 from streamlog.errors import IllegalStateError
@@ -264,16 +265,12 @@ def test_process_keeps_a_field_that_was_added_to_its_class(cluster):
 
 @cells(retention={"unlimited": -1, "limited": "1d"}, where=in_a_directory)
 def test_unchanged_row_is_written_only_to_renew_it(cluster, warned, retention):
-    def claim(holder):
-        if holder is not None:
-            raise LookupError(holder)
-        return 2
-
     table = declare(cluster, retention_ms=retention)
     assert table.update(KEY, lambda holder: None) is None
     assert table.update(KEY, lambda holder: holder, default=1) == 1
-    with pytest.raises(LookupError):  # this follows the warning's advice
-        table.update(KEY, claim)
+    assert (
+        table.update(KEY, lambda holder: holder or 2, renew=False) == 1
+    )  # this follows the warning's advice
     assert ([record.value for record in table.read()], warned.take()) == ([1], [])
     assert table.update(KEY, lambda holder: holder or 2) == 1
     if retention == -1:
@@ -291,3 +288,50 @@ def test_expired_row_is_replaced_by_an_equal_one(cluster):
     table.alter_config(cleanup_policy="compact,delete", retention_ms="1d")
     assert table.update(KEY, increment, default=0) == 1
     assert table.get(KEY) == 1
+
+
+def update_in_a_task(table, *arguments, **options):
+    async def main():
+        workers = Workers()
+        try:
+            handle = aio.Topic(workers, table._backend, table.name, None, table._cluster, table._formats)
+            return await handle.update(*arguments, **options)
+        finally:
+            workers.close()
+
+    return asyncio.run(main())
+
+
+@cells(
+    renew={"keep": False, "renew": True},
+    step={"unchanged": 0, "changed": 1},
+    update={"blocking": Topic.update, "asyncio": update_in_a_task},
+    partitions={"same_partition": 2, "moved": 5},
+    where=in_a_directory,
+    sample=12,
+)
+def test_renew_decides_when_a_row_expires(cluster, renew, step, update, partitions):
+    table = declare(cluster, retention_ms="1d")
+    now_ms = table.write(0, key=8).timestamp
+    table.write(10, key=KEY, timestamp=now_ms - 7_200_000)
+    if partitions > 2:
+        table.add_partitions(partitions)
+    for count in 1, 2:
+        assert update(table, KEY, lambda old: old + step, renew=renew) == table.get(KEY) == 10 + count * step
+    timestamps = [record.timestamp for record in table.read(key=KEY)]
+    assert len(timestamps) == (3 if renew or step else 1)
+    assert renew or max(timestamps) == now_ms - 7_200_000 + (step and partitions > 2)
+    table.alter_config(retention_ms="1h")
+    assert (KEY in table) == renew
+
+
+@cells(where=in_a_directory)
+def test_new_row_and_tombstone_get_the_current_time_without_renewal(cluster):
+    table = declare(cluster)
+    table.write(10, key=KEY, timestamp=1_600_000_000_000)
+    table.write(10, key=8, timestamp=1_600_000_000_000)
+    now_ms = table.write(0, key=9).timestamp
+    table.update(8, lambda _: None, renew=False)
+    table.alter_config(cleanup_policy="compact,delete", retention_ms="1d")
+    assert table.update(KEY, increment, default=0, renew=False) == table.get(KEY) == 1
+    assert next(table.read(key=8, last=1)).timestamp >= now_ms

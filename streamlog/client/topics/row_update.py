@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from streamlog import pitfalls
 from streamlog.broker.requests.update_batches import OUTDATED, RowCondition, update_batch
 from streamlog.client.cluster_core import component_of, runtime_of
-from streamlog.client.producing.producer import place_alone
+from streamlog.client.producing.producer import backend_of, place_alone
 from streamlog.client.services.appender import Appender
 from streamlog.client.services.record_sizes import explained
 from streamlog.client.topics.missing_returns import omits_a_result, returns_nothing
@@ -69,6 +69,7 @@ class RowUpdate:
         key: Any,
         function: Callable[[Any], Any],
         default: Any,
+        renew: bool | None = None,
     ) -> None:
         self._cluster = cluster
         self._records = records
@@ -77,6 +78,7 @@ class RowUpdate:
         self._given_key = key
         self._function = function
         self._default = default
+        self._renew = renew
         self._runtime = runtime_of(cluster)
         self._timeout_ms = producer.config.delivery_timeout_ms
         self._begun_ms = self._called_ms = self._runtime.clock.monotonic_ms()
@@ -94,6 +96,19 @@ class RowUpdate:
         self.value: Any = None
         self.needs_call = False
         self.pause_ms = self.conflicts = 0
+        if renew is False:
+            self._check_timestamp_type()
+
+    def _check_timestamp_type(self) -> None:
+        topic = self._rows.topic
+        if backend_of(self._producer).buffer_of(topic).topic_config.message_timestamp_type == "LogAppendTime":
+            raise ConfigError(
+                f"update(renew=False) cannot keep a row's timestamp, because {topic!r} has "
+                'message_timestamp_type="LogAppendTime"; give the table "CreateTime", or omit renew',
+                option="renew",
+                value=False,
+                allowed="True or None on a topic with LogAppendTime",
+            )
 
     def run(self) -> Any:
         """Drive the update in this thread, and return the new value."""
@@ -188,11 +203,12 @@ class RowUpdate:
             return False
         if current.row is None:
             return True  # the equal row has expired
-        if not replica_of(self._cluster, self._rows.topic).limits.expired_times(current.found.views):
+        limits = replica_of(self._cluster, self._rows.topic).limits
+        if self._renew is False or not limits.expired_times(current.found.views):
             return False
-        # Renewing a session and failing to take a lock look the same.
-        message = f"update() left the row {self._given_key!r:.80} unchanged, but restarted its retention"
-        pitfalls.warn("update-renews-row", f"topic {self._rows.topic!r}", message, count=0)
+        if self._renew is None:  # renewing a session and failing to take a lock look the same
+            message = f"update() left the row {self._given_key!r:.80} unchanged, but restarted its retention"
+            pitfalls.warn("update-renews-row", f"topic {self._rows.topic!r}", message, count=0)
         return True
 
     def _send(self, current: CurrentRow, *, is_outdated: bool) -> bool:
@@ -206,6 +222,8 @@ class RowUpdate:
             return False
         if self._await_former_partitions(current, number, timestamp_ms):
             return False
+        if self._renew is False and current.row is not None and record.value is not None:
+            timestamp_ms = current.row.timestamp
         if current.latest is not None:
             # Between partitions, the later timestamp wins.
             timestamp_ms = max(timestamp_ms, current.latest.timestamp + (current.latest.partition != number))

@@ -246,12 +246,21 @@ class Topic(PartitionedTopic[K, V]):
         key: K,
         function: Callable[[RowT | None], RowT | NoneT],
         default: None = None,
+        *,
+        renew: bool | None = None,
     ) -> RowT | NoneT: ...
     @overload
     def update(
-        self: Handle[Any, RowT | None], key: K, function: Callable[[RowT], RowT | NoneT], default: RowT
+        self: Handle[Any, RowT | None],
+        key: K,
+        function: Callable[[RowT], RowT | NoneT],
+        default: RowT,
+        *,
+        renew: bool | None = None,
     ) -> RowT | NoneT: ...
-    def update(self, key: K, function: Callable[[Any], Any], default: Any = None) -> Any:
+    def update(
+        self, key: K, function: Callable[[Any], Any], default: Any = None, *, renew: bool | None = None
+    ) -> Any:
         """Change a row of a table atomically, whatever other threads and processes write.
 
         If another transaction has written to the key, this waits until it ends. Like `write`, it is never part of
@@ -261,8 +270,10 @@ class Topic(PartitionedTopic[K, V]):
             key: The key, of the declared type.
             function: Takes the current value, and returns the new one, or None to delete the row. It is called
                 again if the row has changed meanwhile, so it should have no side effects. If it raises an
-                exception, nothing is written. Nor is an unchanged row, unless the table's rows expire.
+                exception, nothing is written. Nor is an unchanged row, unless that renews it.
             default: The function gets a copy of this if the key has no row.
+            renew: With False, an existing row keeps its timestamp, and so its expiry. With True, its retention
+                restarts, even if it is unchanged. The default does the same, but warns of an unchanged row.
 
         Returns:
             The new value.
@@ -270,7 +281,8 @@ class Topic(PartitionedTopic[K, V]):
         Raises:
             UnsupportedOperationError: The topic was not declared with `table=True`, the cluster is on `kafka://`,
                 or a process of streamlog 0.2.0 owns the directory.
-            ConfigError: The function returns None, and its source shows that it has omitted a result.
+            ConfigError: The function returns None, and its source shows that it has omitted a result. Or `renew`
+                is False, and the table uses `LogAppendTime`.
             IllegalStateError: The caller's own open transaction has written to the key.
             StreamlogTimeoutError: The delivery timeout of two minutes has passed. If the error is `indefinite`,
                 the new value may have been stored.
@@ -282,7 +294,7 @@ class Topic(PartitionedTopic[K, V]):
             left = stock.update("tea", lambda count: count - 1, default=0)
             ```
         """
-        return records_of(self).updating(key, function, default).run()
+        return records_of(self).updating(key, function, default, renew).run()
 
     def add_partitions(self, total: int) -> None:
         """Increase the number of partitions.

@@ -151,7 +151,7 @@ class TopicRecords:
             hidden_writes.note(record.key, written.partition, written.offset)
         return written
 
-    def updating(self, key: Any, function: object, default: Any) -> RowUpdate:
+    def updating(self, key: Any, function: object, default: Any, renew: object = None) -> RowUpdate:
         """Check the arguments of `Topic.update`, and return its implementation after the first step."""
         check_open(self.cluster)
         if self._is_remote:
@@ -164,8 +164,10 @@ class TopicRecords:
             raise invalid_argument(
                 "function", function, "a function that takes a row's value and returns the new one"
             )
+        if renew is not None and not isinstance(renew, bool):
+            raise invalid_argument("renew", renew, "True, False or None")
         producer = component_of(self.cluster, _Writer).producer()
-        update = RowUpdate(self.cluster, self, producer, key, function, default)
+        update = RowUpdate(self.cluster, self, producer, key, function, default, renew)
         update.step()
         warn_if_in_transaction("update()", self._name)
         return update

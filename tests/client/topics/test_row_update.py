@@ -60,6 +60,14 @@ def test_none_deletes_and_a_failure_writes_nothing(cluster):
         cluster.topic("t").update(b"a", bytes)
 
 
+@pytest.mark.parametrize(("renew", "message"), [(False, "LogAppendTime"), (0, "True, False or None")])
+def test_invalid_renew_writes_nothing(cluster, renew, message):
+    table = declare(cluster, message_timestamp_type="LogAppendTime")
+    with pytest.raises(ConfigError, match=message):
+        table.update("a", increment, default=0, renew=renew)
+    assert table.update("a", increment, default=0, renew=True) == 1
+
+
 def test_each_attempt_gets_a_new_default(cluster):
     def append(names):
         if not list(table.read()):
