@@ -16,7 +16,7 @@ enum { TOPICS, NEWEST, PRODUCER_SLOTS };
 static Py_ssize_t buffer_slots[BUFFER_SLOTS], batch_slots[BATCH_SLOTS], gate_slot, producer_slots[PRODUCER_SLOTS];
 /* The classes that the slot offsets belong to. */
 static PyTypeObject *producer_type, *known_buffer_type, *known_batch_type;
-static PyObject *python_send, *system_wall_ns, *newest_ms;
+static PyObject *python_send, *system_wall_ns, *newest_ms, *watchers;
 static PyObject *name_key, *name_value, *name_partition;
 static int64_t newest_ms_value = -1;
 
@@ -76,11 +76,18 @@ static PyObject *buffer_of(PyObject *producer, PyObject *topic) {
     return *newest == buffer ? buffer : NULL;
 }
 
-/* Return a borrowed reference to a topic's buffer if it has no serializers and uses the system clock, or NULL. */
+/* Return whether the records of a topic must be reported; see watched_topics.py. `topic` is an exact str. */
+static inline int is_watched(PyObject *topic) {
+    PyObject *callbacks = PyDict_GET_SIZE(watchers) ? PyDict_GetItemWithError(watchers, topic) : NULL;
+    return callbacks != NULL && (!PyDict_CheckExact(callbacks) || PyDict_GET_SIZE(callbacks));
+}
+
+/* Return a borrowed reference to a topic's buffer if it has no serializers or watchers and uses the system clock,
+   or NULL. */
 static PyObject *plain_buffer(PyObject *producer, PyObject *topic) {
     PyObject *buffer = buffer_of(producer, topic);
     int is_plain = buffer != NULL && FIELD(buffer, buffer_slots[SERIALIZES]) == Py_False
-                   && FIELD(buffer, buffer_slots[WALL_NS]) == system_wall_ns;
+                   && FIELD(buffer, buffer_slots[WALL_NS]) == system_wall_ns && !is_watched(topic);
     return is_plain ? buffer : NULL;
 }
 
@@ -236,7 +243,7 @@ static PyTypeObject sender_type = {
 };
 
 PyDoc_STRVAR(sender_doc,
-             "sender(Producer, TopicBuffer, ProducerBatch, Gate, SendFuture, wall_ns) -> callable\n\n"
+             "sender(Producer, TopicBuffer, ProducerBatch, Gate, SendFuture, wall_ns, watchers) -> callable\n\n"
              "Return the replacement for `Producer.send`. `wall_ns` is the system clock; producers with another clock\n"
              "fall back to Python. Every call after the first returns `Producer.send` unchanged. Raises TypeError if a\n"
              "class has an unexpected layout.");
@@ -248,7 +255,8 @@ static PyObject *sender(PyObject *module, PyObject *const *args, Py_ssize_t narg
                                                         "wall_ns", "serializes", "partitioner"};
     static const char *const batch_fields[BATCH_SLOTS] = {"size_bytes", "size_limit", "tail", "is_closed"};
     static const char *const gate_fields[1] = {"record_bytes_max"}, *const producer_fields[PRODUCER_SLOTS] = {"_topics", "_newest"};
-    if (nargs != 6 || !PyType_Check(args[0])) return PyErr_Format(PyExc_TypeError, "sender() takes 5 classes and a clock");
+    if (nargs != 7 || !PyType_Check(args[0]) || !PyDict_CheckExact(args[6]))
+        return PyErr_Format(PyExc_TypeError, "sender() takes 5 classes, a clock and a dict");
     if (future_struct.type != NULL) return PyObject_GetAttrString(args[0], "send");
     if (!find_slots(args[0], producer_fields, producer_slots, PRODUCER_SLOTS)
         || !find_slots(args[1], buffer_fields, buffer_slots, BUFFER_SLOTS)
@@ -268,6 +276,7 @@ static PyObject *sender(PyObject *module, PyObject *const *args, Py_ssize_t narg
     known_buffer_type = (PyTypeObject *)Py_NewRef(args[1]);
     known_batch_type = (PyTypeObject *)Py_NewRef(args[2]);
     system_wall_ns = Py_NewRef(args[5]);
+    watchers = Py_NewRef(args[6]);
     return (PyObject *)created;
 }
 

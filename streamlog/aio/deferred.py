@@ -18,6 +18,7 @@ from streamlog.client.handles import Handle, name_of
 from streamlog.client.producing.awaiting import raise_would_block, reject_asyncio_wait
 from streamlog.client.producing.checks import checked_outgoing
 from streamlog.client.producing.producer_batch import SendFuture, SentMany, joined
+from streamlog.client.producing.watched_topics import send_outgoing
 from streamlog.record import Record, RecordMetadata
 
 if TYPE_CHECKING:
@@ -169,7 +170,7 @@ class SendingColumns(SendingMany):
         while self._batched < self._count or not portions:
             await producer._wait_for_space()
             portion = records.between(self._batched, self._batched + step)
-            portions.append(backend.append_columns(self.topic, portion, self._partition))
+            portions.append(send_outgoing(backend, self.topic, portion, self._partition))
             self._batched += len(portion.values)
             await asyncio.sleep(0)
         self.batched(joined(portions))

@@ -43,6 +43,7 @@ from streamlog.client.producing.producer import (
     record_serializer_of,
 )
 from streamlog.client.producing.producer_batch import SentMany
+from streamlog.client.producing.watched_topics import send_outgoing
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.config import ProducerConfig
 from streamlog.errors import BufferExhaustedError, DeliveryError
@@ -308,7 +309,7 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
         if self._deferred or backend.is_full or records.size_bytes() > PORTION_BYTES_MAX:
             self._defer(sending)
         else:
-            sending.batched(backend.append_columns(topic, records, partition))
+            sending.batched(send_outgoing(backend, topic, records, partition))
         return sending
 
     def transaction(self, consumer: Consumer | None = None) -> Transaction:

@@ -17,9 +17,12 @@ class Warnings(logging.Handler):
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
         self._messages: list[str] = []
+        self.repeats: list[str] = []
+        """The notices that `process` has repeated a poll, which any test with concurrent writers may get."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        self._messages.append(record.getMessage())
+        message = record.getMessage()
+        (self.repeats if "Further repeats of this run" in message else self._messages).append(message)
 
     def take(self) -> list[str]:
         """Return the messages since the last call. A message that is never taken fails the test."""

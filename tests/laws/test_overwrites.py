@@ -86,7 +86,7 @@ def interrupted_increment(cluster, table, interfere, seen):
 
 
 @cells(rival=RIVALS, memory={"in_memory": "512", "scanned": "0"}, where=in_a_directory)
-def test_process_overwrites_only_what_it_has_seen(cluster, table, rival, memory, monkeypatch):
+def test_process_overwrites_only_what_it_has_seen(cluster, table, rival, memory, monkeypatch, warned):
     monkeypatch.setenv("STREAMLOG_TABLE_MEMORY_MB", memory)
     interfere, row = rival
     seen = []
@@ -96,6 +96,7 @@ def test_process_overwrites_only_what_it_has_seen(cluster, table, rival, memory,
     assert table.get(KEY) == row + 2
     assert [record.value for record in audit.read()] == [row, row + 1]
     assert row != 10 or seen == [10, 11]
+    assert len(warned.repeats) == (row != 10)
     assert not any(record.headers for record in table.read())
 
 
@@ -177,7 +178,7 @@ def test_process_outlasts_many_updates_that_began_before_its_claim(cluster, tabl
 def test_starved_process_logs_and_can_be_stopped(cluster, table, warned):
     def incremented(record):
         old = table.get(KEY)
-        Context().run(table.write, old + 10, KEY)
+        Context().run(in_transaction, cluster, table, lambda: old + 10)
         if old == 500:
             group.stop()
         return old + 1
@@ -189,6 +190,7 @@ def test_starved_process_logs_and_can_be_stopped(cluster, table, warned):
     assert table.get(KEY) == 510
     [warning] = warned.take()
     assert "starved" in warning and "'counts'" in warning
+    assert len(warned.repeats) == 1
 
     process(cluster, table, interrupted_increment(cluster, table, update, []), keys=[])
     assert table.get(KEY) == 521

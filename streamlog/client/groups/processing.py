@@ -18,6 +18,7 @@ Source: KIP-447.
 
 from __future__ import annotations
 
+import itertools
 from collections import ChainMap, defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, nullcontext
@@ -31,6 +32,7 @@ from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.groups.handling import GroupRun
+from streamlog.client.groups.own_writes import OwnWrites
 from streamlog.client.groups.passed_keys import PassedKeys, class_of
 from streamlog.client.groups.row_changes import RowChanges, RowConflict
 from streamlog.client.groups.row_claims import CLAIM_TIMEOUT_MS, RowClaims
@@ -58,6 +60,7 @@ from streamlog.errors import (
     TransactionAbortableError,
     UnknownTopicOrPartitionError,
 )
+from streamlog.errors.wording import plural
 from streamlog.record import NO_OFFSET, NO_TIMESTAMP, Record
 from streamlog.runtime.nonblocking import check_may_block, may_block
 from streamlog.values.foreign_types import is_pydantic
@@ -126,6 +129,7 @@ class ProcessRun(GroupRun):
         self.to = name_of(to)
         self.exactly_once = exactly_once
         self.history = history
+        self._repeats = itertools.count()
         self.make_worker: Callable[[ProcessRun, Consumer, Producer], ProcessWorker] = ProcessWorker
         self._make_producer = make_producer
         self._producer_options = _merged(producer_options, serializers)
@@ -203,6 +207,20 @@ class ProcessRun(GroupRun):
             waiter.wait(PAUSE_MS)
             consumer = self.group.consumer(**self._consumers[first])
             self._consumers[consumer] = self._consumers[first]
+
+    def log_repeat(self, records: int) -> None:
+        """Log the run's first conflict. Later ones are routine for a table with several writers."""
+        if next(self._repeats) == 0:
+            message = (
+                "another writer has changed or claimed a row that the handler read, so a poll of %s is handled again, "
+                "including its side effects. Further repeats of this run are not logged"
+            )
+            self.log.warn("repeated polls", message, plural(records, "record"))
+
+    @property
+    def output_table(self) -> str | None:
+        """The default output topic, if it is a declared table."""
+        return None if self._table_results is None else self.to
 
     def claims_for(self, producer: Producer) -> RowClaims:
         """Create the claims of the worker that has a producer."""
@@ -324,14 +342,18 @@ class ProcessWorker(GroupWorker):
         """The same outputs as rows, for the tables that the handler has read in this poll."""
         self._yields: tuple[Record, list[Any], _Indexes] | None = None
         """While a handler is yielding: its record, its results so far, and those as rows."""
-        self.row_changes = RowChanges(consumer, run.claims_for(producer), run.log, run.exactly_once)
+        self.row_changes = RowChanges(
+            consumer, run.claims_for(producer), OwnWrites(self), run.log, run.exactly_once
+        )
         self.written_topics: set[str] = set()
         self._handled = Handled([], 0, 0, 0)
         self._singly = 0
         """The number of records to retry one at a time, to isolate a rejected output."""
 
     async def work(self) -> BaseException | None:
-        with closing(self.row_changes.claims):
+        with closing(self.row_changes):
+            if (table := self._run.output_table) is not None:
+                self.row_changes.writes.watch(table)  # the handler may send a row before its first lookup
             return await super().work()
 
     async def _fetch(self, records_max: int | None) -> list[Record]:
@@ -436,6 +458,7 @@ class ProcessWorker(GroupWorker):
         """Report a poll that is read again. A record that failed in it gets another attempt then."""
         if isinstance(error, RowConflict):
             self._must_repeat = True
+            self._run.log_repeat(len(self._handled.records))
             self.row_changes.on_conflict(self._handled.records)
         else:
             self._on_commit_rejected(len(self._handled.records), error)
@@ -457,13 +480,17 @@ class ProcessWorker(GroupWorker):
         producer = self._producer
         self.take_outputs()
         self.row_changes.begin()
+        writes = self.row_changes.writes
         self._handled = Handled([], 0, 0, 0)
         try:
             with producer.transaction(self.consumer) if run.exactly_once else nullcontext() as transaction:
+                writes.is_handling = True
                 self._handled = handled = await handle()
+                writes.is_handling = False
                 # A task that the handler has left behind must not see them as both pending and stored.
                 sent = self.take_outputs()
                 self.written_topics.update(sent)
+                writes.flush(sent)
                 results = {topic: producer.send_many(topic, outputs) for topic, outputs in sent.items()}
                 if not run.exactly_once:
                     producer.flush()

@@ -5,8 +5,12 @@
           +----------------------------------------------------------------------------------------+
 
 `topics/overwrites.py` defines a rival. Plain writes ignore claims, so each further conflict makes the polls smaller.
-If even a single record keeps losing, the worker backs off and keeps trying. It overwrites a rival, with a warning, only
-if it has no transaction, and on Apache Kafka, whose clients cannot see past an open transaction.
+If even a single record keeps losing, the worker backs off and keeps trying. It overwrites a rival, with a warning, if
+it has no transaction, and on Apache Kafka, whose clients cannot see past an open transaction.
+
+The handler's own records are not rivals (`own_writes.py`). Those of a thread that works for the handler are, and would
+win for ever. Such a thread is in this process and is idle while the worker backs off, so after `LOCAL_LOSSES_MAX` losses
+to writers like that, the worker overwrites them too.
 """
 
 from __future__ import annotations
@@ -23,21 +27,28 @@ from streamlog.record import NO_TIMESTAMP, Record, RecordMetadata
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.groups.own_writes import OwnWrites
     from streamlog.client.groups.processing import Output
     from streamlog.client.groups.row_claims import RowClaims
     from streamlog.client.producing.producer_batch import SentMany
     from streamlog.client.row_reads import RowRead
-    from streamlog.client.topics.overwrites import Overwrites, PartitionChanges, Progress
+    from streamlog.client.topics.overwrites import Overwrites, PartitionChanges, Progress, Rivals
     from streamlog.client.topics.table_rows import TableRows
     from streamlog.runtime.limited_log import LimitedLog
 
 LOSSES_PER_WARNING: Final = 40
 """The number of consecutive conflicts of a single record for each warning. They take about ten seconds."""
+LOCAL_LOSSES_MAX: Final = 10
 _STARVED: Final = (
     "the worker is starved: in each of %d attempts at one record, another writer changed a row of %s after the "
     "handler had read it. It keeps trying. Change such rows only with update() or process(), which take turns"
 )
 _REMEDY: Final = "Keep exactly_once=True, and change the row elsewhere only with update() or process()"
+_SEND_REMEDY: Final = "Return the row from the handler, and publish its progress in another table"
+_HELPER_REMEDY: Final = (
+    "If the handler sends the row from another thread, call that thread's function through "
+    "contextvars.copy_context().run. Otherwise change the row only with update() or process()"
+)
 
 
 class RowConflict(Exception):
@@ -47,11 +58,17 @@ class RowConflict(Exception):
 class RowChanges:
     """The rows that one worker's handler reads and then writes."""
 
-    def __init__(self, consumer: Consumer, claims: RowClaims, log: LimitedLog, can_abort: bool) -> None:
+    def __init__(
+        self, consumer: Consumer, claims: RowClaims, writes: OwnWrites, log: LimitedLog, can_abort: bool
+    ) -> None:
         self._consumer = consumer
         self._log = log
         self._can_abort = can_abort
         self._reads: dict[TableRows, dict[bytes, RowRead]] = defaultdict(dict)
+        self._last_reads: dict[TableRows, dict[bytes, RowRead]] = defaultdict(dict)
+        """The reads that a `write` in the handler may be based on."""
+        self._rivals: dict[Overwrites, Rivals] = {}
+        """The result of the current poll's check."""
         self._changes: dict[Overwrites, list[PartitionChanges]] = {}
         """The changes of the current poll, unless they are known to have no rivals."""
         self._progress: Progress = {}
@@ -60,25 +77,45 @@ class RowChanges:
         self._has_lost = False
         self._must_yield = False
         self._losses = 0
+        self._local_losses = 0
+        """The number of consecutive conflicts of a single record that a helper thread may have caused."""
         self.claims = claims
+        self.writes = writes
         self.records_max: int | None = None
         """The limit for the next poll."""
+
+    def close(self) -> None:
+        self.writes.close()
+        self.claims.close()
 
     # -- one poll --------------------------------------------------------------------------------------------
 
     def begin(self) -> None:
         self._reads.clear()
+        self._last_reads.clear()
+        self._rivals = {}
         self._changes = {}
+        self.writes.clear()
 
     def note_read(self, table: TableRows, read: RowRead) -> None:
         """Note a lookup. An output may depend on the first one of its key, but a warning must assume the last."""
         reads = self._reads[table]
+        if not reads:
+            self.writes.watch(table.topic)
+        self._last_reads[table][read.key] = read
         if read.key not in reads or not self._can_abort or table.overwrites.is_remote:
             reads[read.key] = read
 
     def take_read(self, table: TableRows, key: bytes) -> RowRead | None:
-        """Remove the read of a row that the handler changes itself, which would conflict in every attempt."""
-        return self._reads[table].pop(key, None)
+        """Return the last read of a row that the handler changes itself. No later write is based on that read."""
+        return self._last_reads[table].pop(key, None)
+
+    def add_handlers_records(self, part: PartitionChanges) -> None:
+        """Count what the handler has sent or written among the own records of some changes."""
+        known = self.writes.by_handler.stored_in(part.changes[0].read.found.topic_id, part.number)
+        if known.offsets:
+            part.own_offsets = known.offsets.union(part.own_offsets)
+        part.own_contents = known.contents
 
     def check(
         self,
@@ -95,33 +132,53 @@ class RowChanges:
             written = map(_written, outputs[table.topic], sent[table.topic].result())
             if parts := table.overwrites.changes(self._reads[table], written):
                 table.check_fields(parts)
+                for part in parts:
+                    self.add_handlers_records(part)
                 self._changes[table.overwrites] = parts
         if not self._changes or not self._can_abort:
             return
         if any(table.is_remote for table in self._changes):
             return
-        if not self.claims.wait_until(self._is_decided) or self._has_lost or self._must_yield:
+        if not self.claims.wait_until(self._is_decided) or self._must_yield:
+            raise RowConflict
+        if self._has_lost and not (self._local_losses + 1 >= LOCAL_LOSSES_MAX and self._is_loss_local()):
             raise RowConflict
         self._changes = {}
 
     def _is_decided(self) -> bool:
         """Look for rivals. Return False if the worker should wait for their transactions to end."""
-        found = [table.rivals(parts, self._progress) for table, parts in self._changes.items()]
-        has_moved = any(table.has_moved(parts) for table, parts in self._changes.items())
+        self._rivals = {table: table.rivals(parts, self._progress) for table, parts in self._changes.items()}
+        found = self._rivals.values()
         is_undecided = any(rivals.undecided for rivals in found)
-        self._has_lost = has_moved or any(rivals.committed for rivals in found)
+        self._has_lost = self._has_moved() or any(rivals.committed for rivals in found)
         self._must_yield = any(self.claims.yields_to(ticket) for rivals in found for ticket in rivals.tickets)
         if is_undecided and self.claims.ticket is None:
             self._must_yield = True  # the other transaction may be waiting for this one
         return self._has_lost or self._must_yield or not is_undecided
 
+    def _has_moved(self) -> bool:
+        return any(table.has_moved(parts) for table, parts in self._changes.items())
+
+    def _is_loss_local(self) -> bool:
+        """Return whether this poll has lost only to plain writes of this process."""
+        if self._has_moved() or any(rivals.undecided for rivals in self._rivals.values()):
+            return False
+        return all(
+            rival in self.writes.by_others.stored_in(change.read.found.topic_id, rival.partition)
+            for rivals in self._rivals.values()
+            for change, rival in rivals.committed
+        )
+
     def on_commit(self, records: list[Record]) -> None:
         """Note the commit of some input records, and warn of the changes that it has overwritten."""
+        writer = f"group {self._consumer.config.group_id!r}"
         for table, parts in self._changes.items():
-            table.warn(parts, f"group {self._consumer.config.group_id!r}", _REMEDY, may_be_cache=True)
+            table.warn(parts, writer, _REMEDY, may_be_cache=True)
+        for table, rivals in self._rivals.items():
+            table.report({change.read.key for change, _ in rivals.committed}, writer, _HELPER_REMEDY)
         if not self._repeated or not records:
             return
-        self._losses = 0
+        self._losses = self._local_losses = 0
         if self.records_max is not None:  # many small commits would keep the others waiting
             self.records_max = min(4 * self.records_max, self._consumer.config.max_poll_records)
         for record in records:
@@ -138,9 +195,12 @@ class RowChanges:
 
     def on_conflict(self, records: list[Record]) -> None:
         """Prepare to handle the records of an aborted transaction again."""
+        self._warn_of_early_writes()
+        is_local = False
         if self._repeated and self._has_lost and not self._must_yield:
             if len(records) == 1:
                 self._note_loss()
+                is_local = self._is_loss_local()
             self.records_max = max(1, len(records) // 4)
         if not self._repeated:
             self._repeated = {(record.topic, record.partition): record.offset for record in records}
@@ -149,8 +209,25 @@ class RowChanges:
             for table, parts in self._changes.items()
         }
         self.claims.claim(rows)
+        self.writes.contested = {table.topic: {row.key for row in written} for table, written in rows.items()}
+        self.writes.clear()
         if self._losses:
             self.claims.back_off(self._losses)
+        is_writer_independent = bool(self.writes.by_others.pending)
+        self._local_losses = self._local_losses + 1 if is_local and not is_writer_independent else 0
+
+    def _warn_of_early_writes(self) -> None:
+        """Warn if a record that the handler has sent itself has replaced a rival. The abort does not undo that."""
+        for table, reads in list(self._last_reads.items()):
+            keys = set()
+            rivals = self._rivals.get(table.overwrites)
+            for change, rival in rivals.committed if rivals else ():
+                known = self.writes.by_handler.stored_in(change.read.found.topic_id, rival.partition)
+                read = reads.get(change.read.key)
+                is_unseen = read is not None and replace(change, read=read).is_rival(rival)
+                if is_unseen and rival.offset < known.last_plain.get(change.written.key, -1):
+                    keys.add(change.read.key)
+            table.overwrites.report(keys, "send() in a handler", _SEND_REMEDY)
 
     def _note_loss(self) -> None:
         self._losses += 1
@@ -188,7 +265,8 @@ class RowChanges:
     def end_repetition(self) -> None:
         """Return to ordinary polls, and let the other writers continue."""
         self._repeated = {}
-        self._losses = 0
+        self._losses = self._local_losses = 0
+        self.writes.contested = {}
         self.records_max = None
         self.claims.release()
 

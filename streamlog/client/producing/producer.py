@@ -32,6 +32,7 @@ from streamlog.client.producing.gate import Gate
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, Outgoing, headers_bytes
 from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture, SentMany
 from streamlog.client.producing.topic_buffer import TopicBuffer
+from streamlog.client.producing.watched_topics import Write, report, send_outgoing, watchers
 from streamlog.client.row_reads import forget_reads
 from streamlog.client.serde import to_bytes
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
@@ -234,6 +235,11 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             timestamp = wall_ns() // 1_000_000
         else:
             timestamp = buffer.checked_timestamp(timestamp)
+        if watchers and watchers.get(topic):
+            future = self._backend.append(buffer, partition, key_data, data, checked, timestamp, size)
+            is_plain = self._backend.transactions is None
+            report(Write(topic, buffer.image.topic_id, [key_data], [data], [future], is_plain))
+            return future
         if size <= buffer.gate.record_bytes_max:
             batch = buffer.batches[partition]
             if batch is not None and (total := batch.size_bytes + size) < batch.size_limit:
@@ -294,7 +300,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         if buffer.topic_config.compacts and None in values:
             self._tombstones.note(buffer)
         now_ms = buffer.wall_ns() // 1_000_000
-        return self._backend.append_columns(name, Outgoing(keys, values, now_ms), None)
+        return send_outgoing(self._backend, name, Outgoing(keys, values, now_ms), None)
 
     def send_columns(
         self,
@@ -338,7 +344,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         records = checked_outgoing(backend.buffer_of(name), values, keys, timestamps, headers)
         if name is not topic:
             self._serializer.check_bytes(topic, records)
-        return backend.append_columns(name, records, partition)
+        return send_outgoing(backend, name, records, partition)
 
     def _send_mixed(self, topic: Any, items: list[Any]) -> SentMany:
         futures: list[SendFuture] = []
@@ -571,7 +577,7 @@ def replace_backend(producer: Producer, backend: ProducerBackend) -> None:
 if speedups is not None:
     # The C version handles a record that joins an open batch, and calls the Python method for all others.
     Producer.send = speedups.sender(  # type: ignore[method-assign]
-        Producer, TopicBuffer, ProducerBatch, Gate, SendFuture, SystemClock.wall_ns
+        Producer, TopicBuffer, ProducerBatch, Gate, SendFuture, SystemClock.wall_ns, watchers
     )
 _send: Final[Callable[..., SendFuture]] = Producer.send
 """`Producer.send` as it is before tracing wraps it. Internal calls use this, so that no record is traced twice."""

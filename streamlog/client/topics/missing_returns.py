@@ -10,6 +10,7 @@ reached a bare `return` or its end, and its control flow need not be analyzed.
 from __future__ import annotations
 
 import ast
+import builtins
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -167,7 +168,7 @@ def _outer_value(function: FunctionType, name: str) -> object:
     """Return the value of a variable of an enclosing function, a global or a builtin. Return None if it is not set."""
     cells = dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
     if name not in cells:
-        return function.__globals__.get(name, function.__builtins__.get(name))
+        return function.__globals__.get(name, getattr(builtins, name, None))
     with suppress(ValueError):  # the cell is empty
         return cells[name].cell_contents
     return None

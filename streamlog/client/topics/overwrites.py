@@ -62,6 +62,11 @@ class PartitionChanges(Struct):
     own_offsets: Collection[int]
     """The offsets of all its records, including those of rows that it has not read."""
     changes: list[Change]
+    own_contents: Collection[tuple[bytes | None, bytes | None]] = ()
+    """The keys and values of its records whose offsets are unknown."""
+
+    def is_own(self, record: Record) -> bool:
+        return record.offset in self.own_offsets or (record.key, record.value) in self.own_contents
 
 
 class Rivals(Struct):
@@ -137,6 +142,10 @@ class Overwrites:
             for change, rival in rivals.committed
             if not (may_be_cache and change.read.value is None and rival.value == change.written.value)
         }
+        self.report(keys, writer, remedy)
+
+    def report(self, keys: Collection[bytes], writer: str, remedy: str) -> None:
+        """Warn that changes to some rows were overwritten, if there are any."""
         if keys:
             pitfalls.warn(
                 "lost-update",
@@ -179,7 +188,7 @@ class Overwrites:
                 change = by_key[record.key]
                 if ranges is undecided and (ticket := ticket_of(record.headers)):
                     rivals.tickets.add(ticket)
-                elif record.offset not in part.own_offsets and change.is_rival(record):
+                elif not part.is_own(record) and change.is_rival(record):
                     found.append((change, record))
 
     def _offsets_at(

@@ -27,6 +27,7 @@ from streamlog import pitfalls
 from streamlog.broker.requests.update_batches import OUTDATED, RowCondition, update_batch
 from streamlog.client.cluster_core import component_of, runtime_of
 from streamlog.client.producing.producer import backend_of, place_alone
+from streamlog.client.producing.watched_topics import Write, report, watchers
 from streamlog.client.services.appender import Appender
 from streamlog.client.services.record_sizes import explained
 from streamlog.client.topics.missing_returns import omits_a_result, returns_nothing
@@ -34,6 +35,7 @@ from streamlog.client.topics.stored_rows import Found
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.errors import ConfigError, RecordTooLargeError, StreamlogTimeoutError, VersionConflictError
 from streamlog.errors.wording import invalid_argument
+from streamlog.record import RecordMetadata
 
 if TYPE_CHECKING:
     from streamlog.broker.requests.api import Produced
@@ -239,6 +241,13 @@ class RowUpdate:
                 timestamp_ms = produced.log_append_time
             stored = replace(record, partition=number, offset=produced.base_offset, timestamp=timestamp_ms)
             replica_of(self._cluster, record.topic).add_update(stored, found)
+            if watchers.get(record.topic):
+                written = RecordMetadata(record.topic, number, stored.offset, timestamp_ms)
+                report(
+                    Write(
+                        record.topic, found.topic_id, [record.key], [record.value], [written], is_plain=False
+                    )
+                )
             return True
         if must_wait:
             self._pause("earlier calls were still updating it")

@@ -149,6 +149,8 @@ class TableRows:
         if number < len(views) and metadata.offset > views[number].last_stable_offset:
             change = Change(read, replace(record, partition=number, offset=metadata.offset))
             part = PartitionChanges(number, [metadata.offset], [change])
+            if isinstance(worker := current_worker.get(), ProcessWorker):
+                worker.row_changes.add_handlers_records(part)
             remedy = "Change the row with update(), or return it from a process() handler"
             self.overwrites.warn([part], "write()", remedy, may_be_cache=True)
 

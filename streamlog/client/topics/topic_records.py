@@ -11,6 +11,7 @@ from streamlog.client.cluster_core import backend_of, check_open, component_of, 
 from streamlog.client.handles import Formats
 from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.producer import Producer, place_alone
+from streamlog.client.producing.watched_topics import Write, report, watchers
 from streamlog.client.reading.record_decoder import RecordDecoder
 from streamlog.client.record_serdes import (
     RecordSerializer,
@@ -76,7 +77,10 @@ class _Writer:
         produced = appender.append(topic, number, batch, producer.config.delivery_timeout_ms)
         if produced.log_append_time >= 0:
             timestamp_ms = produced.log_append_time
-        return RecordMetadata(topic, number, produced.base_offset, timestamp_ms)
+        written = RecordMetadata(topic, number, produced.base_offset, timestamp_ms)
+        if watchers.get(topic):
+            report(Write(topic, buffer.image.topic_id, [key], [value], [written], is_plain=True))
+        return written
 
     def producer(self) -> Producer:
         """Return the producer, which is created on first use."""
