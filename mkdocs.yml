@@ -67,6 +67,7 @@ nav:
       - Testing, Testcontainers and fault injection: testing.md
       - How-to guides:
           - how-to/change-a-class.md
+          - Build locks and rate limits: how-to/locks-and-rate-limits.md
           - Add a worker: how-to/add-a-worker.md
           - Retry and handle dead letters: how-to/retry-and-dead-letters.md
           - Keep a read model: how-to/keep-a-read-model.md
