@@ -48,7 +48,8 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
             try:
                 batch = partition.admit(batch, turn.wall_ms)
             except InvalidTimestampError:
-                batch = partition.admit(batch, turn.wall_ms, accepted_real_ms(broker, partition))
+                real_ms = accepted_real_ms(broker.clock, broker.metadata.image, name, partition.config)
+                batch = partition.admit(batch, turn.wall_ms, real_ms)
             known = None if batch.producer_id < 0 else _known(broker, turn, draft, batch, request)
         except StreamlogError as error:
             results.append(Produced(-1, -1, -1, error))

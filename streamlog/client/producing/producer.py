@@ -32,7 +32,7 @@ from streamlog.client.producing.gate import Gate
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, Outgoing, headers_bytes
 from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture, SentMany
 from streamlog.client.producing.topic_buffer import TopicBuffer
-from streamlog.client.producing.watched_topics import Write, report, send_outgoing, watchers
+from streamlog.client.producing.watched_topics import send_outgoing, send_record, watchers
 from streamlog.client.row_reads import forget_reads
 from streamlog.client.serde import to_bytes
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
@@ -235,12 +235,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             timestamp = wall_ns() // 1_000_000
         else:
             timestamp = buffer.checked_timestamp(timestamp)
-        if watchers and watchers.get(topic):
-            future = self._backend.append(buffer, partition, key_data, data, checked, timestamp, size)
-            is_plain = self._backend.transactions is None
-            report(Write(topic, buffer.image.topic_id, [key_data], [data], [future], is_plain))
-            return future
-        if size <= buffer.gate.record_bytes_max:
+        if size <= buffer.gate.record_bytes_max and not (watchers and watchers.get(topic)):
             batch = buffer.batches[partition]
             if batch is not None and (total := batch.size_bytes + size) < batch.size_limit:
                 batch.size_bytes = total
@@ -251,7 +246,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
                 # between the check and the append; see `producer_batch`.
                 if (batch.is_closed or batch.tail.append(future)) is None:  # type: ignore[func-returns-value]
                     return future
-        return self._backend.append(buffer, partition, key_data, data, checked, timestamp, size)
+        return send_record(self._backend, buffer, partition, key_data, data, checked, timestamp, size)
 
     @overload
     def send_many(

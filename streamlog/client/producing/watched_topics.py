@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     from streamlog.client.producing.backend import ProducerBackend
     from streamlog.client.producing.outgoing import Outgoing
     from streamlog.client.producing.producer_batch import SendFuture, SentMany
-    from streamlog.record import RecordMetadata
+    from streamlog.client.producing.topic_buffer import TopicBuffer
+    from streamlog.record import Headers, RecordMetadata
 
 
 class Write(Struct):
@@ -40,6 +41,24 @@ def report(write: Write) -> None:
     """Call the watchers of a write's topic, in the writer's context."""
     for callback in list(watchers.get(write.topic, ())):
         callback(write)
+
+
+def send_record(
+    backend: ProducerBackend,
+    buffer: TopicBuffer,
+    partition: int,
+    key: bytes | None,
+    value: bytes | None,
+    headers: Headers,
+    timestamp: int,
+    size_bytes: int,
+) -> SendFuture:
+    """Pass a record to a producer's backend, and report it."""
+    future = backend.append(buffer, partition, key, value, headers, timestamp, size_bytes)
+    topic = buffer.image
+    if watchers.get(topic.name):
+        report(Write(topic.name, topic.topic_id, [key], [value], [future], backend.transactions is None))
+    return future
 
 
 def send_outgoing(backend: ProducerBackend, topic: str, records: Outgoing, partition: int | None) -> SentMany:
