@@ -52,7 +52,7 @@ PITFALLS: Final = (
     Pitfall(
         "update-renews-row",
         "In a table whose rows expire, `update` restarts the retention of a row that it leaves unchanged.",
-        "To leave the row alone, raise an exception in the function. To renew it, change a field such as a time.",
+        "Pass `renew=False` to keep the row's expiry, or `renew=True` to restart it.",
     ),
     Pitfall(
         "expired-rows-kept",
