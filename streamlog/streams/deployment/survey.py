@@ -74,7 +74,12 @@ def survey(cluster: Cluster, application: str, parts: Parts) -> Facts:
         restorable,
         {
             name: _count_undeleted(
-                cluster, topic, changelog, committed, 0 if name in retired else recorded.position.saved_ms
+                cluster,
+                topic,
+                changelog,
+                existing.intersection(moves),
+                committed,
+                0 if name in retired else recorded.position.saved_ms,
             )
             for name, topic in parts.mirrored.items()
             if not members and (changelog := changelog_topic(application, name)) in existing
@@ -83,7 +88,12 @@ def survey(cluster: Cluster, application: str, parts: Parts) -> Facts:
 
 
 def _count_undeleted(
-    cluster: Cluster, topic: str, changelog: str, committed: Mapping[TopicPartition, int], saved_ms: int
+    cluster: Cluster,
+    topic: str,
+    changelog: str,
+    moves: Collection[str],
+    committed: Mapping[TopicPartition, int],
+    saved_ms: int,
 ) -> int:
     """Return the number of a table's rows that its topic has no trace of, after a pause that outlasted tombstones."""
     if not may_have_missed_tombstones(cluster, topic, committed, lambda time_ms: saved_ms > time_ms):
@@ -95,6 +105,11 @@ def _count_undeleted(
     rows = {key and entry_key(key) for key in rows}
     for columns in read_committed(cluster, topic, {}, ("key",)):
         rows.difference_update(columns.keys or ())
+    # A tombstone that has been read is no longer held, but can still be waiting in a repartition topic.
+    for move in sorted(moves) if rows else ():
+        for columns in read_committed(cluster, move, committed, ("key", "value")):
+            records = zip(columns.keys or (), columns.values or (), strict=True)
+            rows.difference_update(key for key, value in records if value is None)
     return len(rows)
 
 

@@ -6,8 +6,10 @@ import shlex
 
 import pytest
 
+from streamlog import Streams, col
 from streamlog.cli import main
 from streamlog.errors import TopologyChangedError
+from streamlog.streams.running.main_loop import opened
 from tests.cluster.holds.tables import group, lookup, query
 from tests.streams.remedies.shop import quoted
 from tests.streams.scenes import warned
@@ -111,3 +113,27 @@ def test_program_that_cleans_only_when_it_closes_reports_the_hold(prices):
     prices.change()
     prices.reopen()
     assert list(warned()) == ["hold-stalled"]
+
+
+def test_deletion_that_waits_in_a_repartition_topic_is_not_missed(prices):
+    def counting():
+        app = Streams(prices.cluster, "reader")
+        app.table(prices.table).group_by(col).count("counts")
+        return app
+
+    counting().run(stop_at_end=True)
+    prices.table.add_partitions(3)
+    prices.table.write(7, key="deleted")
+    counting().run(stop_at_end=True)
+    prices.table.write(None, key="deleted")
+    group = prices.cluster.consumer_group("reader")
+    with opened(counting().program) as engine:
+        while any(lag for tp, lag in group.lag().items() if tp.topic == "prices"):
+            engine.step()
+    assert any(group.lag().values())
+    prices.seal()
+    prices.wait()
+    assert not prices.stored("deleted")
+    app = counting()
+    app.run(stop_at_end=True)
+    assert not app.store("counts").get(7)
