@@ -1,6 +1,6 @@
 """Recognize the records that a `process` handler, or another thread of its process, has written to a table.
 
-The log does not show who wrote a record, so the writers report theirs (`producing/watched_topics.py`). A write is the
+The log does not show who wrote a record, so each writer reports it (`producing/watched_topics.py`). A write is the
 handler's if it is made in the handler's context. A helper thread has no such context, and looks like any other thread.
 """
 
