@@ -38,7 +38,7 @@ from streamlog.client.arrow.declared_columns import (
 )
 from streamlog.client.arrow.shapes import applied
 from streamlog.client.cluster_core import is_remote
-from streamlog.client.declarations.descriptions import description_of, descriptions_of
+from streamlog.client.declarations.descriptions import description_of, descriptions_of, source_tables_of
 from streamlog.client.declared_formats import encoding_of
 from streamlog.client.handles import Formats, UnlessDeclared
 from streamlog.client.reading.committed_records import decided_spans
@@ -58,6 +58,7 @@ from streamlog.files.arrow_columns import integer_array, validate_json
 from streamlog.files.arrow_types import origin_types
 from streamlog.files.change_headers import is_truncation, warn_of_truncation
 from streamlog.files.imported_rows import ImportedRows
+from streamlog.files.source_tables import AddedColumns
 from streamlog.files.typed_columns import BatchTypes
 from streamlog.record import Headers, TopicPartition
 from streamlog.values.described_values import decoder_of
@@ -125,6 +126,8 @@ class TopicView:
             if (column := self._declared.get("value")) and column.is_typed:
                 has_import = cache(lambda: any(writer.location for writer in descriptions_of(cluster, name)))
                 self._imported = ImportedRows(name, encoding_of(formats.value), column.check, has_import)
+        tables = source_tables_of(cluster, name) if cluster is not None and self._value == "json" else []
+        self._added_columns = AddedColumns(tables)
         self._make_consumer = make_consumer
         self._cluster = cluster
         self._topic_ids = topic_ids(cluster, [name]) if cluster is not None else {}
@@ -258,6 +261,7 @@ class TopicView:
                     part = without_duplicates(part, self._make_consumer)
                 if not part:
                     continue
+                part = self._added_columns.completed_batch(part)
                 if self._imported is not None:
                     part = with_converted_imports(part, self._imported)
                 if self._text_keys is not None:

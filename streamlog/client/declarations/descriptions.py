@@ -357,6 +357,7 @@ def copy_description(source: ClusterClients, topic: str, target: ClusterClients,
         return
     stored = _Stored(target, target_topic)
     stored.write_outputs(original.outputs)
+    stored.write_tables(original.tables)
     replaced = [
         key
         for key, old in stored.by_key.items()
@@ -367,9 +368,9 @@ def copy_description(source: ClusterClients, topic: str, target: ClusterClients,
 
 
 def description_keys(cluster: ClusterClients) -> dict[str, set[bytes]]:
-    """Return the record keys of each described topic, which change whenever its description does."""
+    """Return the keys and value digests of each described topic, which change whenever its description does."""
     keys: dict[str, set[bytes]] = {}
     for key, value in latest_values(cluster).items():
         if key and value and key.startswith(b"topic:"):
-            keys.setdefault(key.split(b":")[1].decode(), set()).add(key)
+            keys.setdefault(key.split(b":")[1].decode(), set()).add(b"%s:%s" % (key, _digest(value)))
     return keys

@@ -114,7 +114,7 @@ class SqlSink(Sink):
     keeps_positions = True
     keeps_rows = True
     waits_for_records = True
-    copies_tables = True
+    creates_tables = True
     reads = "columns"
     first_records_max = 2_000
     records_max = 10_000

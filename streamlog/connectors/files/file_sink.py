@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import csv
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import cached_property
 from itertools import islice
 from typing import Any, Final
@@ -48,6 +48,7 @@ from streamlog.files.column_types import converter
 from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_rows
 from streamlog.files.json_numbers import LOSSLESS
 from streamlog.files.json_paths import fields_of
+from streamlog.files.source_tables import SourceTable
 from streamlog.files.typed_columns import examples, read_cells
 from streamlog.record import Record
 from streamlog.values.numbers import ENCODER
@@ -191,6 +192,10 @@ class FileSink(Sink):
         if self._format.name not in _SEPARATORS or not os.path.exists(self._output.path):
             return {}
         return dict.fromkeys(map(str.lower, _header(self._format, self._output.path)), "")
+
+    def expect_defaults(self, example: Record, table: SourceTable) -> Collection[str]:
+        header = self.column_kinds(example)
+        return [column.name for column in table.added if not header or column.name.lower() in header]
 
     def has_key_as_text(self, record: Record) -> bool:
         return _has_keys(self._format, [record]) and not self._lacks_key_column

@@ -140,12 +140,10 @@ class LakeSink(Sink):
         self._written = written
 
     def expect_defaults(self, example: Record, table: SourceTable) -> Collection[str]:
-        if (
-            table_of(example) is not None
-        ):  # The files have the rows of several tables, which need different values.
-            return ()
-        self._tables[example.topic] = table
-        return [column.name for column in table.added]
+        # A file with the rows of several tables would need different values, so it is not given any later.
+        if table_of(example) is None:
+            self._tables[example.topic] = table
+        return super().expect_defaults(example, table)
 
     def column_kinds(self, record: Record) -> Mapping[str, str]:
         return {
@@ -158,7 +156,7 @@ class LakeSink(Sink):
 
     def _use(self, format: Format) -> None:
         self.reads = getattr(format, "reads", None)
-        self.stores_keys_as_text = self.copies_tables = self.reads == "columns"
+        self.stores_keys_as_text = self.reads == "columns"
         self._format = format
         self._typed = format if isinstance(format, TypedFormat) else None
 

@@ -26,7 +26,7 @@ import msgspec
 
 from streamlog.backends.connecting import check_location, connect, directory_of
 from streamlog.backends.remote import KAFKA
-from streamlog.client.declarations.descriptions import copy_description, description_keys
+from streamlog.client.declarations.descriptions import copy_description, description_keys, source_tables_of
 from streamlog.client.producing.expiry import retention_ms_of
 from streamlog.client.producing.producer import backend_of
 from streamlog.client.services.internals import (
@@ -58,6 +58,7 @@ from streamlog.connectors.mirror.mirror_topics import (
     select_names,
     select_topics,
 )
+from streamlog.connectors.running.outdated_copies import warn_of_outdated_copies
 from streamlog.errors import (
     ConfigError,
     LogTruncationError,
@@ -69,6 +70,7 @@ from streamlog.errors import (
     TransactionAbortableError,
 )
 from streamlog.errors.wording import plural
+from streamlog.files.change_headers import is_change
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.deployment.moving import applications
@@ -321,7 +323,10 @@ class Mirror:
         places = self._first_places
         for name, keys in description_keys(self._source).items():
             if name in places and self._described.get(places[name]) != keys:
+                earlier = source_tables_of(self._target, name)
                 copy_description(self._source, name, self._target, name)
+                if earlier:
+                    warn_of_outdated_copies(self._target, name, earlier, source_tables_of(self._target, name))
                 self._described[places[name]] = keys
 
     def _expires_at_source(self, topic: str, retention_ms: int) -> bool:
@@ -453,6 +458,9 @@ class Mirror:
         require_not_recreated(self._source, [self.topics[name] for name in {tp.topic for tp in by_partition}])
         if self._schemas.has_new_ids(records):
             self._schemas.copy(producer, self._first_places)
+        # A sink on the target needs the default of an added column before the first record that has the column.
+        if any(is_change(batch[-1].headers) for batch in by_partition.values()):
+            self._sync_descriptions()
         try:
             self._write(consumer, producer, by_partition)
         except StreamlogError as error:

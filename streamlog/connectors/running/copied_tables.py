@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from streamlog.client.declarations.descriptions import source_tables_of
+from streamlog.files.change_headers import is_change
 from streamlog.files.source_tables import AddedColumns, SourceTable, example_row
 from streamlog.record import Record
 
@@ -28,8 +29,6 @@ class CopiedTables:
 
     def refresh(self, topics: Iterable[str]) -> bool:
         """Read the columns of some topics after a poll, and return whether the sink's tables may lack any."""
-        if not self._sink.copies_tables:
-            return False
         for topic in topics:
             tables = source_tables_of(self._cluster, topic)
             if tables != self._tables.get(topic, []):
@@ -41,6 +40,11 @@ class CopiedTables:
         """Pass a table's defaults to the sink, and keep those for which the sink can have a column."""
         names = self._sink.expect_defaults(_example(topic, table), table) if table.added else ()
         return replace(table, columns=tuple(column for column in table.added if column.name in names))
+
+    def start_batch(self, records: list[Record]) -> None:
+        """Read the columns of the topics for which a polled batch has database rows."""
+        last_records = {record.topic: record for record in records}
+        self.refresh(topic for topic, record in last_records.items() if is_change(record.headers))
 
     def completed(self, records: list[Record]) -> list[Record]:
         """Return the records with the defaults of the columns that were added after they were captured."""

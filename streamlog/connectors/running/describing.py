@@ -2,27 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from streamlog.client.services.flow_registry import Component
+from streamlog.connectors.running.built_in_kinds import BUILT_IN
 from streamlog.connectors.running.connector import Connector
 from streamlog.connectors.running.source_part import PREFIX
-
-BUILT_IN: Final = {
-    "FileSink": "file",
-    "FileSource": "files",
-    "HttpSource": "HTTP",
-    "LakeSink": "data lake",
-    "BucketSink": "data lake",
-    "MirrorSource": "mirror",
-    "PostgresSource": "PostgreSQL CDC",
-    "QuerySource": "SQL query",
-    "SearchSink": "search index",
-    "SqlSink": "SQL database",
-    "TableSource": "SQL tables",
-    "WebhookSink": "webhook",
-}
-"""The description of each built-in source and sink, by class name."""
 
 
 def component_of(connector: Connector) -> Component:

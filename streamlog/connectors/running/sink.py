@@ -58,8 +58,8 @@ class Sink:
     """Whether the user has given the format of such a sink, which otherwise follows the name of its target."""
     stops_at_misfits = False
     """Whether a rejected record would stop the connector. The connector sets this."""
-    copies_tables = False
-    """Whether the sink implements `expect_defaults`, and if it can, `create_table`."""
+    creates_tables = False
+    """Whether the sink implements `create_table`."""
     omits_unknown_fields = False
     """Whether to leave out a field whose column cannot be added, instead of failing. `parse_logs` sets this."""
     records_max = 2_000
@@ -104,7 +104,7 @@ class Sink:
         Returns:
             The added columns that the target has or can get.
         """
-        return ()
+        return [column.name for column in table.added]
 
     def create_table(self, example: Record) -> None:
         """Create the table for a row without writing it, or else add its columns that have defaults."""

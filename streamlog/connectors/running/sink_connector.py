@@ -318,7 +318,8 @@ class SinkConnector(Connector):
     def _create_missing_tables(self, consumer: Consumer, is_last_call: bool) -> None:
         """Create what a source table has but no record shows, once all records are written."""
         now_ms = self._runtime.clock.monotonic_ms()
-        if self._options.transform is not None or not (is_last_call or now_ms >= self._tables_due_ms):
+        is_due = is_last_call or now_ms >= self._tables_due_ms
+        if not (is_due and self._sink.creates_tables) or self._options.transform is not None:
             return
         self._tables_due_ms = now_ms + TABLES_CHECK_MS
         tables = self._conversion.tables
@@ -427,7 +428,7 @@ class SinkConnector(Connector):
         """Pass a batch to the sink. Return False if `may_wait` is set and the sink needs more records."""
         own = records_for(self._group_id, records)
         self._own_count = len(own)
-        self._conversion.tables.refresh({record.topic for record in own})
+        self._conversion.start_batch(own)
         if self._start_batch is not None:
             self._start_batch(own)
         made, originals, undecodable, failed = self._conversion.converted(own, self._sql)

@@ -83,6 +83,11 @@ class SinkConversion:
         if self._uses_descriptions:
             self._readings.start(topics)
 
+    def start_batch(self, polled: list[Record]) -> None:
+        """Look up the defaults of added columns. Functions and sinks of raw bytes get rows as they were captured."""
+        if self._uses_descriptions:
+            self.tables.start_batch(polled)
+
     def converted(self, polled: list[Record], sql: SqlExport | None) -> Converted:
         """Convert a batch. `sql` has the types of the topics that SQL has declared."""
         undecodable: list[Refusal] = []
@@ -116,8 +121,9 @@ class SinkConversion:
             from streamlog.connectors.running.registered_records import decoded_records
 
             decoded, originals = decoded_records(self._cluster, records, reads, refused, self._key_scales)
+        decoded = self.tables.completed(decoded)
         if reads == "columns":
-            decoded = with_decided_types(self._cluster, self.tables.completed(decoded))
+            decoded = with_decided_types(self._cluster, decoded)
         if reads == "columns" and sql is not None:
             decoded = sql.with_types(decoded)
         if self._sink.stores_keys_as_text:

@@ -147,8 +147,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "cdc-column-changed",
-        "A column was renamed, or added with a default that the connector cannot apply, such as `random()`. Rows that "
-        "were copied earlier lack its values.",
+        "A column was renamed, or added with a default that is not a constant or that a sink cannot apply to the rows "
+        "it has written. Rows that were copied earlier lack its values.",
         "Update every row, or take a new snapshot.",
     ),
     Pitfall(

@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from functools import partial
-from itertools import islice, repeat
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -525,16 +525,10 @@ class TopicSource:
         keys = [None if key is None else key.encode()]
         self._inference.add(Columns(self.name, NO_PARTITION, range(1), None, keys, [value], [headers]))
 
-    def _completed(self, part: Columns) -> Columns:
-        """Give captured rows the defaults of the columns that their table has gained since."""
-        if not self._added_columns or not part.values:
-            return part
-        rows = map(self._added_columns.completed, part.values, part.headers or repeat(()))
-        values, headers = map(list, zip(*rows, strict=True))
-        return replace(part, values=values, headers=headers)
-
     def _add(self, part: Columns) -> None:
-        part = self._completed(part if self.reading is None else self.reading.as_json(part))
+        part = self._added_columns.completed_batch(
+            part if self.reading is None else self.reading.as_json(part)
+        )
         self._inference.add(part if self.registered is None else self.registered.add(part))
 
     def _use_inferred(self) -> None:
@@ -776,7 +770,9 @@ class TopicSource:
     def _decode(self, part: Columns, names: Sequence[str], report: Report) -> Block:
         layout = self._layout
         original, part = part, self._self_contained(part)
-        part = self._completed(part if self.reading is None else self.reading.as_json(part))
+        part = self._added_columns.completed_batch(
+            part if self.reading is None else self.reading.as_json(part)
+        )
         if self.check_times is not None:
             self.check_times(part)
         in_values = [name for name in names if name in self._in_values or name in self._renamed]

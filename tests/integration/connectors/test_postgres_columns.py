@@ -1,14 +1,20 @@
 """A copy answers like its source for empty tables, and for columns that were added with a default."""
 
+import csv
+import json
 import sqlite3
 from contextlib import closing
 from datetime import date, datetime
 from decimal import Decimal
+from pathlib import Path
 
 import pytest
 
-from streamlog import connectors
+import streamlog
+from streamlog import connectors, pitfalls
+from streamlog.connectors.mirror.mirror_run import Mirror
 from tests.connectors.conftest import cluster
+from tests.connectors.http_server import serving
 from tests.integration.connectors.postgres_database import Tables, copy, server, tables
 from tests.support.waiting import until
 
@@ -73,6 +79,11 @@ def test_earlier_rows_have_the_default(
     expected = [default, None, other]
     assert [row.b for row in cluster.sql("SELECT * FROM t ORDER BY id")] == expected
     assert [row.b for row in cluster.sql("SELECT b FROM t WHERE id = 1")] == [default]
+    if "JSONB" not in definition:  # Arrow has no type for a column of objects and arrays.
+        topic = cluster.topic("t")
+        assert topic.to_arrow(latest=True).sort_by("id")["b"].to_pylist() == expected
+        assert topic.arrow_batches().read_all()["b"].to_pylist() == [default] * 3 + [None, other]
+        assert '"b"' not in topic.to_arrow(value="str")["value"][0].as_py()
 
     export(cluster, "copy", evolving())
     export(cluster, "later", evolving("later"))
@@ -97,6 +108,86 @@ def test_column_is_added_although_no_row_changes(cluster, captured) -> None:
     cluster.sql("CREATE TABLE own (id INT PRIMARY KEY, b INT) WITH (kafka_topic='t', value_format='JSON')")
     assert list(map(tuple, cluster.sql("SELECT b, n FROM totals"))) == [(7, 3)]
     assert cluster.sql("SELECT SUM(b) AS total FROM own")[0].total == 21
+
+
+def in_file(cluster, name: str) -> list:
+    export(cluster, name, connectors.file(name))
+    lines = Path(name).read_text().splitlines()
+    rows = csv.DictReader(lines) if name.endswith(".csv") else map(json.loads, lines)
+    return [row.get("b") for row in rows]
+
+
+def in_requests(cluster, name: str) -> list:
+    pytest.importorskip("urllib3")
+    with serving(lambda request: (200, {}, b'{"errors":false,"items":[]}')) as server:
+        sink = connectors.search(f"{server.url}/t") if "search" in name else connectors.webhook(server.url)
+        export(cluster, name, sink)
+    rows = [json.loads(line) for body in server.bodies for line in body.splitlines()]
+    return [row.get("b") for row in rows if "id" in row]
+
+
+@pytest.mark.parametrize(
+    ("read", "name"),
+    [(in_file, "t.csv"), (in_file, "t.jsonl"), (in_requests, "search"), (in_requests, "webhook")],
+)
+def test_sink_that_cannot_change_rows_has_the_default_or_is_reported(cluster, captured, read, name) -> None:
+    captured.run("ALTER TABLE t ADD b TEXT DEFAULT 'new'")
+    copy(cluster, captured.url, "t")
+    assert read(cluster, name) == ["new"] * 3
+    captured.run("INSERT INTO t VALUES (4, 'w', 'other')")
+    copy(cluster, captured.url, "t")
+    assert read(cluster, name)[-1] == "other"
+    assert pitfalls.take() == []
+
+    captured.run("ALTER TABLE t ADD c INT DEFAULT 7")
+    copy(cluster, captured.url, "t")
+    [warning] = pitfalls.take()
+    assert f"column 'c' of table public.t in sink {name!r}" in warning and "cdc-column-changed" in warning
+    copy(cluster, captured.url, "t")
+    assert pitfalls.take() == []
+
+
+def test_csv_file_without_the_column_still_takes_earlier_rows(cluster, captured) -> None:
+    in_file(cluster, "t.csv")
+    captured.run("INSERT INTO t VALUES (4, 'w')", "ALTER TABLE t ADD b INT DEFAULT 7")
+    copy(cluster, captured.url, "t")
+    assert in_file(cluster, "t.csv") == [None] * 4
+
+
+def test_mirror_has_the_defaults(cluster, captured, caplog) -> None:
+    with streamlog.open(":memory:") as target, Mirror(cluster, target, ["t"], groups=[]) as mirror:
+
+        def catch_up(count: int) -> None:
+            until(lambda: mirror.step(0.05) >= 0 and mirror.records == count)
+
+        mirror.begin()
+        catch_up(3)
+        export(target, "mirrored", evolving("mirrored"))
+        in_file(target, "t.jsonl")
+        captured.run("ALTER TABLE t ADD b INT DEFAULT 7", "INSERT INTO t VALUES (4, 'w', NULL)")
+        copy(cluster, captured.url, "t")
+        assert "cdc-column-changed" not in caplog.text
+        catch_up(4)
+        export(target, "mirrored", evolving("mirrored"))
+        query = "SELECT b FROM t ORDER BY id"
+        assert list(map(tuple, target.sql(query))) == in_sqlite(query, "mirrored") == [(7,)] * 3 + [(None,)]
+    assert "in sink 't.jsonl'" in caplog.text
+
+
+def test_parquet_files_of_several_tables(cluster, tables: Tables, caplog) -> None:
+    parquet = pytest.importorskip("pyarrow.parquet")
+    tables.run(
+        "CREATE TABLE a (id INT PRIMARY KEY); CREATE TABLE b (id INT PRIMARY KEY); "
+        "INSERT INTO a VALUES (1); INSERT INTO b VALUES (2)"
+    )
+    copy(cluster, tables.url, ["a", "b"])
+    export(cluster, "lake", connectors.parquet("lake"))
+    tables.run("ALTER TABLE a ADD x INT DEFAULT 7; ALTER TABLE b ADD x INT DEFAULT 8")
+    copy(cluster, tables.url, ["a", "b"])
+    assert "column 'x' of table public.b in sink 'lake'" in caplog.text
+    export(cluster, "later", connectors.parquet("later"))
+    for table in parquet.read_table("later"), cluster.topic("t").to_arrow():
+        assert table.sort_by("id")["x"].to_pylist() == [7, 8]
 
 
 def test_migration_while_the_connectors_run(cluster, captured) -> None:
