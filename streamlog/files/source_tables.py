@@ -10,17 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache
-from itertools import repeat
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from streamlog.files.column_types import NATIVE_HEADER, ColumnTypes, native_headers, types_of
 from streamlog.files.json_paths import fields_of
 from streamlog.record import Headers
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
 
 UNAVAILABLE: Final = "__unavailable"
 """The header that lists, as a JSON array, the columns whose values are in neither the log nor the table."""
@@ -85,14 +81,6 @@ class AddedColumns:
         row, types = _additions(lacking, types_of(headers))
         others = (header for header in headers if header[0] != NATIVE_HEADER)
         return row if value == b"{}" else b"%b,%b" % (value[:-1], row[1:]), (*others, *types)
-
-    def completed_batch(self, part: Columns) -> Columns:
-        """Return a batch with the added columns that its records lack."""
-        if not self._fields or not part.values:
-            return part
-        rows = map(self.completed, part.values, part.headers or repeat(()))
-        values, headers = map(list, zip(*rows, strict=True))
-        return msgspec.structs.replace(part, values=values, headers=headers)
 
 
 def _table_name(headers: Headers) -> str:

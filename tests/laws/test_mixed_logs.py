@@ -229,3 +229,12 @@ def test_corrupt_json_among_lines_is_reported(cluster):
     rows = cluster.sql("SELECT level, value FROM mixed")
     assert ("ERROR", lines[4]) in map(tuple, rows)
     assert [warning.count for warning in rows.warnings] == [1, 1]
+
+
+def test_line_after_a_sample_of_json_takes_its_year_from_its_record(cluster):
+    cluster.create_topic("late", 1)
+    with cluster.producer() as producer:
+        producer.send_many("late", [(None, LAYOUTS["json"](number).encode()) for number in range(2_400)])
+        producer.send("late", LAYOUTS["syslog"](0).encode())
+    times = [row.time for row in cluster.sql("SELECT time FROM late")]
+    assert str(times[-1])[4:10] == "-01-05" and int(str(times[-1])[:4]) > 2000

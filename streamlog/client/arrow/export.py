@@ -42,6 +42,7 @@ from streamlog.client.declarations.descriptions import description_of, descripti
 from streamlog.client.declared_formats import encoding_of
 from streamlog.client.handles import Formats, UnlessDeclared
 from streamlog.client.reading.committed_records import decided_spans
+from streamlog.client.reading.completed_rows import with_added_columns
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import LatestRecords, at_offsets
 from streamlog.client.reading.log_follower import LogFollower, Span
@@ -126,8 +127,7 @@ class TopicView:
             if (column := self._declared.get("value")) and column.is_typed:
                 has_import = cache(lambda: any(writer.location for writer in descriptions_of(cluster, name)))
                 self._imported = ImportedRows(name, encoding_of(formats.value), column.check, has_import)
-        tables = source_tables_of(cluster, name) if cluster is not None and self._value == "json" else []
-        self._added_columns = AddedColumns(tables)
+        self._added_columns = self._read_added_columns(cluster, name)
         self._make_consumer = make_consumer
         self._cluster = cluster
         self._topic_ids = topic_ids(cluster, [name]) if cluster is not None else {}
@@ -164,6 +164,12 @@ class TopicView:
         )
         if empty is not None:
             self._schema = self._schema.set(len(RECORD_COLUMNS), self._arrow.field("value", empty.type))
+
+    def _read_added_columns(self, cluster: ClusterClients | None, name: str) -> AddedColumns:
+        """Return the defaults of a captured table. Values that are not parsed keep their bytes."""
+        if cluster is None or self._value != "json":
+            return AddedColumns(())
+        return AddedColumns(source_tables_of(cluster, name))
 
     def _select_current_rows(self, cluster: ClusterClients, name: str, start: object, end: object) -> None:
         """Apply the rules of a table's lookups: read past open transactions, and omit expired rows."""
@@ -261,7 +267,7 @@ class TopicView:
                     part = without_duplicates(part, self._make_consumer)
                 if not part:
                     continue
-                part = self._added_columns.completed_batch(part)
+                part = with_added_columns(part, self._added_columns)
                 if self._imported is not None:
                     part = with_converted_imports(part, self._imported)
                 if self._text_keys is not None:

@@ -25,7 +25,7 @@ from streamlog.client.reading.log_layouts import (
     may_be_sentence,
 )
 from streamlog.files.generic_logs import SENTENCE, Fields, level_at, level_indexes
-from streamlog.files.log_lines import FORMAT, FORMATS, KINDS, header_of, line_of
+from streamlog.files.log_lines import FORMAT, FORMATS, KINDS, header_of, is_continuation, line_of
 from streamlog.files.log_times import needs_order, parse_timestamp
 from streamlog.values.inference import INTEGERS
 
@@ -143,8 +143,12 @@ class ParsedLines:
             return None
         if "time" not in fields:
             format = self._layouts.file_format(self._files[at], self._part)
-            is_header = is_header_without_time(line, fields.get("level") or "", format)
-            return fields if is_header or self._rules(at, loose).has_routine_levels else None
+            if is_header_without_time(line, fields.get("level") or "", format):
+                return fields
+            # In a file with times, `Error: timeout` ends a stack trace. That saves a survey of the topic.
+            if self._files[at] is not None and is_continuation(line):
+                return None
+            return fields if self._rules(at, loose).has_routine_levels else None
         if FORMAT in fields:
             if self._needs_syslog_fields and may_be_sentence(fields) and not self._rules(at, loose).is_syslog:
                 return {name: fields.get(name) for name in _GENERIC_COLUMNS}

@@ -31,6 +31,7 @@ from msgspec.structs import replace
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.declarations.descriptions import source_tables_of
 from streamlog.client.reading.committed_records import with_later_records
+from streamlog.client.reading.completed_rows import with_added_columns
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
 from streamlog.client.reading.topic_types import TopicTypes
@@ -233,7 +234,7 @@ class TopicSource:
             for name in self._in_values:
                 self._spellings.setdefault(name.lower(), []).append(name)
         if isinstance(layout.values, JsonLogValues):
-            layout.values.with_headers = self._with_headers
+            layout.values.with_metadata = self._with_metadata
         regular = {**self._in_keys, **{name: type for name, (_, type) in layout.headers.items()}}
         columns_win = self.semantics.columns_hide_pseudo_columns
         hidden = filter(self._is_hidden, layout.values.columns) if columns_win else []
@@ -526,9 +527,8 @@ class TopicSource:
         self._inference.add(Columns(self.name, NO_PARTITION, range(1), None, keys, [value], [headers]))
 
     def _add(self, part: Columns) -> None:
-        part = self._added_columns.completed_batch(
-            part if self.reading is None else self.reading.as_json(part)
-        )
+        part = part if self.reading is None else self.reading.as_json(part)
+        part = with_added_columns(part, self._added_columns)
         self._inference.add(part if self.registered is None else self.registered.add(part))
 
     def _use_inferred(self) -> None:
@@ -687,19 +687,25 @@ class TopicSource:
                 if added is not None:
                     added.assign(bool(parts))
 
-    def _with_headers(self, part: Columns) -> Columns:
-        """Read the headers of records that were read without them."""
+    def _with_metadata(self, part: Columns) -> Columns:
+        """Read the headers and timestamps of records that were read without them."""
         if part.partition == NO_PARTITION:
             return part
         partition = TopicPartition(self.name, part.partition)
-        found: dict[int, Headers] = {}
+        headers: dict[int, Headers] = {}
+        timestamps: dict[int, int] = {}
         with self.consumer() as consumer:
             consumer.assign([partition])
             consumer.seek(partition, min(part.offsets))
             while not consumer.at_end and consumer.position(partition) <= max(part.offsets):
-                for polled in consumer.poll_columns(fields={"headers"}):
-                    found.update(zip(polled.offsets, polled.headers or (), strict=False))
-        return replace(part, headers=[found.get(offset, ()) for offset in part.offsets])
+                for polled in consumer.poll_columns(fields={"headers", "timestamp"}):
+                    headers.update(zip(polled.offsets, polled.headers or (), strict=False))
+                    timestamps.update(zip(polled.offsets, polled.timestamps or (), strict=False))
+        return replace(
+            part,
+            headers=part.headers or [headers.get(offset, ()) for offset in part.offsets],
+            timestamps=part.timestamps or [timestamps.get(offset, 0) for offset in part.offsets],
+        )
 
     def without_copies(self, parts: Iterable[Columns], fields: set[str]) -> Iterator[Columns]:
         """Omit the duplicates among records that were read with `fields` and COPY_HEADERS."""
@@ -770,9 +776,8 @@ class TopicSource:
     def _decode(self, part: Columns, names: Sequence[str], report: Report) -> Block:
         layout = self._layout
         original, part = part, self._self_contained(part)
-        part = self._added_columns.completed_batch(
-            part if self.reading is None else self.reading.as_json(part)
-        )
+        part = part if self.reading is None else self.reading.as_json(part)
+        part = with_added_columns(part, self._added_columns)
         if self.check_times is not None:
             self.check_times(part)
         in_values = [name for name in names if name in self._in_values or name in self._renamed]

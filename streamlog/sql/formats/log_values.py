@@ -83,8 +83,8 @@ class LineValues(ValueDecoder):
 class JsonLogValues(JsonValues):
     """A decoder for an undeclared topic whose first records are mostly JSON objects."""
 
-    with_headers: Callable[[Columns], Columns]
-    """Reads the headers of some records. Only text lines need them, and they would slow down all other topics."""
+    with_metadata: Callable[[Columns], Columns]
+    """Reads the headers and timestamps of records. Only text lines need them, and they would slow down JSON."""
 
     def __init__(
         self,
@@ -104,9 +104,9 @@ class JsonLogValues(JsonValues):
 
     def fields(self, name: str) -> set[str]:
         fields = super().fields(name)
-        if name.lower() in KINDS and self._has_lines:
-            fields.add("headers")
-        return fields | {"timestamp"} if name.lower() == "time" else fields
+        if name.lower() not in KINDS or not self._has_lines:
+            return fields
+        return fields | ({"headers", "timestamp"} if name.lower() == "time" else {"headers"})
 
     def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
         rejected: set[int] = set()
@@ -128,8 +128,9 @@ class JsonLogValues(JsonValues):
         rows = sorted(rejected)
         others = selected(part, rows)
         wanted = [name.lower() for name in names]
-        if others.headers is None and not KINDS.keys().isdisjoint(wanted):
-            others = self.with_headers(others)
+        lacks_headers = others.headers is None and not KINDS.keys().isdisjoint(wanted)
+        if lacks_headers or (others.timestamps is None and "time" in wanted):
+            others = self.with_metadata(others)
         lines = ParsedLines(others, wanted, self._layouts, None)
         report_line = _at(rows, len(part), report)
         filled = list(map(list, columns))

@@ -155,7 +155,10 @@ def test_csv_file_without_the_column_still_takes_earlier_rows(cluster, captured)
 
 
 def test_mirror_has_the_defaults(cluster, captured, caplog) -> None:
-    with streamlog.open(":memory:") as target, Mirror(cluster, target, ["t"], groups=[]) as mirror:
+    with (
+        streamlog.open(":memory:") as target,
+        Mirror(cluster, target, ["t"], groups=[], follow=True) as mirror,
+    ):
 
         def catch_up(count: int) -> None:
             until(lambda: mirror.step(0.05) >= 0 and mirror.records == count)
