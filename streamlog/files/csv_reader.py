@@ -58,6 +58,16 @@ class Exclusion(NamedTuple):
     """Called for each irregular row, which is skipped because such a cell may be in another column."""
 
 
+def had_other_options(state: dict[str, Any], options: CsvOptions) -> bool:
+    """Return whether the file that has this state was read as CSV with other options."""
+    return "layout" in state and _stored_options(options) != state.get("options", {})
+
+
+def _stored_options(options: CsvOptions) -> dict[str, Any]:
+    given = options._replace(encoding=None, declared_kind=None, earlier_order=None, states=None)._asdict()
+    return {name: value for name, value in given.items() if value is not None}
+
+
 class CsvReader:
     """A reader of one CSV file."""
 
@@ -82,9 +92,8 @@ class CsvReader:
         self._warn = warn
         self._warned: set[str] = set()
         self._read_bytes = 0
-        given = options._replace(encoding=None, declared_kind=None, earlier_order=None, states=None)._asdict()
-        self._stored_options = {name: value for name, value in given.items() if value is not None}
-        if "layout" in state and self._stored_options != state.get("options", {}):
+        self._stored_options = _stored_options(options)
+        if had_other_options(state, options):
             warn(
                 "was read with other CSV options before, so its columns and the rows already copied are "
                 "unchanged; to apply the options to the whole file, copy it to a new topic"

@@ -10,11 +10,12 @@ from typing import Any, Final, NamedTuple
 from werkzeug.exceptions import Conflict
 
 import streamlog
-from streamlog import Cluster, pitfalls
+from streamlog import Cluster
 from streamlog.backends.local.opening import discard_if_unused
 from streamlog.client.services.internals import is_reader, is_remote
 from streamlog.client.services.staleness import check_directory, topic_ids
 from streamlog.errors import StaleDirectoryError
+from streamlog.pitfalls import ignored_by
 from streamlog.runtime import ThreadedRuntime
 from streamlog.ui.jobs import Jobs
 from streamlog.ui.sampling.sampler import Sampler
@@ -70,7 +71,7 @@ class Site:
         self.notices: deque[Notice] = deque(maxlen=NOTICES_MAX)
         self.exports: set[streamlog.Cancellation] = set()
         self._open_for_changes = open_for_changes or (
-            lambda: streamlog.open(cluster.path, shared=True, ignore_warnings=pitfalls.ignored_by(cluster))
+            lambda: streamlog.open(cluster.path, shared=True, ignore_warnings=ignored_by(cluster))
         )
         self._changing = self.runtime.lock()
 

@@ -93,7 +93,7 @@ def test_misspelled_option_of_any_command_gets_a_suggestion() -> None:
     count, whole = 0, build_parser()
     for words, parser in leaves(whole):
         positionals = [
-            "x"
+            next(iter(action.choices or ["x"]))
             for action in parser._actions
             if not action.option_strings and action.nargs not in ("*", "...")
         ]

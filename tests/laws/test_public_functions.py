@@ -88,7 +88,8 @@ EXEMPT = {
     "It uses the topic's name as a registry subject": "serde.SchemaSerde.bind",
     "It shares its code with a function on an axis": """
         ShareGroup.__init__ connectors.mirror testing.TopologyDriver.records testing.benchmark_pipeline
-        testing.aio.assert_records testing.aio.read_records testing.aio.wait_for_records""",
+        testing.aio.assert_records testing.aio.read_records testing.aio.wait_for_records
+        testing.drain testing.aio.drain""",
 }
 TOPIC_PARAMETER = re.compile(
     r"^(topics?|dead_letters)\b|^\*?partitions: .*Any|\b(Handle|Topic|Topics|TopicList|TopicPartition|Partitions?Like)\b"

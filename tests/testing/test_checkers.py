@@ -8,10 +8,13 @@ from typing import Any
 import msgspec
 import pytest
 
+from streamlog.config import ClusterConfig
 from streamlog.core.replica.leader_epochs import EpochEntry, EpochHistory
 from streamlog.record import Record
 from streamlog.testing.checkers import (
     EachOnceInOrder,
+    ElrHoldsCommitted,
+    ElrKeepsLeavers,
     InvariantViolatedError,
 )
 from streamlog.testing.checks import CHECKERS
@@ -174,6 +177,28 @@ def test_record_at_a_different_offset_than_acknowledged_is_detected(opened: Open
     checker.on_acked(committed, 2, b"0-7")
     with pytest.raises(InvariantViolatedError, match="EachOnceInOrder"):
         checker.on_read(committed, [Record("t", 0, 3, 0, None, b"0-7", ())])
+
+
+def test_eligible_replica_without_committed_records_is_detected(opened: Opened) -> None:
+    cluster, _, checks = opened
+    eligible = followers(cluster)[0]
+    image = msgspec.structs.replace(cluster._backend.metadata.image.partition("t", 0), elr=(eligible,))
+    committed = checks.logs[cluster.topic("t").topic_id, 0]
+    checks[ElrHoldsCommitted].on_committed(committed, image)
+    corrupt_replica(cluster, eligible, high_watermark=2, log_end_offset=2)
+    with pytest.raises(InvariantViolatedError, match="ElrHoldsCommitted"):
+        checks[ElrHoldsCommitted].on_committed(committed, image)
+
+
+def test_replica_that_leaves_a_small_isr_without_becoming_eligible_is_detected(opened: Opened) -> None:
+    cluster, _, checks = opened
+    checker, topic = checks[ElrKeepsLeavers], cluster._backend.metadata.image.topic("t")
+    checker.on_config(ClusterConfig(eligible_leader_replicas=True, min_insync_replicas=2))
+    before = topic.partitions[0]
+    alone = msgspec.structs.replace(before, isr=(before.leader,))
+    checker.on_image(topic, 0, before, msgspec.structs.replace(alone, elr=tuple(followers(cluster))))
+    with pytest.raises(InvariantViolatedError, match="ElrKeepsLeavers"):
+        checker.on_image(topic, 0, before, alone)
 
 
 def test_unconverged_cluster_is_reported_until_it_recovers(opened: Opened) -> None:

@@ -183,6 +183,7 @@ def test_invalid_arguments_and_a_missing_extra_are_reported(
 def test_console_imports_only_the_public_api() -> None:
     """Threads, clocks and the HTTP server come from `runtime`. Annotations may name any class."""
     public = {"streamlog": [*streamlog.__all__, "connectors"], "streamlog.errors": errors.__all__}
+    public["streamlog.pitfalls"] = ["ignored_by"]  # a cluster that it opens ignores the same warnings
     public["streamlog.connectors"] = connectors.__all__
     public["streamlog.core.group.lag"] = ["partition_lag", "partitions_read"]  # a rule without state or I/O
     public["streamlog.values.times"] = ["EPOCH", "epoch_ms", "timestamp_of"]  # likewise
@@ -202,7 +203,12 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.client.services.staleness"] = staleness.__all__  # these accept every kind of cluster
     public["streamlog.client.cluster.queue_reports"] = ["QueueReport", "queue_reports"]
     public["streamlog.client.services.queue_names"] = ["queue_names"]
-    public["streamlog.client.queues"] = ["operations"]  # shared with the queues command
+    public["streamlog.client.queues"] = [
+        "operations",
+        "failed_jobs",
+        "listings",
+        "purging",
+    ]  # as in the commands
     public["streamlog.backends.local.opening"] = ["discard_if_unused"]
     checked = 0
     for file in UI.rglob("*.py"):

@@ -81,7 +81,7 @@ from streamlog.files.column_states import ColumnStates
 from streamlog.files.column_types import DATE_ORDERS, types_of
 from streamlog.files.csv_inference import Column
 from streamlog.files.csv_layout import Layout
-from streamlog.files.csv_reader import Exclusion
+from streamlog.files.csv_reader import Exclusion, had_other_options
 from streamlog.record import Headers, Record
 from streamlog.runtime import INFO, Logger
 from streamlog.runtime.clock import SystemClock
@@ -540,7 +540,12 @@ class FileSource(Source):
         log = self._logs[number]
         if not log.last_mark.position:
             self._start_file(path)
-        elif options.holds_table(path) and log.has_all_of(file):  # an inbox may keep years of exports
+        elif (
+            options.holds_table(path)
+            and log.has_all_of(file)
+            and not had_other_options(log.parser, options.csv)
+        ):
+            # An inbox may keep years of exports, so a finished one gets a reader only if that must warn.
             self._reports.clear_file(path)
             self._done[path] = file
             return

@@ -65,7 +65,8 @@ UUID_SPELLINGS = [
 
 @pytest.fixture
 def cluster(tmp_path):
-    with streamlog.open(tmp_path, sync="off") as opened:
+    """Yield a cluster that compacts only on request. Otherwise two topics that a test compares could differ."""
+    with streamlog.open(tmp_path, sync="off", log_cleaner_backoff_ms=86_400_000) as opened:
         yield opened
 
 
