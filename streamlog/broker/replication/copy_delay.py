@@ -130,7 +130,7 @@ class CopyDelay:
             self.copy_now(partitions)
 
     def copy_overdue(self) -> None:
-        """Copy the delayed records if the series has ended, so that their fate does not depend on a late thread."""
+        """Copy the delayed records if the series has ended, so that a late thread cannot cause their loss."""
         if self._monotonic_us() - self._appended_us > GAP_US_MAX:
             self.copy_all_now()
 
@@ -156,7 +156,7 @@ class CopyDelay:
         return True
 
     def _serve(self, now_ms: int) -> int | None:
-        """Wait until the delay is over, and run the fetches. One thread is cheaper than one for each follower."""
+        """Wait until the delay has expired, and run the fetches. One thread is cheaper than one for each follower."""
         self._is_timing = True
         try:
             self._wait_for_end()
