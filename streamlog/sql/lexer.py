@@ -71,6 +71,11 @@ def words_of(text: str) -> list[Token]:
     return words
 
 
+def quoted(name: str) -> str:
+    """Return a name as a quoted identifier."""
+    return '"' + name.replace('"', '""') + '"'
+
+
 def error_at(text: str, at: int, width: int, message: str, hint: str = "") -> SqlError:
     """Create an error that quotes the offending line and underlines `width` characters from offset `at`."""
     line = text.count("\n", 0, at) + 1

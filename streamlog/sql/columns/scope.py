@@ -12,7 +12,7 @@ from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import OF_RECORDS
 from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType
-from streamlog.sql.lexer import error_at
+from streamlog.sql.lexer import error_at, quoted
 from streamlog.sql.typedefs import Parameters
 
 
@@ -80,6 +80,12 @@ class Scope:
         found = self._matches(name)
         if not found and name.source is not None and self.has_fields(name.source):
             raise self.error(name, f"{name.source} is a column: write {name.source}->{name.name}")
+        if not found and name.source is not None:
+            dotted = self._matches(syntax.Name(f"{name.source}.{name.name}"))
+            if dotted:
+                raise self.error(
+                    name, f"a column name with a dot needs quotes: write {quoted(dotted[0].name)}"
+                )
         if not found and name.source is None and name.among:
             raise self.error(name, f"no source on the left of this JOIN has a column {name.name!r}")
         if len(found) > 1:  # Prefer the name whose case matches exactly.

@@ -25,8 +25,8 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.execution import warn_by_name
 from streamlog.sql.formats import object_keys
+from streamlog.sql.lexer import quoted
 from streamlog.sql.persistent.catalogue.added_versions import added_versions_advice
-from streamlog.sql.persistent.catalogue.entries import quoted
 from streamlog.sql.persistent.catalogue.readings import (
     HISTORY_WARNING,
     asks_for_changes,

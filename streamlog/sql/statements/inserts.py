@@ -24,12 +24,12 @@ from streamlog.sql.formats.column_decoders import from_number
 from streamlog.sql.functions.timestamps import to_ms
 from streamlog.sql.functions.types import ANY, TIMESTAMP, cast, changes_values, loses_values
 from streamlog.sql.functions.zone_marks import has_marks, marking_zones, with_zones
-from streamlog.sql.lexer import error_at
+from streamlog.sql.lexer import error_at, quoted
 from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.persistent.catalogue.class_records import ClassRecords
 from streamlog.sql.persistent.catalogue.declarations import Declaration
-from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, declared_in, quoted
+from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, declared_in
 from streamlog.sql.persistent.catalogue.options import split_skip_idle
 from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded

@@ -14,10 +14,10 @@ from streamlog import pitfalls
 from streamlog.errors import IncompatibleSchemaError, SerializationError
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import BIGINT, SqlType
-from streamlog.sql.lexer import error_at, words_of
+from streamlog.sql.lexer import error_at, quoted, words_of
 from streamlog.sql.parsing.parser import parse
 from streamlog.sql.persistent.catalogue.declarations import Declaration
-from streamlog.sql.persistent.catalogue.entries import quoted, type_text
+from streamlog.sql.persistent.catalogue.entries import type_text
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES, options_of
 from streamlog.sql.persistent.planner import spelled
 from streamlog.sql.typedefs import OptionValues

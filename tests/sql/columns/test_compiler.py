@@ -131,3 +131,16 @@ def test_invalid_expression_is_reported(expression, message):
     with pytest.raises(SqlError) as raised:
         result(expression)
     assert message in str(raised.value)
+
+
+@pytest.mark.parametrize("spelling", ["log.level", "LOG.Level"])
+def test_error_for_a_column_name_with_a_dot_shows_quoting_that_works(spelling):
+    def source_of(column):
+        text = f"SELECT {column} FROM t"
+        (query,) = parse(text)
+        scope = Scope(text, [("t", ScopeColumn("log.level", "level"))])
+        return Compiler(scope).compile(query.select[0].expression).source
+
+    with pytest.raises(SqlError, match=r'needs quotes: write "log\.level"'):
+        source_of(spelling)
+    assert source_of('"log.level"') == "level"

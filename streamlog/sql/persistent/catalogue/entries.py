@@ -22,6 +22,7 @@ from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.formats.inference import WHOLE, Found
 from streamlog.sql.functions.types import ANY_DECIMAL, BIGINT, UNKNOWN, SqlType, type_of
+from streamlog.sql.lexer import quoted
 from streamlog.sql.parsing.parser import parse, parse_type
 from streamlog.sql.persistent.catalogue import log as catalogue_log
 from streamlog.sql.persistent.catalogue.class_records import TargetClass
@@ -320,10 +321,6 @@ def _whole(type: SqlType, is_key: bool = False) -> SqlType:
     if type.name == "DECIMAL" and type.precision is None:
         return SqlType(ANY_DECIMAL)
     return UNKNOWN if type.name == "STRUCT" or (type.may_have_fractions and not is_key) else type
-
-
-def quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
 
 
 def _literal(value: SqlValue) -> str:

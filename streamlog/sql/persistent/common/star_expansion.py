@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import Plan, QueryInput, ResultColumn
+from streamlog.sql.lexer import quoted
 from streamlog.sql.parsing.tree_transforms import parts_of
-from streamlog.sql.persistent.catalogue.entries import quoted
 
 Expansions = dict[tuple[int, int], str]
 """The replacement for each range of the text."""

@@ -9,7 +9,7 @@ from streamlog import pitfalls
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import OF_RECORDS
 from streamlog.sql.formats.column_decoders import json_values
-from streamlog.sql.persistent.catalogue.entries import quoted
+from streamlog.sql.lexer import quoted
 from streamlog.sql.persistent.planner import query_of
 
 if TYPE_CHECKING:
