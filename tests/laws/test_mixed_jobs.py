@@ -121,3 +121,9 @@ def test_job_has_the_same_history_among_any_neighbors(
     assert [len(counts) for counts in alone[0].values()] == [len(attempts)] * OWN_COUNT
     assert mixed == alone
     assert all("group 'work'" in message for message in warned.take())
+
+
+def test_worker_that_restarts_after_every_job_reaches_every_partition(tmp_path):
+    cell = (ATTEMPTS["healthy"], PLACES["later_partition"], WORKERS["restarting"], PACES["slow"])
+    deliveries, _ = histories(tmp_path, "owner", NEIGHBORS["replaced"], *cell)
+    assert deliveries == {f"own-{number}": [1] for number in range(OWN_COUNT)}

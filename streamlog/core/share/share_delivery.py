@@ -52,7 +52,7 @@ def acquire(draft: ShareDraft, request: ShareFetch, ranges: list[LogRange]) -> N
         if request.records_max:
             ranges = _isolating_suspects(draft, request.member.incarnation, ranges)
     left = request.records_max
-    if left > 0 and request.takes_turns and any(draft.partitions[log.partition].waiting for log in ranges):
+    if left > 0 and request.takes_turns and _lines_compete(draft, ranges):
         _acquire_in_turns(draft, request, ranges)
         return
     for log in ranges:
@@ -60,12 +60,21 @@ def acquire(draft: ShareDraft, request: ShareFetch, ranges: list[LogRange]) -> N
             left = _acquire_from(draft, request, log, _Line.BOTH, left)
 
 
+def _lines_compete(draft: ShareDraft, ranges: list[LogRange]) -> bool:
+    """Return whether more than one line may have records. A single line needs no turns."""
+    if any(draft.partitions[log.partition].waiting for log in ranges):
+        return True
+    return sum(draft.partitions[log.partition].next_offset < log.end for log in ranges) > 1
+
+
 def _acquire_in_turns(draft: ShareDraft, request: ShareFetch, ranges: list[LogRange]) -> None:
     """Lock records under rule 1. The turns are stored, so that it also holds for workers that restart often."""
     lines = []
     for log in ranges:
         partition = draft.partitions[log.partition]
-        lines += [(partition.retry_turn, log, _Line.RETRIES), (partition.new_turn, log, _Line.NEW)]
+        if partition.waiting:
+            lines.append((partition.retry_turn, log, _Line.RETRIES))
+        lines.append((partition.new_turn, log, _Line.NEW))
     left = request.records_max
     for _, log, line in sorted(lines, key=lambda entry: entry[0]):
         is_first = left == request.records_max

@@ -120,6 +120,7 @@ def test_waiting_retries_are_limited(monkeypatch):
     group = Group()
     failed = [(tp, offset, events.RELEASE, 1_000) for tp, offset, _ in group.fetch("a", 2)]
     assert group.fetch("a", 1, failed) == [(T1, 0, 1)]
+    assert group.fetch("a", 1) == [(T1, 1, 1)]
     assert "t-0 delivers no new jobs" in group.warnings[0][1]
 
 
@@ -132,7 +133,7 @@ def test_new_records_and_retries_take_turns_across_restarts():
         group.fetch("a", 0, [(tp, offset, events.RELEASE if tp == T0 else events.ACCEPT)])
         delivered.append((tp.partition, offset))
         group.reload("a")
-    assert delivered == [(0, 0), (0, 0), (0, 1), (1, 0), (0, 0), (0, 2), (1, 1), (0, 1), (0, 3)]
+    assert delivered == [(0, 0), (0, 0), (1, 0), (0, 1), (0, 0), (1, 1), (0, 2), (0, 1), (0, 3)]
 
 
 def test_retry_without_a_delay_is_due_after_the_clock_is_set_back():
@@ -160,7 +161,7 @@ def test_chosen_records_are_discarded_unless_one_is_held():
 
 
 def test_suspect_does_not_wait_for_a_job_that_never_ends():
-    group = Group(delivery_count_limit="2")
+    group = Group((2, 0), delivery_count_limit="2")
     group.fetch("a1", 1)
     group.fetch("b1", 1)
     group.send(events.EndProcess("b"))
