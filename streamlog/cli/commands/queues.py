@@ -354,7 +354,7 @@ def _text(data: bytes | None) -> str | None:
 
 
 def _cell(terminal: Terminal, text: str | None) -> str | None:
-    """Shorten a text for a terminal. A pipe gets all of it, because its reader may search it."""
+    """Shorten a string for a terminal. A pipe gets all of it, because its reader may search it."""
     if text is None or len(text) <= CELL_CHARACTERS_MAX or not terminal.is_terminal:
         return text
     return text[: CELL_CHARACTERS_MAX - 3] + "..."

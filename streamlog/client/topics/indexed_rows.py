@@ -41,7 +41,7 @@ class _Hits(NamedTuple):
 
 
 class _Checked(NamedTuple):
-    """How far a check has accepted a topic. `progress` is None once it has failed."""
+    """The part of a topic that a check has accepted. `progress` is None once it has failed."""
 
     topic_id: str
     views: Sequence[ReplicaState]

@@ -151,9 +151,9 @@ class JsonLogValues(JsonValues):
         lines: list[int] = []
 
         def collect(what: str, indexes: Sequence[int], given: Column) -> None:
-            texts = {row: line_of(values[row] or b"") for row in indexes}
-            if self._is_log and (self._has_lines or any(map(header_of, texts.values()))):
-                lines.extend(row for row, text in texts.items() if not text.lstrip().startswith("{"))
+            line_by_row = {row: line_of(values[row] or b"") for row in indexes}
+            if self._is_log and (self._has_lines or any(map(header_of, line_by_row.values()))):
+                lines.extend(row for row, text in line_by_row.items() if not text.lstrip().startswith("{"))
             if invalid := sorted(set(indexes).difference(lines)):
                 report(what, invalid, given)
 

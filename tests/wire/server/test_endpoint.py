@@ -1,4 +1,4 @@
-"""What the clients of a listener see of a broker that is down, paused or isolated."""
+"""The clients of a listener see that a broker is down, paused or isolated."""
 
 from __future__ import annotations
 
