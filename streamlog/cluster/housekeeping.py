@@ -291,7 +291,7 @@ class Housekeeping:
         )
 
     def _load_unfinished(self) -> None:
-        """Resume an earlier process's indexing, and load its open transactions, which block `read_committed`."""
+        """Resume an earlier process's work on indexes, and load its open transactions, which block readers."""
         self.has_loaded_unfinished, self._load_again = True, False
         errors: list[StreamlogError] = []
         for broker in self._cluster.brokers:

@@ -108,9 +108,9 @@ class KeyIndexes:
         )
 
     def resume_all(self) -> None:
-        """Continue the indexing that a crash or a close has interrupted. Any thread may call this."""
+        """Continue building or removing the indexes that a crash or a close has left. Any thread may call this."""
         for topic in list(self._broker.topics.values()):
-            if is_indexed(topic.config) and self._unfinished(topic):
+            if self._unfinished(topic):
                 self._broker.post(ResumeKeyIndexes(topic.name))
 
     def _resume(self, turn: Turn, pending: Pending, request: ResumeKeyIndexes) -> None:

@@ -346,7 +346,19 @@ def test_declaration_adds_keeps_and_removes_the_index(kind, tmp_path, monkeypatc
             assert table.get(keys[0]) == Account(cents)
         assert problems(cluster) == []
     with streamlog.open(tmp_path, sync="off") as cluster:
-        assert list(cluster.topic("t").read(last=1))  # this loads the partitions
+        until(lambda: not entries(cluster))
+
+
+@pytest.mark.parametrize("brokers", [1, 3])
+def test_unfinished_removal_is_finished_by_a_next_owner_that_writes_nothing(brokers, tmp_path, monkeypatch):
+    monkeypatch.setattr(key_index, "SLICE_OFFSETS", 16)
+    with monkeypatch.context() as patch, streamlog.open(tmp_path, brokers=brokers, sync="off") as cluster:
+        table = declare(cluster, index=True)
+        fill(cluster, table, KEYS["str"][1][:40], rounds=10)
+        patch.setattr(KeyIndexes, "_schedule", lambda *_: None)
+        table.alter_config(index=False)
+        assert entries(cluster)
+    with streamlog.open(tmp_path, sync="off") as cluster:
         until(lambda: not entries(cluster))
 
 
