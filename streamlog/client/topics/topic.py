@@ -280,7 +280,7 @@ class Topic(PartitionedTopic[K, V]):
 
         Raises:
             UnsupportedOperationError: The topic was not declared with `table=True`, the cluster is on `kafka://`,
-                or a process of streamlog 0.2.0 owns the directory.
+                or the directory's owner runs a version without `update`.
             ConfigError: The function returns None, and its source shows that it has omitted a result. Or `renew`
                 is False, and the table uses `LogAppendTime`.
             IllegalStateError: The caller's own open transaction has written to the key.
