@@ -139,7 +139,9 @@ def _wait_for_brokers(bootstrap: str, servers: list[subprocess.Popen[bytes]]) ->
     from confluent_kafka import KafkaException
     from confluent_kafka.admin import AdminClient
 
-    admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
+    # Kafka's start is also timed, so do not let the client's exponential backoff delay the first connection.
+    backoff = {"reconnect.backoff.ms": 50, "reconnect.backoff.max.ms": 50}
+    admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0, **backoff})
     deadline = time.monotonic() + START_SECONDS
     while True:
         try:
@@ -149,7 +151,7 @@ def _wait_for_brokers(bootstrap: str, servers: list[subprocess.Popen[bytes]]) ->
             pass  # The brokers are still starting.
         if time.monotonic() > deadline or any(server.poll() is not None for server in servers):
             raise RuntimeError(f"Kafka did not start within {START_SECONDS} s")
-        time.sleep(0.2)
+        time.sleep(0.05)
 
 
 def create_kafka_topic(bootstrap: str, name: str, partitions: int = 1, factor: int = BROKERS) -> None:
