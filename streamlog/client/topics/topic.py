@@ -169,7 +169,8 @@ class Topic(PartitionedTopic[K, V]):
             since: Read only the records with this timestamp or a later one. It is an aware `datetime`, milliseconds
                 since the epoch, or a duration before now, as a `timedelta` or a string such as `"15m"`.
             until: Read only the records before a time, given like `since`, or before a record or its
-                `(timestamp, offset, partition)`. Pass the first record of a page to get the page before it.
+                `(timestamp, offset, partition)`. Pass the first record of a page to get the page before it. `last`
+                then takes the newest of all earlier records, even if timestamps are out of order.
             last: Take this many matching records from the end of each partition, and yield as many of the newest
                 among them. They are ordered by timestamp, oldest first. Skipped records count too.
             follow: Continue with the records that are committed after this call, until the iterator or the cluster

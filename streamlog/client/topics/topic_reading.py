@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from inspect import iscoroutine
-from itertools import repeat
+from itertools import chain, repeat
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
@@ -110,6 +110,7 @@ class TopicReading:
         now_ms = 0 if since is None and until is None else runtime_of(cluster).clock.wall_ms()
         self._since_ms = 0 if since is None else _time_ms("since", since, now_ms)
         self._until = None if until is None else _position(until, now_ms)
+        self._has_cursor = isinstance(until, (Record, tuple, list))
         self._start: tuple[str, Sequence[ReplicaState]] | None = None
         if last != 0:
             check_pending_outputs(cluster, decoder.topic, self._keys, decoder.spelling, self._since_ms)
@@ -147,13 +148,14 @@ class TopicReading:
         ranges = stable_ranges(self.fix_start()[1])
         if self._since_ms <= 0:
             return ranges
-        partitions = [TopicPartition(self.topic, number) for number in ranges]
-        firsts = follower.consumer.offsets_for_times(dict.fromkeys(partitions, self._since_ms))
-        return {
-            tp.partition: range(first.offset, ranges[tp.partition].stop)
-            for tp, first in firsts.items()
-            if first is not None
-        }
+        firsts = self._first_offsets(follower, ranges, self._since_ms)
+        return {number: range(first, ranges[number].stop) for number, first in firsts.items()}
+
+    def _first_offsets(self, follower: LogFollower, numbers: Iterable[int], time_ms: int) -> dict[int, int]:
+        """Return the offset of the first record at or after a time, for each of these partitions that has one."""
+        partitions = [TopicPartition(self.topic, number) for number in numbers]
+        firsts = follower.consumer.offsets_for_times(dict.fromkeys(partitions, time_ms))
+        return {tp.partition: first.offset for tp, first in firsts.items() if first is not None}
 
     def _trimmed(self, follower: LogFollower, ranges: dict[int, range]) -> dict[int, range]:
         """Shorten the ranges of a scan by the offsets at which all records are after `until`."""
@@ -210,7 +212,44 @@ class TopicReading:
             yield from consumer.poll_columns(POLL_SECONDS, fields=FIELDS)
 
     def _newest(self, follower: LogFollower, count: int) -> list[Record]:
-        """Return the newest `count` among the last `count` matching records of each partition."""
+        """Return the newest `count` among the last `count` matching records of each partition.
+
+        Before a cursor, they are the newest among all matching records. The next page ends at the first of them,
+        and so would skip a newer record that was left out.
+        """
+        tails = self._tails(follower, count)
+        page = sorted(chain.from_iterable(tails.values()), key=_ORDER)[-count:]
+        ends = {number: tail[0].offset for number, tail in tails.items() if len(tail) == count}
+        if self._has_cursor and ends:
+            unread = self._ranges_after(follower, page[0], ends)
+            for part in self._stored(follower, unread):
+                page = sorted(page + records_in(self._matching(part)), key=_ORDER)[-count:]
+        return page
+
+    def _ranges_after(self, follower: LogFollower, record: Record, ends: dict[int, int]) -> dict[int, range]:
+        """Return the offsets below `ends` that can have a record which sorts after this one.
+
+        There are none if timestamps never decrease within a partition.
+        """
+        later = self._first_offsets(follower, ends, record.timestamp + 1)
+        not_earlier = self._first_offsets(follower, ends, max(0, record.timestamp))
+        ranges = {}
+        for number, end in ends.items():
+            # A record of the same time sorts after this one only if its offset is at least as high.
+            same_time_start = max(not_earlier.get(number, end), record.offset)
+            start = min(later.get(number, end), same_time_start)
+            if start < end:
+                ranges[number] = range(start, end)
+        return ranges
+
+    def _stored(self, follower: LogFollower, ranges: dict[int, range]) -> Iterator[Columns]:
+        """Yield the records at these offsets, or only those of the key if the topic has an index."""
+        unread = dict(ranges)
+        yield from self._indexed(unread, None)
+        yield from follower.read(unread)
+
+    def _tails(self, follower: LogFollower, count: int) -> dict[int, list[Record]]:
+        """Return the last `count` matching records of each partition."""
         unread = self._ranges(follower)
         tails: dict[int, list[Record]] = {number: [] for number in unread}
 
@@ -230,8 +269,7 @@ class TopicReading:
                 if len(offsets) > step and len(tails[number]) < count
             }
             step *= 8
-        records = [record for tail in tails.values() for record in tail]
-        return sorted(records, key=_ORDER)[-count:]
+        return tails
 
     def _matching(self, part: Columns) -> Columns:
         is_recent = self._in_seconds and min(part.timestamps or [0]) > SECONDS_MAX

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 from itertools import islice
@@ -65,6 +66,27 @@ def test_pages_neither_skip_nor_repeat_records_of_equal_time(kind, key, tmp_path
         assert pages == expected
 
 
+DISORDERS = {
+    "concurrent writers": lambda number, choose: number // 3 + choose.randrange(5),
+    "backfill": lambda number, choose: 1_000 + number if number < 10 else number,
+    "few distinct times": lambda number, choose: choose.randrange(3),
+}
+
+
+@pytest.mark.parametrize("disorder", DISORDERS)
+@pytest.mark.parametrize("kind", [*KINDS, "indexed"])
+def test_pages_neither_skip_nor_repeat_records_that_are_out_of_order(kind, disorder, tmp_path):
+    choose = random.Random(3)
+    with cluster_of_kind(kind.replace("indexed", "owner"), tmp_path) as cluster:
+        topic = declare(cluster, index=kind == "indexed")
+        fill(cluster, topic, [START_MS + DISORDERS[disorder](number, choose) for number in range(60)])
+        for key, size in (None, 7), ("a", 4):
+            pages, cursor = [], (sys.maxsize, 0, 0)
+            while page := list(topic.read(key=key, last=size, until=cursor)):
+                pages, cursor = page + pages, page[0]
+            assert pages == sorted(topic.read(key=key), key=position)
+
+
 @pytest.mark.parametrize("has_index", [False, True])
 def test_until_finds_records_that_are_out_of_order(cluster, has_index):
     topic, choose = declare(cluster, index=has_index), random.Random(2)
@@ -93,6 +115,15 @@ def test_until_takes_what_since_takes(cluster):
     for options in {"until": (1, 2)}, {"until": True}, {"until": now, "follow": True}, {"follow": 1}:
         with pytest.raises(ConfigError, match=next(iter(options))):
             topic.read(**options)
+
+
+@pytest.mark.parametrize("step_ms", [0, 1])
+def test_page_does_not_read_the_older_pages(cluster, step_ms):
+    topic = declare(cluster)
+    fill(cluster, topic, [START_MS + number * step_ms for number in range(600)])
+    with mock.patch.object(LogFollower, "_fetch", autospec=True, side_effect=LogFollower._fetch) as fetch:
+        assert len(list(topic.read(last=2, until=(sys.maxsize, 0, 0)))) == 2
+    assert sum(call.args[3] - call.args[2] for call in fetch.call_args_list) < 80
 
 
 def test_page_does_not_read_the_newer_pages_again(cluster):
