@@ -7,8 +7,7 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "sink-topic-restored",
-        "A sink's target has records that its topic has lost, usually in a restore. The sink resumes where the "
-        "two differ, or earlier if the directory was copied without `backup`.",
+        "A sink's target has records that its topic has lost, usually in a restore.",
         "Check the target: it keeps the lost records, and may receive older ones twice.",
     ),
     Pitfall(
@@ -56,8 +55,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "log-not-parsed",
-        "A sink has `parse_logs`, but the layout of its topic's lines or the order in their dates is unknown, or a value "
-        "does not fit the type that another layout has given its column.",
+        "`parse_logs` cannot determine a line's layout or date order, or a value does not fit its column.",
         "Load the files with `--pattern`, and with `--date-order` if the dates need it.",
     ),
     Pitfall(
@@ -85,8 +83,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "query-reads-history",
-        "A query reads the earlier versions of a table's rows. The topic has no description, the query names "
-        "`rowtime`, or it cannot use the current rows.",
+        "A query reads the earlier versions of a table's rows, for example because it names `rowtime`.",
         "Declare the source table with `CREATE TABLE name (id BIGINT PRIMARY KEY, ...) WITH (kafka_topic='topic')`. "
         "For the history, write `FROM TOPIC 'topic'`.",
     ),
@@ -97,8 +94,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "export-mixes-spellings",
-        "The file sink writes imported CSV cells as they were spelled, and a column has spellings that contradict "
-        "each other.",
+        "The file sink keeps the spelling of imported CSV cells, and a column's spellings contradict each other.",
         'For one spelling, run `streamlog sql "SELECT * FROM name" --format csv` with the name of the topic.',
     ),
     Pitfall(
@@ -109,8 +105,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "sink-replaces-rows",
-        "A database or search sink keeps one row or document per key, and its topic seems to hold events, such "
-        "as orders that are keyed by customer.",
+        "A database or search sink keeps one row per key, but its topic seems to hold events, such as orders keyed "
+        "by customer.",
         "Set `key=` to a unique field, or `key_ignore=True`. If replacing is intended, set `key=` to the key "
         "column, or `key_ignore=False`.",
     ),

@@ -7,14 +7,12 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "poll-unfinished",
-        "A loop over the list from `poll()` ended early, by `break` or a caught exception. The rest of the "
-        "list is committed or accepted unread.",
+        "A loop over the list from `poll()` ended early, so the rest is committed or accepted unread.",
         "Catch exceptions inside the loop, or iterate over the consumer itself: `for record in consumer`.",
     ),
     Pitfall(
         "aborted-records-read",
-        "A group without an `isolation_level` has received the records of an aborted transaction, because the "
-        'default is "read_uncommitted", as in Kafka.',
+        "A group without an `isolation_level` has received the records of an aborted transaction.",
         'Pass `isolation_level="read_committed"` to `consumer_group` to skip them, or "read_uncommitted" to keep '
         "receiving them.",
     ),

@@ -44,14 +44,12 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "import-starts-over",
-        "`connect` identifies a SQLite database by its path, so the topic receives the rows of a moved database or "
-        "a dated snapshot twice.",
+        "A SQLite database is identified by its path, so a moved one or a dated snapshot is imported again.",
         "If it is the same database, import it into a new topic and always use the same relative path.",
     ),
     Pitfall(
         "import-keeps-old-rows",
-        "Rows of an imported file, or of a table without a primary key, were updated or deleted, and the topic keeps "
-        "their old versions.",
+        "The topic keeps the updated or deleted rows of an imported file, or of a table without a primary key.",
         "Delete the topic and its copies, and import the table again, preferably with a primary key.",
     ),
     Pitfall(
@@ -76,8 +74,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "table-ignores-truncation",
-        "A captured table was truncated. A SQL table applies that only in pull queries of a topic with one "
-        "partition. `to_arrow(latest=True)` does not apply it.",
+        "A captured table was truncated. Only pull queries of a topic with one partition apply that, and "
+        "`to_arrow(latest=True)` does not.",
         "Capture the table again into a new topic, and empty it with `DELETE` in future.",
     ),
     Pitfall(

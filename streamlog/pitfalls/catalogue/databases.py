@@ -29,8 +29,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "sink-table-incomplete",
-        "A database sink resumes with an empty or missing table, which gets only the new records. Or a sink with "
-        "`parse_logs` cannot add a column to its table or file.",
+        "A sink resumes with an empty or missing table, which gets only new records, or cannot add a column for "
+        "`parse_logs`.",
         "To copy all records, empty the table, run `streamlog connect reset` and start the connector again.",
     ),
     Pitfall(
@@ -71,8 +71,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "key-differs-from-fields",
-        "Record keys differ from the fields of the key columns, so the fields identify rows and all tombstones are "
-        "rejected.",
+        "Record keys differ from the fields of the key columns, so all tombstones are rejected.",
         "To delete rows, set `key=` to a unique column that holds the record key. If the keys are the row numbers "
         "of files, import those with `--key` into a new topic and table.",
     ),
@@ -104,13 +103,12 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "foreign-keys-unchecked",
-        "Captured changes violate a constraint in the order in which they arrive, so the sink applies them without "
-        "checks.",
+        "Captured changes arrive in an order that violates a constraint, so the sink skips the checks.",
         "Make sure that the source has the same constraints, since only it has checked them.",
     ),
     Pitfall(
         "foreign-keys-need-grant",
-        "Captured changes violate a constraint in the order in which they arrive, and the sink may not skip the checks.",
+        "Captured changes arrive in an order that violates a constraint, and the sink may not skip the checks.",
         "To copy them without checking foreign keys again, run `GRANT SET ON PARAMETER session_replication_role TO`"
         " the sink's user.",
     ),
@@ -131,7 +129,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "cdc-no-replica-identity",
-        "A captured table has no primary key or no usable replica identity, so its updates and deletes are not copied.",
+        "A captured table lacks a primary key or a usable replica identity, so its updates and deletes are not "
+        "copied.",
         "Give the table a primary key and a replica identity, and take a new snapshot.",
     ),
     Pitfall(
@@ -147,8 +146,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "cdc-column-changed",
-        "A column was renamed, or added with a default that is not a constant or that a sink cannot apply to the rows "
-        "it has written. Rows that were copied earlier lack its values.",
+        "A column was renamed, or added with a default that cannot be applied, so earlier rows lack its values.",
         "Update every row, or take a new snapshot.",
     ),
     Pitfall(

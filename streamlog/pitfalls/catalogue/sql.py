@@ -13,7 +13,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "query-behind",
-        "A sink, `streamlog consume` or a table's handle reads the topic of a stopped persistent query that has "
+        "A reader gets outdated results, because the persistent query that writes them is stopped and has "
         "unprocessed input.",
         "Run the query with `streamlog sql --run` or `cluster.sql.run()`, or first SELECT from its stream or table.",
     ),
@@ -56,8 +56,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "query-drops-zones",
-        "A query writes aware times to a declared topic as naive UTC: in or from keys, "
-        "or if an earlier release created it.",
+        "A query writes aware times to a declared topic without their zones, as it does in keys.",
         "DROP the result with DELETE TOPIC, declare the topic, and create the query again.",
     ),
     Pitfall(
@@ -68,8 +67,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "window-bound-in-utc",
-        "Windows that have a time zone are selected by a date, which SQL reads as midnight in UTC. Or the date of "
-        "their bound is taken in UTC.",
+        "Windows have a time zone, but a query takes or compares the date of their bound in UTC.",
         "Compare the window's bound itself with a string that has the offset, or that ends in Z if you mean UTC. "
         "Take its date after `CONVERT_TZ`.",
     ),

@@ -85,14 +85,14 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "rows-newer-than-events",
-        "Records find no row in a table, because the rows for their keys have later timestamps. Or a "
-        "late record finds a row that was updated after its time, or compaction has removed the row of that time.",
+        "A join finds no row or a later one, because the table's rows are newer than the record, or compaction has "
+        "removed the row of its time.",
         "Write the rows first, or with the timestamps from which they apply. To match the latest rows, join a "
         "`global_table`, or in SQL create a table that joins `(SELECT * FROM name)`.",
     ),
     Pitfall(
         "event-time-in-seconds",
-        "Event times fall in the first weeks of 1970, because they are in seconds instead of milliseconds.",
+        "Event times fall in 1970, because they are in seconds instead of milliseconds.",
         "Multiply them by 1000, as in `timestamp=col.time * 1000`, or in SQL in a stream of their own.",
     ),
     Pitfall(
@@ -104,7 +104,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "results-wait-for-grace",
-        "Final results or unmatched records appear only after a grace period that is longer than the input so far.",
+        "Final results or unmatched records wait for a grace period that is longer than the input so far.",
         "Set a shorter one with `grace=`, or in SQL, whose default is one day, with `GRACE PERIOD`.",
     ),
     Pitfall(
@@ -140,8 +140,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "store-starts-empty",
-        "An application has run before without stores, or its internal topics were deleted, so a store lacks "
-        "the input that was already processed.",
+        "A store lacks input that was already processed, because it is the application's first or its internal "
+        "topics were deleted.",
         "To include that input, rebuild the store with `app.reset(store, publish=True)`.",
     ),
     Pitfall(
@@ -188,8 +188,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "idle-partition-holds-results",
-        "An input partition without new records holds back final results or unmatched records, although other"
-        " partitions have passed their time.",
+        "An input partition without new records holds back final results or unmatched records.",
         "To release them, pass `skip_idle_partitions=True` to `Streams`; older records that the partition "
         "receives afterwards are late. To keep waiting, pass False.",
     ),

@@ -19,8 +19,7 @@ PITFALLS: Final = (
     ),
     Pitfall(
         "query-reads-current-rows",
-        "A window function such as LAG is partitioned by a table's key, or a pull query has FOR SYSTEM_TIME AS OF, "
-        "but the query reads one row for each key.",
+        "A query needs a table's history, as for LAG or FOR SYSTEM_TIME AS OF, but reads one row for each key.",
         "For the history, write `FROM TOPIC 'topic'`.",
     ),
     Pitfall(

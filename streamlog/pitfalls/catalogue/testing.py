@@ -7,8 +7,8 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "driver-topic-unused",
-        "A `TopologyDriver` test reads a topic that the application does not write, or sends bytes to one of "
-        "its outputs. Its assertions then hold whatever the application does.",
+        "A `TopologyDriver` test reads a topic that the application does not write, or sends to an output, so its "
+        "assertions prove nothing.",
         "Send to the application's inputs, and read its outputs.",
     ),
     Pitfall(
@@ -25,8 +25,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "test-clock-ahead",
-        "After `advance`, time-machine or freezegun, the cluster's clock is ahead of the application's or a Kafka "
-        "client's. A job for later runs immediately, or a new record expires.",
+        "The cluster's clock is ahead of the application's or a Kafka client's, so a delayed job runs immediately "
+        "or a new record expires.",
         "Schedule with `delay=` instead of `at=`. Give a Kafka client's record the timestamp "
         "`streamlog_clock.wall_ms()`.",
     ),

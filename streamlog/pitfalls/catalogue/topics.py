@@ -7,14 +7,13 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "partitions-added-with-lag",
-        "Partitions were added while a group was behind. Most keys now map to another partition, so their "
-        "new records can overtake the backlog.",
+        "Partitions were added while a group was behind, so a key's new records can overtake its backlog.",
         "If the order of a key's records matters, stop the producers until the group's lag is 0.",
     ),
     Pitfall(
         "option-overridden",
-        "A retention or compaction option of `open` is ignored, because `cluster.alter_config` has set another value. "
-        "Or a table's declared retention is ignored, because its cleanup policy lacks `delete`.",
+        "A retention or compaction option is ignored, because `cluster.alter_config` has set another value, or "
+        "because a table's cleanup policy lacks `delete`.",
         "Pass the same value, or remove the other one with `cluster.alter_config({name: None})`. "
         'For a table, call `alter_config(cleanup_policy="compact,delete")`.',
     ),
@@ -36,8 +35,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "options-ignored-on-kafka",
-        '`connect("kafka://...")` was given options that decide what a directory keeps, and the brokers '
-        "have other settings.",
+        "A Kafka connection was given options that decide what a directory keeps, and the brokers have other "
+        "settings.",
         "Pass the settings to `create_topic`, as in `partitions=4, retention_ms=-1`, or configure the "
         "brokers.",
     ),
@@ -70,10 +69,9 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "row-may-not-fit",
-        "A query or connector wrote a row that the class of a declared topic may be unable to read, or reads "
-        "differently each time, or an import has a column that seems to be meant for a field with another name.",
-        "Supply a column with values of the field's type, or leave such rows out. "
-        "If an earlier release declared the topic, declare it again.",
+        "A query or connector wrote a row that the declared class may reject or read differently each time. Or an "
+        "imported column seems to be meant for a field with another name.",
+        "Supply a column with values of the field's type, or leave such rows out.",
     ),
     Pitfall(
         "blank-is-not-null",

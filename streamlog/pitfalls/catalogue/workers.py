@@ -7,7 +7,7 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "late-records",
-        "Records that arrive after their windows have closed are dropped, so the results lack them.",
+        "Records that arrive after their windows have closed are dropped.",
         "Increase grace to include late records, or set late='topic' to keep them. To count the dropped ones, call "
         "app.reset(store, include_late=True, publish=True), or run REBUILD name WITH (include_late=true).",
     ),
@@ -42,8 +42,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "failed-jobs-kept",
-        "Failed jobs that were neither retried nor purged hold up `delete_finished` in a queue that reads their "
-        "letters, or are left behind when their queue gets another `dead_letters` topic.",
+        "Failed jobs hold up `delete_finished` in a queue that reads their letters, or are left in a former "
+        "`dead_letters` topic.",
         "Retry them with `streamlog queues retry NAME`, or discard them with `streamlog queues purge NAME --failed`.",
     ),
     Pitfall(
@@ -54,15 +54,15 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "version-omits-pending-events",
-        "The events that a `process` handler returns get their versions only at the end of the poll, so a "
-        "snapshot or an expected version does not cover them.",
+        "A snapshot or an expected version omits the events that a `process` handler has returned in the current "
+        "poll.",
         "Pass max_poll_records=1 to process(), which stores each record's events before the next is handled.",
         "read",
     ),
     Pitfall(
         "run-outside-main-thread",
-        "Python handles signals only in the main thread. Unless that is in a run, SIGTERM kills the runs of other "
-        "threads in the middle of their records.",
+        "Unless the main thread is in a run, SIGTERM kills the runs of other threads in the middle of their "
+        "records.",
         "Call one of the runs in the main thread, or install a SIGTERM handler that calls stop() for each.",
         "run",
     ),
