@@ -16,6 +16,7 @@ Not implemented: fetch sessions (KIP-227). Responses carry no session, which the
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import TYPE_CHECKING, Final, Protocol
 
 from streamlog.broker.turns.watching import Watch, Watched, Watcher
@@ -28,7 +29,7 @@ from streamlog.cluster.remote_clients.serving_clients import (
 )
 from streamlog.errors import FetchSessionIdNotFoundError, StreamlogError
 from streamlog.wire.handlers.exchange import Exchange
-from streamlog.wire.handlers.metadata import leader_hint
+from streamlog.wire.handlers.metadata import hinted_leaders, leader_hint
 from streamlog.wire.handlers.topic_ids import check_known
 from streamlog.wire.protocol.codec import Message
 
@@ -54,8 +55,8 @@ def fetch(exchange: Exchange) -> Message | None:
     FETCH_SESSION_ID_NOT_FOUND.
 
     Versions: v5 adds the log start offset, v7 sessions (the ID is always 0, meaning none), v9 leader epochs
-    (KIP-320) and v11 the rack (KIP-392). v12 is flexible and returns the current leader with NOT_LEADER
-    (KIP-951). v13 uses topic IDs. v15 to v18 concern followers, which do not use the listener.
+    (KIP-320) and v11 the rack (KIP-392). v12 is flexible, and v13 uses topic IDs. v16 returns the current
+    leader with NOT_LEADER (KIP-951). v15, v17 and v18 concern followers, which do not use the listener.
     """
     if exchange.message["session_epoch"] not in NO_SESSION_EPOCHS:
         return {"error_code": FetchSessionIdNotFoundError.code, "responses": []}
@@ -158,7 +159,8 @@ class Fetching:
             except StreamlogError as error:
                 has_errors = True
                 response = _failed(wanted["partition"], error)
-                response |= leader_hint(self._exchange, topic, wanted["partition"], error)
+                if self._exchange.version >= 16:  # earlier versions cannot carry the leader's address
+                    response |= leader_hint(self._exchange, topic, wanted["partition"], error)
             except _PreferredReplica as preferred:
                 has_errors = True
                 response = {**_failed(wanted["partition"]), "preferred_read_replica": preferred.broker_id}
@@ -181,7 +183,8 @@ class Fetching:
         ]
         # A truncated read has reached its size limit, so waiting would not add anything.
         is_enough = has_errors or is_cut or found_bytes >= self._bytes_min or not self._wanted
-        return {"responses": responses}, is_enough
+        leaders = hinted_leaders(self._exchange, chain.from_iterable(by_topic.values())) if has_errors else []
+        return {"responses": responses, "node_endpoints": leaders}, is_enough
 
     def _read_one(self, topic: str, wanted: Message, left: int, level: str, *, is_first: bool) -> EncodedRead:
         check_known(topic)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from streamlog.cluster.remote_clients.access_control import ResourceType
@@ -121,6 +122,14 @@ def leader_hint(exchange: Exchange, topic: str, index: int, error: StreamlogErro
     except StreamlogError:
         return {}
     return {"current_leader": {"leader_id": image.leader, "leader_epoch": image.leader_epoch}}
+
+
+def hinted_leaders(exchange: Exchange, partitions: Iterable[Message]) -> list[Message]:
+    """Return the addresses of the leaders that these responses name, since the client may not know them yet."""
+    leader_ids = {part["current_leader"]["leader_id"] for part in partitions if "current_leader" in part}
+    if not leader_ids:
+        return []
+    return [broker for broker in brokers_of(exchange) if broker["node_id"] in leader_ids]
 
 
 def described(exchange: Exchange, image: TopicImage, with_operations: bool = True) -> Message:

@@ -26,7 +26,7 @@ from streamlog.errors import (
 from streamlog.format.batch import MAGIC_V2, Batch, parse_batch
 from streamlog.pitfalls import clock_skew
 from streamlog.wire.handlers.exchange import Exchange
-from streamlog.wire.handlers.metadata import leader_hint
+from streamlog.wire.handlers.metadata import hinted_leaders, leader_hint
 from streamlog.wire.handlers.topic_ids import check_known
 from streamlog.wire.protocol.codec import Message
 
@@ -243,7 +243,8 @@ def _answer(
                 ],
             }
         )
-    exchange.answer({"responses": responses})
+    partitions = [part for response in responses for part in response["partition_responses"]]
+    exchange.answer({"responses": responses, "node_endpoints": hinted_leaders(exchange, partitions)})
 
 
 def _code(error: StreamlogError, version: int) -> int:

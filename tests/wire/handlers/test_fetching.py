@@ -199,7 +199,10 @@ def test_not_leader_error_includes_the_current_leader() -> None:
         assert leader is not None
         with WireClient(listener.bootstrap_servers.split(",")[1 - leader]) as client:
             leader_hint = {"leader_id": leader, "leader_epoch": topic[0].leader_epoch}
-            found = fetch(client, "orders", 0)
+            fields = fetch_fields("orders", 0)
+            described = client.call("Metadata", 12, topics=[{"name": "orders"}])
+            fields["topics"][0]["topic_id"] = described["topics"][0]["topic_id"]
+            found = client.call("Fetch", 16, **fields)["responses"][0]["partitions"][0]
             assert (found["error_code"], found["current_leader"]) == (6, leader_hint)
             response = client.call("Produce", 10, **produce_fields("orders", batch(b"x")))
             written = response["responses"][0]["partition_responses"][0]

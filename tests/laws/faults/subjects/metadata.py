@@ -103,6 +103,34 @@ def requests_with_stale_metadata(cluster):
 
 
 @scenario(needs_protocol=True)
+def leader_hint_comes_with_an_address(cluster):
+    """A client may not know the new leader, so a response names it only if it can give its address (KIP-951)."""
+    topic = cluster.topic()
+    old_epoch = topic.view().leader_epoch
+    cluster.stop(A)
+    cluster.start(A)
+    topic.settled()
+    described = cluster.request("Metadata", 12, A, topics=[{"name": topic.name}])
+    ports = {broker["node_id"]: broker["port"] for broker in described["brokers"]}
+
+    def addresses(response):
+        endpoints = response.get("node_endpoints") or []
+        return [[NAMES[node["node_id"]], node["port"] == ports[node["node_id"]]] for node in endpoints]
+
+    response = cluster.request("Produce", 10, A, **produce_fields(topic.name, batch(b"x")))
+    yield "addresses for a producer", addresses(response)
+    for version in 12, 15, 16:
+        fields = fetch_fields(topic.name, 0)
+        fields["topics"][0]["topic_id"] = described["topics"][0]["topic_id"]
+        fields["topics"][0]["partitions"][0]["current_leader_epoch"] = old_epoch
+        response = cluster.request("Fetch", version, A, **fields)
+        fetched = response["responses"][0]["partitions"][0]
+        yield f"fetch v{version}", cluster.error_name(fetched["error_code"])
+        yield f"leader in v{version}", NAMES.get(fetched["current_leader"]["leader_id"])
+        yield f"addresses in v{version}", addresses(response)
+
+
+@scenario(needs_protocol=True)
 def admin_client_outlives_a_coordinator(cluster):
     """librdkafka can wait forever for a coordinator that leaves the list of brokers and returns."""
     from confluent_kafka.admin import NewTopic
