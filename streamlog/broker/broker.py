@@ -419,7 +419,8 @@ class Broker(RequestHandler):
             refusal: The error that later callers get. Defaults to ClosedError.
             abruptly: Simulate a crash, which also rejects the requests in the inbox.
         """
-        self.commit_delay_ms = 0
+        if not abruptly:
+            self.commit_delay_ms = 0
         if self.replication is not None and not abruptly and not self.paused:
             from streamlog.broker.requests.replica_requests import SaveHighWatermarks
 

@@ -211,10 +211,11 @@ def _unsynced(broker: Broker) -> dict[int, int]:
     if broker.environment.sync_mode != "off":
         return {}
     synced = broker.flushing.synced_ends
+    # The store also has the records of a slow commit, which the broker has not published yet.
     return {
         log_id: synced.get(log_id, 0)
-        for log_id, end in broker.log_ends().items()
-        if end > synced.get(log_id, 0)
+        for log_id in broker.log_ends()
+        if stored_end_offset(broker.environment, log_id) > synced.get(log_id, 0)
     }
 
 

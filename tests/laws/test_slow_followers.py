@@ -15,6 +15,7 @@ import streamlog
 import streamlog.aio
 from streamlog.backends.local.admin import brokers_of
 from streamlog.client.services.internals import runtime_of
+from streamlog.errors import StreamlogError
 from streamlog.testing import MovingClock, Simulation
 from tests.support.waiting import until
 
@@ -164,6 +165,24 @@ def test_fault_of_a_broker_does_not_wait_for_its_slow_commit(operation):
         simulation.sleep(1)
         getattr(cluster.brokers[SLOW], operation)()
         assert simulation.now_ms < 2_000
+
+
+@pytest.mark.parametrize("lose_unsynced", [False, True])
+@pytest.mark.parametrize(("victim", "acks"), [(LEADER, 1), (LEADER, "all"), (HEALTHY, "all")])
+def test_crash_does_not_acknowledge_a_slow_commit(victim, acks, lose_unsynced):
+    simulation = Simulation(1)
+    with streamlog.open(":memory:", runtime=simulation, **OPTIONS) as cluster:
+        trips = cluster.create_topic("trips", replication_factor=2, min_insync_replicas=2)
+        cluster.brokers[victim].slow_disk(60_000)
+        sent = cluster.producer(acks=acks, retries=0).send(trips, b"x")
+        simulation.sleep(1)
+        assert not sent.done()
+        cluster.brokers[victim].crash(lose_unsynced=lose_unsynced)
+        with pytest.raises(StreamlogError):
+            sent.result()
+        cluster.brokers[LEADER + HEALTHY - victim].crash()
+        cluster.brokers[victim].start()
+        assert end_offset(cluster, victim) == (0 if lose_unsynced else 1)
 
 
 def removed_brokers(simulation):

@@ -355,7 +355,7 @@ class RequestHandler:
         it delays none.
         """
         turn = self.unfinished
-        if turn is None or turn.slow_commit_ms is None or self.paused or self.closed:
+        if turn is None or turn.slow_commit_ms is None or self.paused:
             return None
         due_ms = turn.slow_commit_ms + self.commit_delay_ms
         return due_ms if due_ms > self.clock.monotonic_ms() else None
@@ -419,7 +419,7 @@ class RequestHandler:
 
         Args:
             abruptly: Also reject the accepted requests, as a broken connection would. A turn in progress
-                finishes first.
+                finishes first, unless a slow disk delays it. Its requests then fail, although it is stored.
 
         Raises:
             ReentrantCallError: The calling thread is inside a turn.
@@ -436,7 +436,7 @@ class RequestHandler:
                     if not abruptly:
                         self._finish_taken()
                     elif self.has_slow_commit():
-                        self._run_turn()
+                        self.unfinished = None
                     action()
                 self._stop()
             except BaseException:
