@@ -242,6 +242,9 @@ def start(cluster: BrokerCluster, broker_id: int) -> None:
     # Register first, so that all of the broker's messages carry its new broker epoch.
     metadata.call(RegisterBroker(broker_id, cluster.incarnation, broker_id in peers.crashed), CONTROL_WAIT_MS)
     _join(cluster, broker)
+    for listener in list(cluster.listeners):
+        if broker_id in listener.endpoints:
+            listener.endpoints[broker_id].admit_clients()
     metadata.call(RenewLease(broker_id), CONTROL_WAIT_MS)
     peers.keep_lease(broker, cluster.runtime.clock.monotonic_ms())
     _report(cluster, broker_id, "starts")

@@ -8,8 +8,9 @@ from __future__ import annotations
 import _socket  # gevent does not patch it
 import os
 import select
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Any, Final
 
 ADDRESS_BYTES_MAX: Final = 100
@@ -87,6 +88,26 @@ def buffer_sender(connected: Any) -> Callable[..., int]:
 def allow_rebinding(listener: _socket.socket) -> None:
     """Let a TCP socket bind a port that has only closed connections."""
     listener.setsockopt(_socket.SOL_SOCKET, _socket.SO_REUSEADDR, 1)
+
+
+def bind_listener(listener: _socket.socket, address: tuple[str, int]) -> None:
+    """Bind a TCP socket that allows rebinding, so that it keeps its port after `stop_listening`."""
+    if address[1] or sys.platform != "linux":
+        listener.bind(address)
+        return
+    # Linux would release a port that it has chosen itself, so another socket chooses it and this one names it.
+    with closing(_socket.socket(listener.family)) as chooser:
+        allow_rebinding(chooser)
+        chooser.bind(address)
+        listener.bind(chooser.getsockname())
+
+
+def stop_listening(listener: _socket.socket) -> bool:
+    """Refuse connections until the next `listen`, and keep the port. Return False if the system cannot do that."""
+    if sys.platform != "linux":
+        return False
+    listener.shutdown(_socket.SHUT_RD)
+    return True
 
 
 class Bell:

@@ -115,6 +115,15 @@ def allow_rebinding(listener: _socket.socket) -> None:
     listener.setsockopt(_socket.SOL_SOCKET, _socket.SO_EXCLUSIVEADDRUSE, 1)
 
 
+def bind_listener(listener: _socket.socket, address: tuple[str, int]) -> None:
+    listener.bind(address)
+
+
+def stop_listening(listener: _socket.socket) -> bool:
+    """Return False, because a socket cannot stop listening and keep its port."""
+    return False
+
+
 class Poll:
     """The methods of `select.poll`."""
 

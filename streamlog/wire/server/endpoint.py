@@ -1,19 +1,21 @@
 """The network endpoint of one broker.
 
 Each broker has its own address, so that clients see real leaders, failovers and coordinators. The address
-stays bound while the broker is down, but new and existing connections are closed. A paused broker accepts
-requests without responding, like a broker that hangs.
+stays bound while the broker is down, but its connections are closed. New ones are refused on Linux. Other systems
+cannot do that, so they are accepted and closed. A paused broker accepts requests without responding, like a broker
+that hangs.
 """
 
 from __future__ import annotations
 
 import socket
+from collections.abc import Callable
 from selectors import EVENT_READ
 from typing import TYPE_CHECKING, Final
 
 from streamlog.runtime import WARNING, Logger
 from streamlog.runtime.hooks import forks
-from streamlog.runtime.platform.sockets import allow_rebinding
+from streamlog.runtime.platform.sockets import allow_rebinding, bind_listener, stop_listening
 from streamlog.wire.server.connection import MAPPED, Connection
 
 if TYPE_CHECKING:
@@ -27,7 +29,7 @@ ACCEPTS_PER_ROUND_MAX: Final = 64
 ALL_ADDRESSES: Final = ("", "0.0.0.0", "::")
 PAUSED_POLL_MS: Final = 10
 ACCEPT_RETRY_MS: Final = 100
-DISCONNECT_WAIT_MS: Final = 5_000
+REACTOR_WAIT_MS: Final = 5_000
 
 
 class Endpoint:
@@ -43,13 +45,14 @@ class Endpoint:
         forks.keep_from_children(self._socket)
         try:
             allow_rebinding(self._socket)
-            self._socket.bind((host, port))
+            bind_listener(self._socket, (host, port))
             self._socket.listen(BACKLOG)
             self._socket.setblocking(False)
         except (OSError, OverflowError):
             self._socket.close()
             raise
         self.port: int = self._socket.getsockname()[1]
+        self._is_listening = True
         self.connections: dict[Connection, None] = {}
         self.share_sessions: dict[tuple[str, str], ShareSession] = {}
         """The open sessions, by group ID and member ID."""
@@ -110,6 +113,11 @@ class Endpoint:
 
     def open(self) -> None:
         """Start accepting connections. Must be called in the reactor thread."""
+        if self._socket.fileno() < 0:
+            return  # the listener has been closed
+        if not self._is_listening:
+            self._socket.listen(BACKLOG)
+            self._is_listening = True
         self.listener.reactor.watch(self._socket, EVENT_READ, self._accept)
 
     def _accept(self, _: int) -> None:
@@ -171,16 +179,27 @@ class Endpoint:
 
         An idle client must notice it now. With acks=0, it would otherwise lose its next record without an error.
         """
+        self._call_in_reactor(self._end_connections)
+
+    def admit_clients(self) -> None:
+        """Accept connections for a broker that has started again, and wait for that. Any thread may call this."""
+        self._call_in_reactor(self.open)
+
+    def _call_in_reactor(self, call: Callable[[], None]) -> None:
         reactor = self.listener.reactor
         if reactor.is_here:
-            self._end_connections()
+            call()
             return
         done = self.listener.cluster.runtime.waiter()
-        reactor.soon(self._end_connections)
+        reactor.soon(call)
         reactor.soon(done.set)
-        done.wait(DISCONNECT_WAIT_MS)
+        done.wait(REACTOR_WAIT_MS)
 
     def _end_connections(self) -> None:
+        # kafka-python tries another broker if it is refused, but raises an error if it is accepted and closed.
+        if self._is_listening and stop_listening(self._socket):
+            self._is_listening = False
+            self.listener.reactor.unwatch(self._socket)
         for connection in list(self.connections):
             connection.end("the broker is down")
 
@@ -188,5 +207,6 @@ class Endpoint:
         """Close the listening socket and all connections."""
         self.listener.reactor.unwatch(self._socket)
         self._socket.close()
+        self._is_listening = False
         for connection in list(self.connections):
             connection.close("the listener was closed")

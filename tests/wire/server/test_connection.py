@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import socket
 import time
+from contextlib import suppress
 from threading import Thread
 
 import pytest
@@ -231,7 +232,7 @@ def test_crashed_broker_closes_connections_and_restarts_at_the_same_address() ->
             cluster.brokers[1].crash()
             client.send("ApiVersions", 3)
             assert client.is_closed()
-        with WireClient(address) as client:
+        with suppress(ConnectionRefusedError), WireClient(address) as client:
             assert client.is_closed()
         cluster.brokers[1].start()
         with WireClient(address) as client:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import socket
+import sys
+
 import pytest
 
 import streamlog
@@ -48,6 +51,21 @@ def test_idle_connection_is_closed_when_its_broker_goes_down(cluster, fault):
         assert not listener.endpoints[2].connections
         assert idle.is_closed()
         assert other.call("Metadata", 12, topics=None)["brokers"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="Linux only")
+@pytest.mark.parametrize("fault", ["stop", "crash"])
+def test_broker_refuses_connections_while_it_is_down_and_keeps_its_port(cluster, fault):
+    endpoint = cluster.listen().endpoints[2]
+    for _ in range(2):
+        FAULTS[fault](cluster)
+        with pytest.raises(ConnectionRefusedError):
+            WireClient(endpoint.address)
+        with socket.socket() as other, pytest.raises(OSError, match="in use"):
+            other.bind((endpoint.host, endpoint.port))
+        cluster.brokers[2].start()
+        with WireClient(endpoint.address) as client:
+            assert client.call("Metadata", 12, topics=None)["brokers"]
 
 
 @pytest.mark.parametrize(
