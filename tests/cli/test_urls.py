@@ -32,6 +32,18 @@ def test_commands_work_on_a_url(cli, url, scenario, tmp_path) -> None:
     scenario(partial(cli, "--dir", url), "orders", tmp_path)
 
 
+def test_topics_are_listed_and_described_while_a_partition_has_no_leader(cli) -> None:
+    with streamlog.open(":memory:", brokers=2) as cluster, cluster.listen() as listener:
+        topic = cluster.create_topic("orders", partitions=2, replication_factor=1)
+        topic.write(b"x", partition=0)
+        cluster.brokers[topic[1].leader].stop()
+        run = partial(cli, "--dir", f"kafka://{listener.endpoints[topic[0].leader].address}", "topics")
+        assert [(one["topic"], one["records"]) for one in run("list", "--json").json] == [("orders", None)]
+        partitions = run("describe", "--json").json[0]["partitions"]
+        assert [(one["high_watermark"], one["records"]) for one in partitions] == [(1, 1), (None, None)]
+        assert (run("list").code, run("describe").code) == (0, 0)
+
+
 def test_streams_commands_work_on_a_url(cli, url, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(sys, "path", [*sys.path])
     run, program = partial(cli, "--dir", url), tmp_path / "on-kafka.py"

@@ -35,6 +35,8 @@ from streamlog.record import TopicPartition
 
 CONFIG_HELP = "a Kafka topic option, such as retention.ms=3600000 (may be repeated)"
 BEFORE_HELP = f"latest (keep none), {END_HELP}"
+LEADER_FIELDS = ("leader_epoch", "log_start_offset", "high_watermark", "log_end_offset")
+"""The properties of a partition that only its leader can report."""
 ESTIMATES = (
     "streamlog: Kafka reports no sizes, and the record counts are offset ranges, which include transaction "
     "markers and compacted records"
@@ -184,10 +186,19 @@ def _size(count: int | None) -> str | None:
 
 
 def _record_counts(topic: Topic, arguments: argparse.Namespace) -> dict[int, int]:
-    """Count each partition's records. On Kafka that would require reading them, so count the offsets."""
+    """Count each partition's records.
+
+    On Kafka that would require reading them, so count the offsets. A partition without a leader is left out there.
+    """
     if is_url(arguments.dir):
-        return {p.number: p.high_watermark - p.log_start_offset for p in topic}
+        return {p.number: p.high_watermark - p.log_start_offset for p in topic if p.leader is not None}
     return record_counts(topic)
+
+
+def _record_total(topic: Topic, arguments: argparse.Namespace) -> int | None:
+    """Count a topic's records, or return None if those of a partition are unknown."""
+    counts = _record_counts(topic, arguments)
+    return sum(counts.values()) if len(counts) == len(topic) else None
 
 
 def _summary(cluster: Cluster, topic: Topic, arguments: argparse.Namespace) -> dict[str, Any]:
@@ -199,7 +210,7 @@ def _summary(cluster: Cluster, topic: Topic, arguments: argparse.Namespace) -> d
         return {
             "topic": topic.name,
             "partitions": len(topic),
-            "records": sum(_record_counts(topic, arguments).values()),
+            "records": _record_total(topic, arguments),
             "bytes": None if is_url(arguments.dir) else sum(p.size_bytes for p in topic),
             "cleanup_policy": policy,
         }
@@ -301,11 +312,8 @@ def _description(topic: Topic, arguments: argparse.Namespace) -> dict[str, Any]:
                 "leader": p.leader,
                 "replicas": list(p.replicas),
                 "isr": list(p.isr),
-                "leader_epoch": p.leader_epoch,
-                "log_start_offset": p.log_start_offset,
-                "high_watermark": p.high_watermark,
-                "log_end_offset": p.log_end_offset,
-                "records": records[p.number],
+                **{name: getattr(p, name) if p.number in records else None for name in LEADER_FIELDS},
+                "records": records.get(p.number),
                 "bytes": None if is_url(arguments.dir) else p.size_bytes,
             }
             for p in topic.partitions
@@ -333,8 +341,10 @@ def run_delete(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def _with_counts(topics: list[Topic], arguments: argparse.Namespace) -> str:
-    counts = {topic.name: sum(_record_counts(topic, arguments).values()) for topic in topics}
-    return ", ".join(f"{name} ({plural(count, 'record')})" for name, count in counts.items())
+    counts = {topic.name: _record_total(topic, arguments) for topic in topics}
+    return ", ".join(
+        name if count is None else f"{name} ({plural(count, 'record')})" for name, count in counts.items()
+    )
 
 
 def _confirm(arguments: argparse.Namespace, describe: Callable[[], str]) -> None:
