@@ -591,9 +591,10 @@ class BrokerCluster:
     def control(self, request: object) -> None:
         """Send a request through `ask_controller`, and raise the first per-partition error, if any."""
         self.peers.open()
-        errors: Mapping[object, Exception] = self.ask_controller(request)
+        errors: Mapping[object, Exception | None] = self.ask_controller(request)
         for error in errors.values():
-            raise error
+            if error is not None:
+                raise error
 
     def ask_controller(self, request: object) -> Any:
         """Return the controller's reply to a request, waiting for a controller if there is none."""

@@ -79,7 +79,7 @@ class ShutDownBroker(BrokerRequest, frozen=True):
 
 
 class ElectLeaders(msgspec.Struct, frozen=True):
-    """Kafka's ElectLeaders request. The reply holds the errors by partition.
+    """Kafka's ElectLeaders request. The reply holds each partition's error, or None if it has a new leader.
 
     `election` is "preferred" or "unclean". If `partitions` is None, the request covers all partitions.
     """
@@ -216,7 +216,7 @@ class Controller:
                 return shutdown.records, shutdown.remaining
             case ElectLeaders():
                 elected = elections.elect_leaders(image, request.partitions, request.election, rules)
-                return elected.records, elected.errors
+                return elected.records, dict.fromkeys(elected.changed) | elected.errors
             case RebalanceLeaders():
                 wanted = elections.imbalanced_partitions(image, request.percentage)
                 return elections.elect_leaders(image, wanted, "preferred", rules).records, None

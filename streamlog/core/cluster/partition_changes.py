@@ -85,6 +85,16 @@ class Outcome(msgspec.Struct, frozen=True):
     errors: dict[tuple[str, int], StreamlogError]
     """The errors by (topic, partition). All other partitions were changed or needed no change."""
 
+    @property
+    def changed(self) -> list[tuple[str, int]]:
+        """The partitions that the records change."""
+        return [
+            (change.name, change.number)
+            for record in self.records
+            if isinstance(record, PartitionsChanged)
+            for change in record.changes
+        ]
+
 
 def change_partition(
     partition: PartitionImage,

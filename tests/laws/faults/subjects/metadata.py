@@ -103,6 +103,18 @@ def requests_with_stale_metadata(cluster):
 
 
 @scenario(needs_protocol=True)
+def election_for_all_partitions_lists_those_that_it_moves(cluster):
+    moved, kept = cluster.topic(A, B, C), cluster.topic(B, C, A)
+    cluster.stop(A)
+    cluster.start(A)
+    moved.settled()
+    response = cluster.request("ElectLeaders", 2, election_type=0, topic_partitions=None)
+    results = {topic["topic"]: topic["partition_result"] for topic in response["replica_election_results"]}
+    for label, topic in ("moved", moved), ("kept", kept):
+        yield label, [cluster.error_name(result["error_code"]) for result in results.get(topic.name, [])]
+
+
+@scenario(needs_protocol=True)
 def leader_hint_comes_with_an_address(cluster):
     """A client may not know the new leader, so a response names it only if it can give its address (KIP-951)."""
     topic = cluster.topic()
