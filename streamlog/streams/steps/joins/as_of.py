@@ -10,10 +10,11 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog import pitfalls
+from streamlog.client.reading.compacted_offsets import is_compacted_after
 from streamlog.config.durations import format_duration
 from streamlog.errors import StreamlogError
 from streamlog.streams.rows.batch import has_none
-from streamlog.streams.rows.topology import Node, RepartitionNode, topics_of, upstream_of
+from streamlog.streams.rows.topology import RepartitionNode, topics_of, upstream_of
 from streamlog.streams.rows.typedefs import AnyTable, Value
 from streamlog.streams.steps.sessions import KeyWindows
 from streamlog.streams.tasks.store import WINDOW_MARK
@@ -21,6 +22,7 @@ from streamlog.streams.tasks.store import WINDOW_MARK
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.rows.batch import RowBatch
+    from streamlog.streams.steps.joins.lookup_node import LookupNode
     from streamlog.streams.tasks.task import Task
 
 Version = tuple[int, Value, Value, int]
@@ -99,11 +101,12 @@ class LateLookups:
     is no update, because tables are often loaded after the time of their events.
     """
 
-    def __init__(self, table: AsOf, task: Task, join: Node, cluster: Cluster) -> None:
+    def __init__(self, table: AsOf, task: Task, join: LookupNode, cluster: Cluster) -> None:
         self._table = table
         self._task = task
         self._cluster = cluster
         self._subject = f"{task.faults.subject}, {join!r}"
+        self._is_versioned = join.is_versioned
         self._updated_ms: dict[Any, int] = {}
         """The time of the last known update of some keys, before the current batch."""
         self._changes: RowBatch | None = None
@@ -157,9 +160,14 @@ class LateLookups:
         with suppress(StreamlogError, IndexError):  # a test driver need not have the partition
             partition = self._cluster.topic(topic)[self._task.partition]
             first = max(partition.log_start_offset, partition.high_watermark - SAMPLED_LOOKUPS)
-            for record in partition.read(first, SAMPLED_LOOKUPS):
+            has_gaps = self._is_versioned and is_compacted_after(
+                self._cluster, partition.topic_partition, first
+            )
+            for number, record in enumerate(partition.read(first, SAMPLED_LOOKUPS)):
                 is_applied = record.timestamp <= self._table.store.now_ms
-                if is_applied and _is_update(latest.get(record.key), record.value):
+                # The oldest remaining version of a row may have replaced one that compaction has removed.
+                follows_gap = has_gaps and record.key not in latest and record.offset > first + number
+                if is_applied and (follows_gap or _is_update(latest.get(record.key), record.value)):
                     updated_ms[record.key] = record.timestamp
                 latest[record.key] = record.value
         self._updated_ms = updated_ms | self._updated_ms

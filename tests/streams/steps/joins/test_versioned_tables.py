@@ -68,6 +68,22 @@ def test_late_record_whose_version_is_gone_is_reported(cluster, route):
     assert "compaction" in warned()["rows-newer-than-events"]
 
 
+@pytest.mark.parametrize("route", ["sql", "sql_nested"])
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_late_record_of_a_query_whose_table_has_no_lag_is_reported(cluster, route, is_compacted):
+    pricing = Pricing(cluster)
+    for hour, cents in (0, 40), (4, 50), (5, 60):
+        pricing.price_all(hour, cents)
+    pricing.run(route, versioned=True)
+    if is_compacted:
+        cluster.clean()
+    pricing.pickup(0, 10)
+    assert (pricing.run(route, versioned=True), warned()) == ([60], {})
+    pricing.pickup(0, 2)
+    assert pricing.run(route, versioned=True) == [60, 60]
+    assert "min_compaction_lag_ms" in warned()["rows-newer-than-events"]
+
+
 @pytest.mark.parametrize("route", ["python", "sql"])
 def test_version_that_only_the_store_still_has(cluster, route):
     pricing = Pricing(cluster, min_compaction_lag_ms="1h", max_compaction_lag_ms="1h")
