@@ -5,11 +5,14 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import MutableMapping
+from unittest import mock
 
 import pytest
 
 from streamlog import Streams, col, max_, max_by, min_by, pitfalls, session, sum_, tumbling
 from streamlog.files.column_types import HEADER
+from streamlog.streams.running.main_loop import opened
+from streamlog.streams.steps.joins.lookup_context import LookupContext
 from streamlog.testing import TopologyDriver
 from tests.streams.pricing import Pricing
 
@@ -305,3 +308,28 @@ def test_row_that_was_deleted_and_came_back_is_not_reported(cluster, route, has_
     pricing.price_all(3, 50)
     assert pricing.run(route) == [None] * 8
     assert warned() == ["rows-newer-than-events"] * (not was_deleted)
+
+
+def test_table_is_searched_for_deletions_only_until_early_lookups_are_reported(cluster):
+    pricing = Pricing(cluster)
+    pricing.price_all(0, 40)
+    for number in range(200):
+        pricing.pickup(number % 8, 1)
+    app = Streams(cluster, "paid")
+    app.stream(pricing.pickups).join(app.table(pricing.prices), lambda pickup, price: price).to("paid")
+
+    def run_until_idle():
+        while engine.step() or any(cluster.consumer_group("paid").lag().values()):
+            pass
+        engine.step()
+
+    search = mock.patch.object(
+        LookupContext, "first_deletions", autospec=True, side_effect=LookupContext.first_deletions
+    )
+    with search as searched, opened(app.program) as engine:
+        for farm in 10, 11, 12:
+            pricing.pickup(farm, farm)
+            run_until_idle()
+            pricing.price(farm, farm + 0.5, 50)
+            run_until_idle()
+    assert (warned(), searched.call_count) == (["rows-newer-than-events"], 1)

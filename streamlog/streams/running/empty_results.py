@@ -54,12 +54,14 @@ def _check_lookups(subject: str, node: Node, samples: list[LookupSample], contex
             return misses
         return sum(early) if sum(early) >= (1 if loses_records else MANY_MISSES) else 0
 
-    if count_to_report():
-        # A row that was deleted and came back was rightly missed. Only the table's topic still shows that.
+    if count_to_report() and not context.has_early_lookups:
+        # A row that was deleted and came back was rightly missed. Only the table's topic still shows that, and
+        # reading all of it is pointless once the warning has been logged.
         deleted_ms = context.first_deletions({key for sample in samples for key in sample.missed_keys})
         for sample in samples:
             sample.drop_deleted(deleted_ms)
     if count := count_to_report():
+        context.has_early_lookups = True
         tables = ", ".join(map(repr, sorted(topics_of(upstream_of(node.parents[1:])))))
         message = (
             f"{count:,} of {plural(lookups, 'sampled record')} found no row. The table has rows for their "

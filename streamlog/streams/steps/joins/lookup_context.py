@@ -36,6 +36,7 @@ class LookupContext:
     Attributes:
         history: The versions, if the join uses them.
         lacks_versions: Whether a missing version has been reported.
+        has_early_lookups: Whether lookups that precede their rows have been reported.
     """
 
     def __init__(
@@ -60,6 +61,7 @@ class LookupContext:
         self._config_due_ms = 0
         self.history: TableHistory | None = None
         self.lacks_versions = False
+        self.has_early_lookups = False
 
     # -- for the engine ------------------------------------------------------------------------------------------
 
