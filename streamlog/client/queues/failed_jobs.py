@@ -16,6 +16,7 @@ from streamlog.client.queues.moved_topics import moved_topics
 from streamlog.client.queues.names import Position, letter_id, place_in, position_in
 from streamlog.client.scheduling.index import find_topic
 from streamlog.client.services.cluster_clients import admin_of
+from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.letters import PREFIX
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.core.coordinator_partition import coordinator_partition
@@ -120,7 +121,8 @@ def failed_names(cluster: ClusterClients, group_id: str, topic: str) -> dict[Pos
     groups = component_of(cluster, _KnownFailures).groups
     version = image.topic_id, [partition.leader_epoch for partition in image.partitions]
     known = groups.get(group_id, _Known())
-    if known.version != version:
+    # Compaction removes letters without changing the first offset of their partition.
+    if known.version != version or "compact" in readable_config(cluster, topic).get("cleanup.policy", ""):
         known = _Known()
     names = {}
     if known.names:

@@ -235,6 +235,18 @@ def test_failed_job_that_a_later_record_has_replaced_stays_listed(cluster):
     assert [job.value for job in jobs.failed()] == [b"old"]
 
 
+def test_letter_that_compaction_has_removed_is_no_longer_a_failed_job(cluster):
+    tasks = cluster.declare_topic("tasks", key=str, value=int, partitions=2)
+    cluster.create_topic("dead", 1, cleanup_policy="compact", min_cleanable_dirty_ratio=0)
+    jobs = cluster.share_group("work", [tasks], dead_letters="dead")
+    for key in "aab":
+        tasks.write(1, key=key)
+        drain(jobs, reject)
+        jobs.status()
+    cluster.clean()
+    assert jobs.status().failed == len(list(jobs.failed())) == jobs.retry_failed() == 2
+
+
 @pytest.mark.parametrize("kind", ["owner", "guest"])
 def test_queue_of_alerts_deletes_only_the_letters_that_are_no_longer_failed_jobs(kind, tmp_path, caplog):
     with cluster_of_kind(kind, tmp_path) as cluster:
