@@ -47,6 +47,8 @@ def check_deletions(
 def _may_have_missed_deletions(
     cluster: ClusterClients, group_id: str, topic: str, offsets: Mapping[TopicPartition, int]
 ) -> bool:
+    if not any(offsets.values()):
+        return False  # it has read no row that a deletion could have removed
     partitions = cluster.topic(topic).partitions
     if any(partition.leader is None for partition in partitions):
         return False  # waiting for a leader would delay the partitions that have one
@@ -58,6 +60,8 @@ def _may_have_missed_deletions(
     component = components(cluster).get(f"group:{group_id}")
     if component is not None and component.kind != "group":
         return False  # applications, queries and sinks compare their own rows with the table
+    if cluster.consumer_group(group_id).members():
+        return False  # the group is not returning, and its first member has made this check
     holds = admin_of(cluster).holds([topic]).get(topic, [])
     if any(hold.keeps_tombstones and hold.reader.key == f"group:{group_id}" for hold in holds):
         lag_ms = int(readable_config(cluster, topic)["max.compaction.lag.ms"])  # it overrides the hold

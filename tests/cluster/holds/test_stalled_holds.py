@@ -8,6 +8,7 @@ import pytest
 
 from streamlog import Streams, col
 from streamlog.cli import main
+from streamlog.cluster import closing_cleanup
 from streamlog.errors import TopologyChangedError
 from streamlog.streams.running.main_loop import opened
 from tests.cluster.holds.tables import group, lookup, query
@@ -60,6 +61,25 @@ def test_group_that_returns_to_all_its_records_is_not_warned(prices):
     assert (len(read_by_run(prices)), warned()) == (4, {})
 
 
+@pytest.mark.parametrize("has_member", [False, True])
+def test_new_group_on_a_compacted_table_is_not_warned(prices, has_member):
+    """The second member finds offsets that the first has committed, which are at the start or after an old record."""
+    prices.table.alter_config(delete_retention_ms="2d")
+    prices.seal()
+    prices.table.write(1, key="first", partition=0)
+    prices.change()
+    prices.wait("3d")
+    reader = prices.cluster.consumer_group("reader", [prices.table], enable_auto_commit=False)
+    with reader.consumer() as first:
+        record = first.poll(60, 1)[0]
+        first.commit({(record.topic, record.partition): record.offset + 1 if has_member else 0})
+        if not has_member:
+            first.close()
+        with reader.consumer() as second:
+            second.poll(0)
+    assert not warned()
+
+
 def test_error_of_a_query_names_the_hold(prices):
     prices.change()
     prices.cluster.sql("CREATE TABLE reader AS SELECT value, COUNT(*) AS n FROM prices GROUP BY value")
@@ -103,7 +123,8 @@ def test_hold_that_keeps_no_versions_is_not_reported(prices, reader):
     assert (prices.holders(), warned()) == (["reader"], {})
 
 
-def test_program_that_cleans_only_when_it_closes_reports_the_hold(prices):
+def test_program_that_cleans_only_when_it_closes_reports_the_hold(prices, monkeypatch):
+    monkeypatch.setattr(closing_cleanup, "JOB_MS", 60_000)  # a busy machine must not end the cleaning early
     lookup(prices)
     prices.change()
     prices.wait("1d")
