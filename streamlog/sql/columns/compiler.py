@@ -535,6 +535,7 @@ class Compiler:
         return CompiledExpression(source, operand.type.element or UNKNOWN)
 
     def field(self, node: syntax.Field) -> CompiledExpression:
+        self.scope.check_quotes(node)
         operand = self.compile(node.operand)
         types = {name.upper(): (name, type) for name, type in operand.type.fields}
         types |= {name.upper(): (name, type) for name, type in operand.type.fields if name == node.name}

@@ -80,12 +80,8 @@ class Scope:
         found = self._matches(name)
         if not found and name.source is not None and self.has_fields(name.source):
             raise self.error(name, f"{name.source} is a column: write {name.source}->{name.name}")
-        if not found and name.source is not None:
-            dotted = self._matches(syntax.Name(f"{name.source}.{name.name}"))
-            if dotted:
-                raise self.error(
-                    name, f"a column name with a dot needs quotes: write {quoted(dotted[0].name)}"
-                )
+        if not found:
+            self.check_quotes(name)
         if not found and name.source is None and name.among:
             raise self.error(name, f"no source on the left of this JOIN has a column {name.name!r}")
         if len(found) > 1:  # Prefer the name whose case matches exactly.
@@ -99,6 +95,19 @@ class Scope:
         if not found:
             raise self._unknown(name)
         return found[0]
+
+    def check_quotes(self, expression: syntax.Expression) -> None:
+        """Raise SqlError if an unknown column, with any fields after it, spells a column name that has dots."""
+        fields = ""
+        while isinstance(expression, syntax.Field):
+            fields, expression = f".{expression.name}{fields}", expression.operand
+        if not isinstance(expression, syntax.Name) or expression.source is None or self.has(expression):
+            return
+        source, name = expression.source, expression.name + fields
+        for dotted in syntax.Name(name, source), syntax.Name(f"{source}.{name}"):
+            if found := self._matches(dotted):
+                spelling = ".".join(filter(None, (dotted.source, quoted(found[0].name))))
+                raise self.error(expression, f"a column name with a dot needs quotes: write {spelling}")
 
     def _unknown(self, name: syntax.Name) -> SqlError:
         names = list(dict.fromkeys(known.name for _, known in self.columns))

@@ -133,14 +133,23 @@ def test_invalid_expression_is_reported(expression, message):
     assert message in str(raised.value)
 
 
-@pytest.mark.parametrize("spelling", ["log.level", "LOG.Level"])
-def test_error_for_a_column_name_with_a_dot_shows_quoting_that_works(spelling):
+@pytest.mark.parametrize(
+    ("spelling", "advice"),
+    [
+        ("log.level", '"log.level"'),
+        ("LOG.Level", '"log.level"'),
+        ("t.log.level", 't."log.level"'),
+        ("log.file.path", '"log.file.path"'),
+        ("t.log.file.path", 't."log.file.path"'),
+    ],
+)
+def test_error_for_a_column_name_with_a_dot_shows_quoting_that_works(spelling, advice):
     def source_of(column):
         text = f"SELECT {column} FROM t"
         (query,) = parse(text)
-        scope = Scope(text, [("t", ScopeColumn("log.level", "level"))])
+        scope = Scope(text, [("t", ScopeColumn(name, "level")) for name in ("log.level", "log.file.path")])
         return Compiler(scope).compile(query.select[0].expression).source
 
-    with pytest.raises(SqlError, match=r'needs quotes: write "log\.level"'):
+    with pytest.raises(SqlError, match=f"needs quotes: write {advice}"):
         source_of(spelling)
-    assert source_of('"log.level"') == "level"
+    assert source_of(advice) == "level"
