@@ -31,9 +31,8 @@ Adopt = Callable[[Callable[[], "BlockingConsumer"]], Consumer]
 
 async def read_records(workers: Workers, prepare: Callable[[], TopicReading]) -> AsyncGenerator[Record, None]:
     """Yield the records that a topic has at the first step."""
-    reading = await workers.submit(
-        partial(copy_context().run, prepare), waits=True
-    )  # it may look up a schema
+    # Preparing may look up the key's schema, which can block.
+    reading = await workers.submit(partial(copy_context().run, prepare), waits=True)
     async for record in _records_in(workers, reading, reading.batches(READ_RECORDS)):
         yield record
 

@@ -128,9 +128,8 @@ class _Selection:
         return FailedIndex({} if topic is None else failed_names(self._cluster, self._group_id, topic))
 
     def _find_enqueued(self, names: list[str]) -> dict[Place, str]:
-        if is_remote(
-            self._cluster
-        ):  # the lookup raises there, so make it only if a name has no other meaning
+        if is_remote(self._cluster):
+            # The lookup raises on Kafka, so make it only if a name has no other meaning.
             names = [text for text in names if text not in self._scheduled and not self._failed.find(text)]
         places = set(filter(None, map(place_in, names)))
         return admin_of(self._cluster).share_groups().states(self._group_id, places) if places else {}

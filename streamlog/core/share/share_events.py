@@ -229,7 +229,10 @@ class SharePartitionView(msgspec.Struct, frozen=True):
     spans: tuple[Span, ...] = ()
     """The unfinished records below `next_offset`, if they were requested."""
     due_since_ms: int | None = None
-    """The earliest wall-clock time at which a released record became due, if that has passed."""
+    """The earliest wall-clock time at which a released record became due, if that has passed.
+
+    Only guests of 0.3.0 read this field and the next, to compute a queue's status.
+    """
     returned_offset: int | None = None
     """The first waiting record that has no such time, because no attempt has failed."""
 
