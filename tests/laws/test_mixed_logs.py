@@ -51,7 +51,7 @@ def copied():
     return {row["key"]: row for row in table_rows("mixed")}
 
 
-def can_be_told_apart(first, second, mix, **_):
+def are_distinguishable(first, second, mix, **_):
     """Return false for the logs whose lines have the same form, so that only their files distinguish them."""
     names = {first, second}
     need_files = "traces" in names or names == {"position", "no_levels"}
@@ -64,7 +64,7 @@ def can_be_told_apart(first, second, mix, **_):
     mix=MIXES,
     reader=READERS,
     sample=50,
-    where=can_be_told_apart,
+    where=are_distinguishable,
 )
 def test_line_has_the_columns_that_it_has_alone(cluster, first, second, mix, reader):
     runs = mix(first, second)

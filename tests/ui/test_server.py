@@ -203,12 +203,7 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.client.services.staleness"] = staleness.__all__  # these accept every kind of cluster
     public["streamlog.client.cluster.queue_reports"] = ["QueueReport", "queue_reports"]
     public["streamlog.client.services.queue_names"] = ["queue_names"]
-    public["streamlog.client.queues"] = [
-        "operations",
-        "failed_jobs",
-        "listings",
-        "purging",
-    ]  # as in the commands
+    public["streamlog.client.queues"] = ["failed_jobs", "listings", "purging"]  # as in the commands
     public["streamlog.backends.local.opening"] = ["discard_if_unused"]
     checked = 0
     for file in UI.rglob("*.py"):

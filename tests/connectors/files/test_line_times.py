@@ -124,7 +124,7 @@ def test_a_file_without_times_gets_the_time_of_its_import(cluster, caplog, age, 
     assert ("has no times in a known layout" in caplog.text) == warns
 
 
-def test_the_hour_that_occurs_twice_is_told_by_its_predecessors(cluster):
+def test_the_hour_that_occurs_twice_is_identified_by_its_predecessors(cluster):
     clocks = ["02:10:00", "02:50:00", "02:49:59", "02:10:00", "02:50:00", "03:10:00"]
     append(*(f"2025-10-26 {clock} INFO up" for clock in clocks))
     expected = ["00:10:00", "00:50:00", "00:49:59", "01:10:00", "01:50:00", "02:10:00"]

@@ -28,7 +28,7 @@ def program(function: Program) -> Program:
     return function
 
 
-def told(call: Callable[[], Any]) -> Any:
+def outcome_of(call: Callable[[], Any]) -> Any:
     """Return the call's result, or the class, code and flags of its error."""
     try:
         return call()
@@ -53,14 +53,14 @@ def all_of(cluster: Cluster, name: str, **options: Any) -> list[Record]:
 @program
 def names_of_topics(cluster: Cluster, name: str) -> Any:
     wrong = ["a b", "", ".", "..", "ä", "x" * 250, "a/b", "a:b", "__consumer_offsets", "__transaction_state"]
-    return {one: told(lambda one=one: cluster.create_topic(one)) for one in wrong}
+    return {one: outcome_of(lambda one=one: cluster.create_topic(one)) for one in wrong}
 
 
 @program
 def names_that_collide(cluster: Cluster, name: str) -> Any:
     cluster.create_topic(f"{name}.a")
     try:
-        return told(lambda: cluster.create_topic(f"{name}_a"))
+        return outcome_of(lambda: cluster.create_topic(f"{name}_a"))
     finally:
         cluster.delete_topic(f"{name}.a")
 
@@ -76,11 +76,11 @@ def names_at_the_limit(cluster: Cluster, name: str) -> Any:
 @program
 def counts_of_a_topic(cluster: Cluster, name: str) -> Any:
     return [
-        told(lambda: cluster.create_topic(name, partitions=0)),
-        told(lambda: cluster.create_topic(name, partitions=-1)),
-        told(lambda: cluster.create_topic(name, partitions=-5)),
-        told(lambda: cluster.create_topic(name, replication_factor=0)),
-        told(lambda: cluster.create_topic(name, replication_factor=7)),
+        outcome_of(lambda: cluster.create_topic(name, partitions=0)),
+        outcome_of(lambda: cluster.create_topic(name, partitions=-1)),
+        outcome_of(lambda: cluster.create_topic(name, partitions=-5)),
+        outcome_of(lambda: cluster.create_topic(name, replication_factor=0)),
+        outcome_of(lambda: cluster.create_topic(name, replication_factor=7)),
         name in cluster.topics,
     ]
 
@@ -89,12 +89,12 @@ def counts_of_a_topic(cluster: Cluster, name: str) -> Any:
 def a_topic_twice(cluster: Cluster, name: str) -> Any:
     cluster.create_topic(name, partitions=2, config={"retention.ms": 9_000_000})
     return [
-        told(lambda: cluster.create_topic(name)),
+        outcome_of(lambda: cluster.create_topic(name)),
         len(cluster.create_topic(name, exist_ok=True)),
         len(cluster.create_topic(name, partitions=2, exist_ok=True, config={"retention.ms": "9000000"})),
-        told(lambda: cluster.create_topic(name, partitions=3, exist_ok=True)),
-        told(lambda: cluster.create_topic(name, exist_ok=True, config={"retention.ms": 5})),
-        told(lambda: cluster.create_topic(name, exist_ok=True, replication_factor=2)),
+        outcome_of(lambda: cluster.create_topic(name, partitions=3, exist_ok=True)),
+        outcome_of(lambda: cluster.create_topic(name, exist_ok=True, config={"retention.ms": 5})),
+        outcome_of(lambda: cluster.create_topic(name, exist_ok=True, replication_factor=2)),
     ]
 
 
@@ -103,17 +103,17 @@ def what_is_not_there(cluster: Cluster, name: str) -> Any:
     topic = cluster.create_topic(name, partitions=2)
     with cluster.producer() as producer, cluster.consumer() as consumer:
         return [
-            told(lambda: cluster.topic("no-such-topic")),
-            told(lambda: cluster.delete_topic("no-such-topic")),
-            told(lambda: topic[2]),
-            told(lambda: producer.send("no-such-topic", b"")),
-            told(lambda: producer.send("no such topic", b"")),
-            told(lambda: producer.send(name, b"", partition=2)),
-            told(lambda: producer.send(name, b"", partition=-1)),
-            told(lambda: consumer.assign([("no-such-topic", 0)])),
-            told(lambda: consumer.assign([(name, 2)])),
-            told(lambda: consumer.end_offsets([(name, 2)])),
-            told(lambda: consumer.end_offsets([("no-such-topic", 0)])),
+            outcome_of(lambda: cluster.topic("no-such-topic")),
+            outcome_of(lambda: cluster.delete_topic("no-such-topic")),
+            outcome_of(lambda: topic[2]),
+            outcome_of(lambda: producer.send("no-such-topic", b"")),
+            outcome_of(lambda: producer.send("no such topic", b"")),
+            outcome_of(lambda: producer.send(name, b"", partition=2)),
+            outcome_of(lambda: producer.send(name, b"", partition=-1)),
+            outcome_of(lambda: consumer.assign([("no-such-topic", 0)])),
+            outcome_of(lambda: consumer.assign([(name, 2)])),
+            outcome_of(lambda: consumer.end_offsets([(name, 2)])),
+            outcome_of(lambda: consumer.end_offsets([("no-such-topic", 0)])),
             "no-such-topic" in cluster.topics,
         ]
 
@@ -121,7 +121,7 @@ def what_is_not_there(cluster: Cluster, name: str) -> Any:
 @program
 def growing(cluster: Cluster, name: str) -> Any:
     topic = cluster.create_topic(name, partitions=2)
-    told_before = [told(lambda: topic.add_partitions(2)), told(lambda: topic.add_partitions(0))]
+    told_before = [outcome_of(lambda: topic.add_partitions(2)), outcome_of(lambda: topic.add_partitions(0))]
     with cluster.producer() as producer:
         before = producer.send(name, b"", key=b"alice").result().partition
         topic.add_partitions(5)
@@ -148,7 +148,7 @@ def options_of_a_topic(cluster: Cluster, name: str) -> Any:
         {"compression.type": "rar"},
         {"min.compaction.lag.ms": 50, "max.compaction.lag.ms": 5},
     ]
-    refused = [told(lambda options=options: topic.alter_config(options)) for options in wrong]
+    refused = [outcome_of(lambda options=options: topic.alter_config(options)) for options in wrong]
     known = ("retention.ms", "cleanup.policy", "max.message.bytes", "delete.retention.ms", "retention.bytes")
     return before, topic.config_overrides, refused, {option: topic.config[option] for option in known}
 
@@ -156,8 +156,8 @@ def options_of_a_topic(cluster: Cluster, name: str) -> Any:
 @program
 def defaults_of_a_topic(cluster: Cluster, name: str) -> Any:
     config = cluster.create_topic(name).config
-    ours = {option.dotted for option in streamlog.config.describe("topic")}  # type: ignore[attr-defined]
-    return {option: config.get(option) for option in sorted(ours - {"event.store", "index"})}
+    options = {option.dotted for option in streamlog.config.describe("topic")}  # type: ignore[attr-defined]
+    return {option: config.get(option) for option in sorted(options - {"event.store", "index"})}
 
 
 # -- producing ---------------------------------------------------------------------------------------------
@@ -196,8 +196,8 @@ def offsets_and_records(cluster: Cluster, name: str) -> Any:
         brief(topic[0].read(1)),
         brief(topic[0].read(0, max_records=1)),
         [(one.log_start_offset, one.high_watermark, one.log_end_offset) for one in topic],
-        told(lambda: topic[0].read(4)),
-        told(lambda: topic[0].read(3)),
+        outcome_of(lambda: topic[0].read(4)),
+        outcome_of(lambda: topic[0].read(3)),
     )
 
 
@@ -219,7 +219,7 @@ def times(cluster: Cluster, name: str) -> Any:
             [one and (one.offset, one.timestamp) for one in found],
             sought,
             consumer.position(partition),
-            told(lambda: consumer.offsets_for_times({partition: -3})),
+            outcome_of(lambda: consumer.offsets_for_times({partition: -3})),
         )
 
 
@@ -238,21 +238,21 @@ def records_that_are_refused(cluster: Cluster, name: str) -> Any:
     cluster.consumer_group(name, [name]).reset_offsets()  # creates __consumer_offsets if no group existed
     with cluster.producer() as producer:
         found = [
-            told(lambda: producer.send(name, b"no key").result()),
-            told(lambda: producer.send(name, b"x" * 6_000, key=b"k").result()),
-            told(lambda: producer.send(name, b"x" * 2_000_000, key=b"k").result()),
-            told(lambda: producer.send(name, "text")),
-            told(lambda: producer.send(name, b"", headers=[("a", object())])),  # type: ignore[list-item]
-            told(lambda: producer.send(name, b"", timestamp=-1)),
-            told(lambda: producer.send_many(name, [(b"k", b"v"), 7])),
-            told(lambda: producer.send("__consumer_offsets", b"", key=b"k").result()),
+            outcome_of(lambda: producer.send(name, b"no key").result()),
+            outcome_of(lambda: producer.send(name, b"x" * 6_000, key=b"k").result()),
+            outcome_of(lambda: producer.send(name, b"x" * 2_000_000, key=b"k").result()),
+            outcome_of(lambda: producer.send(name, "text")),
+            outcome_of(lambda: producer.send(name, b"", headers=[("a", object())])),  # type: ignore[list-item]
+            outcome_of(lambda: producer.send(name, b"", timestamp=-1)),
+            outcome_of(lambda: producer.send_many(name, [(b"k", b"v"), 7])),
+            outcome_of(lambda: producer.send("__consumer_offsets", b"", key=b"k").result()),
         ]
         producer.send(name, b"no key")
-        found.append(told(producer.flush))
+        found.append(outcome_of(producer.flush))
         producer.send(name, b"no key").exception()
-        found.append(told(producer.flush))
+        found.append(outcome_of(producer.flush))
         found.append(producer.send(name, b"with a key", key=b"k").result().offset)
-    return found, told(lambda: producer.send(name, b""))
+    return found, outcome_of(lambda: producer.send(name, b""))
 
 
 @program
@@ -262,8 +262,8 @@ def timestamps_out_of_bounds(cluster: Cluster, name: str) -> Any:
     )
     with cluster.producer() as producer:
         return [
-            told(lambda: producer.send(name, b"", timestamp=BIG_TIME).result()),
-            told(lambda: producer.send(name, b"", timestamp=5).result()),
+            outcome_of(lambda: producer.send(name, b"", timestamp=BIG_TIME).result()),
+            outcome_of(lambda: producer.send(name, b"", timestamp=5).result()),
             producer.send(name, b"").result().offset,
         ]
 
@@ -275,20 +275,20 @@ def acks(cluster: Cluster, name: str) -> Any:
     for number in (0, 1, "all"):
         with cluster.producer(acks=number) as producer:
             found.append(producer.send(name, b"x").result().offset)
-    return found, told(lambda: cluster.producer(acks=2)), len(all_of(cluster, name))
+    return found, outcome_of(lambda: cluster.producer(acks=2)), len(all_of(cluster, name))
 
 
 @program
 def options_of_clients(cluster: Cluster, name: str) -> Any:
     return [
-        told(lambda: cluster.producer(lingerr_ms=5)),
-        told(lambda: cluster.producer(config={"linger.ms": "soon"})),
-        told(lambda: cluster.producer(enable_idempotence=True, acks=1)),
-        told(lambda: cluster.producer(max_in_flight_requests_per_connection=6)),
-        told(lambda: cluster.consumer(config={"auto.offset.reset": "middle"})),
-        told(lambda: cluster.consumer(enable_partition_eof=True)),
-        told(lambda: cluster.consumer_group("", [name])),
-        told(lambda: cluster.consumer_group(name, ["a b"])),
+        outcome_of(lambda: cluster.producer(lingerr_ms=5)),
+        outcome_of(lambda: cluster.producer(config={"linger.ms": "soon"})),
+        outcome_of(lambda: cluster.producer(enable_idempotence=True, acks=1)),
+        outcome_of(lambda: cluster.producer(max_in_flight_requests_per_connection=6)),
+        outcome_of(lambda: cluster.consumer(config={"auto.offset.reset": "middle"})),
+        outcome_of(lambda: cluster.consumer(enable_partition_eof=True)),
+        outcome_of(lambda: cluster.consumer_group("", [name])),
+        outcome_of(lambda: cluster.consumer_group(name, ["a b"])),
         cluster.producer(config={"linger.ms": "7"}, socket_timeout_ms=5_000).config.linger_ms,
     ]
 
@@ -299,13 +299,13 @@ def serdes(cluster: Cluster, name: str) -> Any:
     with cluster.producer(key_serializer="str", value_serializer="json") as producer:
         producer.send(name, {"a": [1, None]}, key="k")
         producer.send(name, None, key="k")
-        refused = told(lambda: producer.send(name, object(), key="k"))
+        refused = outcome_of(lambda: producer.send(name, object(), key="k"))
     with cluster.producer() as producer:
         producer.send(name, b"{")
     with cluster.consumer(key_deserializer="str", value_deserializer="json") as consumer:
         consumer.assign([(name, 0)])
         first = consumer.poll(10)
-        wrong = [told(lambda: consumer.poll(10)), told(lambda: consumer.poll(10))]
+        wrong = [outcome_of(lambda: consumer.poll(10)), outcome_of(lambda: consumer.poll(10))]
         return refused, brief(first), wrong, consumer.position((name, 0))
 
 
@@ -334,9 +334,9 @@ def seeking(cluster: Cluster, name: str) -> Any:
         found += [consumer.position(at), consumer.poll(0.2), consumer.at_end]
         consumer.seek(at, 99)
         found += [brief(consumer.poll(10, max_records=1))]
-        found += [told(lambda: consumer.seek(at, -1)), told(lambda: consumer.seek((name, 1), 0))]
-        found += [told(lambda: consumer.position((name, 1))), told(consumer.commit)]
-        return [*found, told(lambda: consumer.subscribe([name]))]
+        found += [outcome_of(lambda: consumer.seek(at, -1)), outcome_of(lambda: consumer.seek((name, 1), 0))]
+        found += [outcome_of(lambda: consumer.position((name, 1))), outcome_of(consumer.commit)]
+        return [*found, outcome_of(lambda: consumer.subscribe([name]))]
 
 
 @program
@@ -347,7 +347,9 @@ def resets(cluster: Cluster, name: str) -> Any:
         with cluster.consumer(auto_offset_reset=reset, **QUICK) as consumer:
 
             def look(consumer: streamlog.Consumer = consumer, wait: float = wait) -> Any:
-                return told(lambda: len(consumer.poll(wait))), told(lambda: consumer.position((name, 0)))
+                return outcome_of(lambda: len(consumer.poll(wait))), outcome_of(
+                    lambda: consumer.position((name, 0))
+                )
 
             consumer.assign([(name, 0)])
             found.append(look())
@@ -391,17 +393,17 @@ def deleting_records(cluster: Cluster, name: str) -> Any:
     found = [
         partition.delete_records(4),
         partition.delete_records(2),
-        told(lambda: partition.delete_records(11)),
-        told(lambda: partition.delete_records(-2)),
+        outcome_of(lambda: partition.delete_records(11)),
+        outcome_of(lambda: partition.delete_records(-2)),
         partition.log_start_offset,
-        told(lambda: partition.read(2)),
+        outcome_of(lambda: partition.read(2)),
         brief(partition.read())[:1],
         brief(all_of(cluster, name))[:1],
         partition.delete_records(-1),
         partition.read(),
     ]
     cluster.create_topic(f"{name}-c", config={"cleanup.policy": "compact"})
-    return found, told(lambda: cluster.topic(f"{name}-c")[0].delete_records(0))
+    return found, outcome_of(lambda: cluster.topic(f"{name}-c")[0].delete_records(0))
 
 
 @program
@@ -412,7 +414,7 @@ def a_topic_deleted_under_a_consumer(cluster: Cluster, name: str) -> Any:
         found = [len(consumer.poll(10))]
         cluster.delete_topic(name)
         for _ in range(20):
-            answer = told(lambda: consumer.poll(0.5))
+            answer = outcome_of(lambda: consumer.poll(0.5))
             if answer:
                 return found, answer
     return found
@@ -432,14 +434,14 @@ def offsets_of_a_group(cluster: Cluster, name: str) -> Any:
             read += len(consumer.poll(10))
         found += [group.offsets(), consumer.commit(), group.offsets(), group.lag(), group.state]
         found += [[member.assignment for member in group.members()]]
-        found += [told(lambda: group.reset_offsets("earliest")), told(group.delete)]
+        found += [outcome_of(lambda: group.reset_offsets("earliest")), outcome_of(group.delete)]
         consumer.commit({TopicPartition(name, 1): 2})
         found += [group.offsets(), consumer.committed((name, 1))]
-        found += [told(lambda: consumer.commit({TopicPartition("no-such-topic", 0): 2}))]
+        found += [outcome_of(lambda: consumer.commit({TopicPartition("no-such-topic", 0): 2}))]
     found += [group.members(), group.state, group.lag()]
     found += [group.reset_offsets(to) for to in ("earliest", "latest", 3, "shift:-1", {(name, 0): 99})]  # type: ignore[dict-item]
-    found += [told(lambda: group.reset_offsets("middle")), group.offsets(), name in cluster.groups]
-    return [*found, told(group.delete), told(group.delete), name in cluster.groups]
+    found += [outcome_of(lambda: group.reset_offsets("middle")), group.offsets(), name in cluster.groups]
+    return [*found, outcome_of(group.delete), outcome_of(group.delete), name in cluster.groups]
 
 
 @program
@@ -512,10 +514,10 @@ def transactions(cluster: Cluster, name: str) -> Any:
         with pytest.raises(KeyError), producer.transaction():
             producer.send(name, b"aborted").result()
             raise KeyError
-        found: list[Any] = [told(lambda: producer.send(name, b""))]
+        found: list[Any] = [outcome_of(lambda: producer.send(name, b""))]
         with producer.transaction():
             producer.send(name, b"open").result()
-            found += [told(lambda: producer.transaction().__enter__())]
+            found += [outcome_of(lambda: producer.transaction().__enter__())]
             for isolation in ("read_committed", "read_uncommitted"):
                 values = [record.value for record in all_of(cluster, name, isolation_level=isolation)]
                 with cluster.consumer(isolation_level=isolation, **QUICK) as consumer:
@@ -537,7 +539,7 @@ def fencing(cluster: Cluster, name: str) -> Any:
             with old.transaction():
                 old.send(name, b"too late")
 
-        found = [told(again), told(again)]
+        found = [outcome_of(again), outcome_of(again)]
     return found, [one.value for one in all_of(cluster, name, isolation_level="read_committed")]
 
 
@@ -568,21 +570,23 @@ def read_process_write(cluster: Cluster, name: str) -> Any:
 
 
 @pytest.fixture(scope="module")
-def ours() -> Iterator[Cluster]:
+def embedded() -> Iterator[Cluster]:
     with streamlog.open(":memory:") as cluster:
         yield cluster
 
 
 @pytest.mark.parametrize("tested", PROGRAMS)
 def test_streamlog_and_kafka_give_the_same_results(
-    tested: str, ours: Cluster, connected: Cluster, name: str
+    tested: str, embedded: Cluster, connected: Cluster, name: str
 ) -> None:
-    here = PROGRAMS[tested](ours, name)
+    here = PROGRAMS[tested](embedded, name)
     there = PROGRAMS[tested](connected, name)
     assert here == there
 
 
-def test_comparison_detects_a_difference(ours: Cluster, name: str) -> None:
+def test_comparison_detects_a_difference(embedded: Cluster, name: str) -> None:
     with pytest.raises(AssertionError):
-        assert told(lambda: ours.topic(name)) == told(lambda: len(ours.create_topic(name)))
+        assert outcome_of(lambda: embedded.topic(name)) == outcome_of(
+            lambda: len(embedded.create_topic(name))
+        )
     assert re.fullmatch(r"[\w-]+", name)
