@@ -1,10 +1,12 @@
 """The `acks` with which a benchmark writes its input and the pipeline's outputs."""
 
 from collections import defaultdict
+from math import inf
 
 import pytest
 
 from streamlog import Streams
+from streamlog.benchmarking import figures
 from streamlog.client.producing.producer import Producer
 from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.testing import BenchmarkResult, benchmark_pipeline, wait_until
@@ -67,8 +69,8 @@ def test_acks_applies_to_outputs_that_are_not_transactional(kind, exactly_once, 
 
 
 @pytest.mark.parametrize(("acks", "number"), [("all", ALL), (-1, ALL), (1, 1), ("0", 0)])
-def test_acks_applies_to_the_input(acks, number, acks_of):
-    # So low a rate is within the reach of the driver on a busy machine.
+def test_acks_applies_to_the_input(acks, number, acks_of, monkeypatch):
+    monkeypatch.setattr(figures, "JITTER_SECONDS", inf)  # the driver may be late on a busy machine
     result = measure(bool, backlog=None, rate=10, seconds=1, acks=acks)
     assert acks_of["input"] == {number}
     assert any("applies only to the input" in note for note in result.notes) == (number != ALL)

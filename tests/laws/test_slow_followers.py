@@ -1,7 +1,7 @@
 """Law 9: a send waits for no follower with acks 0 or 1, and for none outside the ISR with "all".
 
-Each fault lasts longer than a test may take, so a send that waits for the follower times out. Time passes only
-where a test advances the clock.
+Each fault lasts longer than a test may take, so a send that waits for the follower times out. A test advances
+the clock instead of waiting for a timeout.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.client.services.internals import runtime_of
 from streamlog.errors import StreamlogError
 from streamlog.testing import MovingClock, Simulation
-from tests.support.waiting import until
+from tests.support.waiting import all_others_wait, ignore_threads_of_others, until
 
 LEADER, HEALTHY, SLOW = 0, 1, 2
 WAIT_SECONDS = 20
@@ -132,11 +132,14 @@ def test_send_does_not_wait_while_another_partitions_leader_commits_slowly(tmp_p
 
 @pytest.mark.parametrize("fault", ["slow_disk", "delay"])
 def test_advancing_the_clock_counts_toward_a_delay(tmp_path, clock, fault):
-    with opened(tmp_path / "data", clock) as cluster:
+    ignore_threads_of_others()
+    # Each jump uses up one heartbeat interval of a session, whether or not the broker's thread has run since the last.
+    with opened(tmp_path / "data", clock, broker_session_timeout_ms=10**9) as cluster:
         cluster.alter_config({"replica.lag.time.max.ms": 10**9})
         FAULTS[fault][0](cluster)
         sent = cluster.producer(acks="all", delivery_timeout_ms=2**31 - 1).send("trips", b"x", partition=0)
-        until(lambda: clock.advance(600) or sent.done())
+        # The clock waits for the brokers. Otherwise it could pass the lag limit before a slow thread has run.
+        until(lambda: sent.done() or (all_others_wait() and clock.advance(600)))
         assert sent.result().offset == 1
         assert isr_of(cluster) == {LEADER, HEALTHY, SLOW}
 

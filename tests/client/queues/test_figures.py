@@ -10,6 +10,7 @@ import pytest
 
 import streamlog
 from streamlog.cli import main
+from streamlog.client.cluster import queue_reports
 from streamlog.testing import MovingClock
 from tests.support.backend_kinds import cluster_of_kind
 
@@ -160,7 +161,8 @@ STEPS = [
     "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 20))]
 )
 @pytest.mark.parametrize("kind", ["owner", "guest"])
-def test_figures_equal_a_model(kind, seed, tmp_path):
+def test_figures_equal_a_model(kind, seed, tmp_path, monkeypatch):
+    monkeypatch.setattr(queue_reports, "METRICS_TIMEOUT_MS", 60_000)  # the metrics omit a queue that is late
     rng, clock = random.Random(seed), MovingClock()
     with cluster_of_kind(kind, tmp_path, runtime=clock.runtime()) as cluster:
         queue = Queue(cluster, clock, rng)

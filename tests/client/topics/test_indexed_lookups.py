@@ -61,6 +61,8 @@ UUID_SPELLINGS = [
     lambda key: f'{{"id":"{key}"}}',
     lambda key: "-".join(key.hex),
 ]
+NO_COMPACTION = {"log_cleaner_enable": False}
+"""The options of a test that expects replaced rows, which the cleaner would remove if the test were slow."""
 
 
 @pytest.fixture
@@ -135,7 +137,10 @@ def cents_of(records):
 @pytest.mark.parametrize("kind", KEYS)
 def test_each_reader_uses_only_the_index(kind, mode, tmp_path):
     key_type, keys = KEYS[kind]
-    with cluster_of_kind("guest" if mode == "guest" else "owner", tmp_path) as writer, ExitStack() as stack:
+    with (
+        cluster_of_kind("guest" if mode == "guest" else "owner", tmp_path, **NO_COMPACTION) as writer,
+        ExitStack() as stack,
+    ):
         for name in "te":
             fill(writer, declare(writer, name, key_type, name == "t", index=True), keys, rounds=3)
         declare(writer, key=key_type).write(None, key=keys[1])
@@ -328,7 +333,7 @@ def test_other_key_types_are_rejected_but_work_if_the_option_is_set_elsewhere(cl
 def test_declaration_adds_keeps_and_removes_the_index(kind, tmp_path, monkeypatch):
     monkeypatch.setattr(key_index, "SLICE_OFFSETS", 50)
     keys = KEYS["str"][1][:100]
-    with cluster_of_kind(kind, tmp_path) as cluster:
+    with cluster_of_kind(kind, tmp_path, **NO_COMPACTION) as cluster:
         table = declare(cluster, index=False)
         fill(cluster, table, keys, rounds=4)
         cluster.create_topic("t", index=False, exist_ok=True)
@@ -365,7 +370,7 @@ def test_unfinished_removal_is_finished_by_a_next_owner_that_writes_nothing(brok
 def test_unfinished_index_is_right_and_is_finished_by_the_next_owner(tmp_path, monkeypatch):
     monkeypatch.setattr(key_index, "SLICE_OFFSETS", 16)
     keys = KEYS["str"][1][:40]
-    with monkeypatch.context() as patch, streamlog.open(tmp_path, sync="off") as cluster:
+    with monkeypatch.context() as patch, streamlog.open(tmp_path, sync="off", **NO_COMPACTION) as cluster:
         patch.setattr(KeyIndexes, "_schedule", lambda *_: None)
         table = declare(cluster)
         fill(cluster, table, keys, rounds=10)
@@ -375,7 +380,7 @@ def test_unfinished_index_is_right_and_is_finished_by_the_next_owner(tmp_path, m
             assert cents_of(table.read(key=keys[0], last=2)) == [9, 10]
             assert list(cluster.sql("SELECT cents FROM t WHERE key = ?", keys[0])) == [(10,)]
         assert 0 < len(entries(cluster)) < 400
-    with streamlog.open(tmp_path, sync="off") as cluster:
+    with streamlog.open(tmp_path, sync="off", **NO_COMPACTION) as cluster:
         until(lambda: len(entries(cluster)) == 401)
         with only_the_index():
             assert declare(cluster).get(keys[0]) == Account(10)
@@ -476,10 +481,10 @@ def test_deletion_shrinks_the_index(cluster, cause):
 
 def test_vacuum_leaves_only_the_entry_of_a_tombstone(tmp_path):
     def count():
-        with streamlog.open(tmp_path, sync="off") as cluster:
+        with streamlog.open(tmp_path, sync="off", **NO_COMPACTION) as cluster:
             return entries(cluster).count(slot_of(b"key 7"))
 
-    with streamlog.open(tmp_path, sync="off") as cluster:
+    with streamlog.open(tmp_path, sync="off", **NO_COMPACTION) as cluster:
         table = declare(cluster, index=True)
         fill(cluster, table, KEYS["str"][1][:100], rounds=3)
         table.write(None, key="key 7")

@@ -32,8 +32,9 @@ def deliver(name, keys):
     """Write a file of rows, given its name or the number of its day."""
     name = f"prices-{date(2025, 1, 1) + timedelta(name)}" if isinstance(name, int) else name
     modified = next(MODIFICATION_TIMES)
-    Path(f"in/{name}.csv").write_text("sku,price\n" + "".join(f"s{key},{modified}\n" for key in keys))
-    os.utime(f"in/{name}.csv", (modified, modified))
+    Path("draft").write_text("sku,price\n" + "".join(f"s{key},{modified}\n" for key in keys))
+    os.utime("draft", (modified, modified))
+    os.replace("draft", f"in/{name}.csv")  # a running source must not see it with another content or time
 
 
 def run(cluster, **options):

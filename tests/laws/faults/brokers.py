@@ -27,7 +27,7 @@ class Brokers:
     watch_seconds = 0.5
     """The wait for something that must not happen. A busy machine can only make such a check less strict."""
     blocked_seconds = 4
-    """The wait for something that happens on streamlog, but not on Kafka."""
+    """The wait for something that happens with only some of the brokers and clients."""
     poll_seconds = 0.05
 
     def options(self) -> dict[str, object]:

@@ -58,7 +58,7 @@ def acks_with_a_paused_leader(cluster):
     topic = cluster.topic()
     unacknowledged, leader_only, replicated = writers_for_each_acks(topic)
     cluster.pause(A, wait=False)
-    yield "acks=0", unacknowledged.send("x").early_result()
+    yield "acks=0", unacknowledged.send("x").result(cluster.brokers.blocked_seconds)
     yield "acks=1", leader_only.send("y").early_result()
     yield "acks=all", replicated.send("z").early_result()
     cluster.settle()
