@@ -18,7 +18,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "records-missed",
-        "Retention or `delete_records` removed records before a consumer had read them.",
+        "Retention or `delete_records` removed records before a consumer had read them, or compaction may have "
+        "removed deletions that a group had not read.",
         'Keep records for longer. A consumer of your own can pass `auto_offset_reset="none"` to stop at a gap.',
     ),
     Pitfall(
