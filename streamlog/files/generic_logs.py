@@ -80,7 +80,7 @@ _AFTER_LEVEL: Final = re.compile(
 )
 _PAIRS_START: Final = re.compile(r"[\w.@-]+=")
 _PAIR: Final = re.compile(r'(?<![^ \t])([\w.@-]+)=(?:"((?:[^"\\]|\\.)*)"|(\S*))')
-_PAIR_KEYS: Final = {
+PAIR_KEYS: Final = {
     "time": ("time", "ts", "t", "timestamp", "@timestamp"),
     "level": ("level", "lvl", "severity", "loglevel", "log.level"),
     "component": ("logger", "component"),
@@ -286,7 +286,7 @@ def _pairs(record: str) -> Fields | None:
     line, newline, rest = record.partition("\n")
     pairs = {key.lower(): quoted or plain for key, quoted, plain in reversed(_PAIR.findall(line))}
     fields: Fields = {}
-    for name, keys in _PAIR_KEYS.items():
+    for name, keys in PAIR_KEYS.items():
         if (key := next((key for key in keys if key in pairs), None)) is not None:
             fields[name] = _ESCAPE.sub(r"\1", pairs[key])
     if not TIMESTAMP.match(fields.get("time") or "") and not (fields.get("level") or "").isalpha():

@@ -88,6 +88,17 @@ class ParsedLines:
             return [*FORMATS[row[FORMAT]].groupindex, *["level"] * bool(row.get("level"))]
         return [name for name in _GENERIC_COLUMNS if row.get("level" if name == "component" else name)]
 
+    def others_with(self, names: Collection[str]) -> list[int]:
+        """Return the indexes of the lines that do not match the topic's format, and have any of these columns."""
+        rows = self._rows
+        found = {
+            at
+            for name in names
+            for at in self._others
+            if rows[at] and rows[at].get(name) and not (name == "level" and self.has_occasional_level(at))
+        }
+        return sorted(found)
+
     def has_occasional_level(self, at: int) -> bool:
         """Return whether a line has a level although its format, syslog, has none in most lines."""
         row = self._rows[at]

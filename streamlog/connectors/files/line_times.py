@@ -29,6 +29,7 @@ from streamlog.connectors.files.file_listing import ListedFile
 from streamlog.connectors.files.file_records import Split
 from streamlog.errors.wording import plural
 from streamlog.files.generic_logs import SENTENCE
+from streamlog.files.json_logs import log_field
 from streamlog.files.log_lines import FORMAT, LOOSE, format_of, header_of, is_continuation, line_of
 from streamlog.files.log_times import date_orders, has_zone, numeric_date, parse_timestamp
 from streamlog.record import NO_TIMESTAMP, Headers, Record
@@ -38,11 +39,6 @@ from streamlog.values.times import epoch_ms
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
-TIME_FIELDS: Final = (
-    "@timestamp", "timestamp", "time", "ts", "t", "@t", "asctime", "datetime", "date", "time_iso8601", "time_local",
-    "timemillis", "__realtime_timestamp",
-)  # fmt: skip
-"""The fields in which common loggers put the time, in lower case. The first that a line has counts."""
 PREVIOUS_FIELD: Final = "line_time"
 ORDERS_FIELD: Final = "line_time_orders"
 """The entries of a log's parser state: the last time of a line, and the order of each form of date."""
@@ -269,14 +265,8 @@ def _time_field(value: bytes, today: date) -> _Written | None:
         fields = {name.lower(): field for name, field in _decode_object(value).items()}
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return None
-    for name in TIME_FIELDS:
-        field = fields.get(name)
-        if isinstance(field, dict):  # MongoDB
-            field = field.get("$date")
-        text = str(field) if isinstance(field, str | int | float) else ""
-        if text and (numeric_date(text) or parse_timestamp(text, "", today)):  # it may also be a duration
-            return _Written(text)
-    return None
+    found = log_field(fields, "time", today)
+    return None if found is None else _Written(found[1])
 
 
 def _form(day: str) -> str:

@@ -13,11 +13,14 @@ import re
 from itertools import pairwise
 from typing import Final
 
+from streamlog import pitfalls
 from streamlog.connectors.files.file_content import open_listed
 from streamlog.connectors.files.file_identity import Log
 from streamlog.connectors.files.file_listing import ListedFile
 from streamlog.connectors.files.file_records import LINE_BYTES_MAX
 from streamlog.files.csv_rows import split_lines
+from streamlog.files.json_logs import is_json_entry
+from streamlog.files.log_lines import header_of, line_of
 from streamlog.record import Headers, Record
 
 MATCHED_FIELD: Final = "first_line_matched"
@@ -49,6 +52,12 @@ class MultilineRecords:
             del bounds[-1]
         if bounds[-1] > first_match:
             self._log.parser[MATCHED_FIELD] = True
+        if any(
+            end - start > 2 and all(map(_is_entry, lines[end - 2 : end])) for start, end in pairwise(bounds)
+        ):
+            message = "has entries of another layout after a line that matches first_line, so they became one record"
+            remedy = "Copy the file without --first-line (first_line=), or with a pattern that matches all its entries"
+            pitfalls.warn("file-misread", self._file.path, message, remedy=remedy)
         values = [b"\n".join(lines[start:end]) for start, end in pairwise(bounds)]
         return [Record(value=value, headers=headers) for value in values], size
 
@@ -68,3 +77,14 @@ class MultilineRecords:
                     return True
                 position -= len(line)
         return False
+
+
+def _is_entry(line: bytes) -> bool:
+    """Return whether a line is a log entry with its own time, rather than part of a message or stack trace."""
+    if line.startswith(b"{"):
+        return is_json_entry(line)
+    may_have_header = line[:1].isdigit() or line.startswith(b"[")
+    fields = header_of(line_of(line)) if may_have_header else None
+    return (
+        fields is not None and bool(fields.get("time")) and bool(fields.get("level") or fields.get("status"))
+    )

@@ -18,12 +18,13 @@ from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.client.reading.log_layouts import SAMPLE_LINES, TopicLayouts
-from streamlog.client.reading.log_parser import ParsedLines, converted
+from streamlog.client.reading.log_parser import ParsedLines, converted, day_of
 from streamlog.columns import Columns
 from streamlog.connectors.running.row_descriptions import file_of
 from streamlog.connectors.running.sink import Sink
 from streamlog.files.column_types import native_headers, types_of
 from streamlog.files.documents import is_json
+from streamlog.files.json_logs import LOG_FIELDS, log_field
 from streamlog.files.json_numbers import quote_non_finite
 from streamlog.files.log_lines import KINDS, columns_of, format_of, header_of, line_of
 from streamlog.record import Headers, Record, TopicPartition
@@ -116,6 +117,7 @@ class _TopicRows:
         self._is_json_log = 2 * len(objects) >= len(values) and any(map(header_of, lines))
         self._layouts = TopicLayouts(self._read, self._format)
         self._sampled_kinds = {name: KINDS[name] for name in self._names} or _kinds_in(objects)
+        self._unsortable_time = _unsortable_time(objects[:1] + objects[-1:])
         self._target: Mapping[str, str] = {}
         self._kinds = self._sampled_kinds if is_typed else {}
         """The kinds to which the values of log columns are converted."""
@@ -171,6 +173,8 @@ class _TopicRows:
         other_types, headers = self._conversion(tuple(row))
         for name in other_types:
             row[name] = self._converted(name, row[name], record)
+        if "time" in other_types and row["time"] is not None:
+            self._check_time_order()
         if path:
             row["file"] = path.decode("utf-8", "backslashreplace")
         row["value"] = run.lines.lines[index]
@@ -198,8 +202,35 @@ class _TopicRows:
                 row[name] = self._converted(name, _decoded(raw), record)
             else:
                 row[field] = raw
+        row |= self._from_other_names(fields, record)
         _, headers = self._conversion(tuple(name for name in self._kinds if name in row))
         return replace(record, value=msgspec.json.encode(row), headers=(*record.headers, *headers))
+
+    def _from_other_names(self, fields: Mapping[str, msgspec.Raw], record: Record) -> dict[str, Any]:
+        """Return the log columns that a JSON line has under other names, such as `ts` for `time`."""
+        lowercase = {field.lower(): raw for field, raw in fields.items()}
+        row = {}
+        for name, others in LOG_FIELDS.items():
+            # An access log has no level, but the logs that share its topic usually do.
+            if name not in lowercase and (name in self._kinds or name == "level"):
+                values = {other: _decoded(lowercase[other]) for other in others if other in lowercase}
+                if found := log_field(values, name, day_of(record.timestamp)):
+                    row[name] = self._converted(name, found[1], record) if name in self._kinds else found[1]
+        return row
+
+    def _check_time_order(self) -> None:
+        """Warn if the time of a text line, in UTC, goes into a column that has JSON times in another form."""
+        if self._unsortable_time is not None:
+            message = (
+                f"it is text, because the first records are JSON, so {self._unsortable_time!r} is not ordered by "
+                "time among the UTC times of other logs"
+            )
+            remedy = (
+                "Convert it to a timestamp in the queries that order it, as with datetime(time) in SQLite"
+            )
+            pitfalls.warn(
+                "dates-compared-as-text", f"column 'time' of {self._subject}", message, remedy=remedy
+            )
 
     def _converted(self, name: str, value: Any, record: Record) -> Any:
         kind = self._kinds[name]
@@ -242,6 +273,17 @@ def _kinds_in(objects: list[bytes]) -> dict[str, str]:
                 values.setdefault(field.lower(), []).append(_decoded(raw))
     kinds = {name: common_kind(found) for name, column in values.items() if (found := kinds_of(column))}
     return {name: kind for name, kind in kinds.items() if kind in _CONVERTED_KINDS}
+
+
+def _unsortable_time(objects: list[bytes]) -> str | None:
+    """Return a `time` of these JSON lines that is not written in UTC and in the ISO 8601 form of text lines."""
+    for value in objects:
+        raw = _fields_of(value).get("time")
+        text = None if raw is None else _decoded(raw)
+        time = converted(text, "timestamp", 0) if isinstance(text, str) else None
+        if time is not None and not str(text).startswith(time.isoformat(timespec="minutes")):
+            return str(text)
+    return None
 
 
 def _with_file(record: Record) -> Record:

@@ -55,7 +55,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "log-not-parsed",
-        "`parse_logs` cannot determine a line's layout or date order, or a value does not fit its column.",
+        "A log line's layout or date order is unknown, or its values do not fit the columns of a sink or query.",
         "Load the files with `--pattern`, and with `--date-order` if the dates need it.",
     ),
     Pitfall(
@@ -159,7 +159,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "log-times-are-local",
-        "A query uses `NOW()` or `CURRENT_DATE`, which are in UTC, with a log whose times have no zone.",
+        "A query mixes log times that have no zone with times in UTC, such as `NOW()` or those of another log.",
         "Name the log's zone, as in `CONVERT_TZ(time, 'America/New_York', 'UTC')`.",
     ),
     Pitfall(

@@ -6,6 +6,9 @@
 
 A column that is used directly as a string is replaced with a hidden column that holds the unparsed cells.
 Where that is impossible, such as outside a subquery, `coercion` formats the parsed value instead.
+
+Likewise, LIKE and the string functions get the text of a JSON line when they are applied to `value`. In a text log,
+`user->id` gets the object of a JSON line, although the column `user` is a string.
 """
 
 from __future__ import annotations
@@ -28,6 +31,10 @@ from streamlog.sql.typedefs import Parameters
 
 _ONLY_STRINGS = ("CONCAT", "CONCAT_WS", "REGEXP_EXTRACT", "REGEXP_EXTRACT_ALL")
 """The functions in which any argument can be the string."""
+_OF_LINES = STRING_FUNCTIONS.union(("REGEXP_EXTRACT", "REGEXP_EXTRACT_ALL")).difference(
+    ("LEN", "MASK", "MD5", "SHA1", "SHA256", "SHA512", "CONTAINS")
+)
+"""The functions that have no result for an object. CONTAINS looks for a key, except in a log."""
 
 
 def with_cell_text(query: syntax.Query, tables: Sequence[object], parameters: Parameters) -> syntax.Query:
@@ -39,10 +46,15 @@ def with_cell_text(query: syntax.Query, tables: Sequence[object], parameters: Pa
         parameters: The values of the `?` placeholders.
     """
     sources = [query.source, *(join.source for join in query.joins)]
+    named = {part.name.lower() for part in parts_of(query) if isinstance(part, syntax.Name)}
     topics = [
         (source.alias or source.name, table)
         for source, table in zip(sources, tables, strict=True)
-        if isinstance(table, TopicSource) and any(map(table.has_text, table.columns))
+        if isinstance(table, TopicSource)
+        and (
+            any(map(table.has_text, table.columns))
+            or any(table.is_json_line(name) or table.flattens_json(name) for name in named)
+        )
     ]
     if not topics:
         return query
@@ -74,6 +86,7 @@ class _Rewriter:
         self, topics: Sequence[tuple[str, TopicSource]], excluded: set[str], parameters: Parameters
     ) -> None:
         self._topics, self._excluded, self._parameters = topics, excluded, parameters
+        self._has_logs = all(topic.has_log_fields for _, topic in topics)
 
     def rewrite(self, tree: Any) -> Any:
         return changed(tree, self._change)
@@ -81,13 +94,20 @@ class _Rewriter:
     def _change(self, node: syntax.Node) -> syntax.Node | None:
         if isinstance(node, syntax.Subquery):
             return node
-        if isinstance(node, syntax.Like) or (isinstance(node, syntax.Cast) and type_of(node.to) == STRING):
+        if isinstance(node, syntax.Field):
+            return replace(node, operand=self._holder(node.operand))
+        if isinstance(node, syntax.Item):
+            return replace(node, operand=self._holder(node.operand), index=self.rewrite(node.index))
+        if isinstance(node, syntax.Like):
+            return replace(node, operand=self._string(node.operand, takes_lines=True))
+        if isinstance(node, syntax.Cast) and type_of(node.to) == STRING:
             return replace(node, operand=self._string(node.operand))
         if isinstance(node, syntax.Call):
             name = SYNONYMS.get(node.name, node.name)
             is_first_string = name in STRING_FUNCTIONS or name in STRING_AGGREGATES
             count = len(node.arguments) if name in _ONLY_STRINGS else int(is_first_string)
-            strings = map(self._string, node.arguments[:count])
+            takes_lines = name in _OF_LINES or (name == "CONTAINS" and self._has_logs)
+            strings = (self._string(argument, takes_lines) for argument in node.arguments[:count])
             arguments = (*strings, *self.rewrite(node.arguments[count:]))
             return replace(node, arguments=arguments, order_by=self.rewrite(node.order_by))
         if isinstance(node, syntax.Binary) and node.operator == "||":
@@ -99,8 +119,8 @@ class _Rewriter:
             return replace(node, operand=self._string(node.operand))
         return None
 
-    def _find(self, node: syntax.Expression) -> tuple[TopicSource, str, SqlType] | None:
-        """Return the topic, name and type of the CSV column that a node refers to, if it is one."""
+    def _column(self, node: syntax.Expression) -> tuple[TopicSource, str, SqlType] | None:
+        """Return the topic, name and type of the column that a node refers to, if it is one."""
         if not isinstance(node, syntax.Name) or node.name.upper() in self._excluded:
             return None
         matches = [
@@ -111,18 +131,33 @@ class _Rewriter:
             if name.upper() == node.name.upper()
         ]
         matches = [match for match in matches if match[1] == node.name] or matches
-        return matches[0] if len(matches) == 1 and matches[0][0].has_text(matches[0][1]) else None
+        return matches[0] if len(matches) == 1 else None
 
-    def _string(self, node: syntax.Expression) -> Any:
-        """Rewrite an operand that is used as a string."""
-        column = self._find(node)
-        return self.rewrite(node) if column is None else replace(node, name=column[0].text_column(column[1]))
+    def _string(self, node: syntax.Expression, takes_lines: bool = False) -> Any:
+        """Rewrite an operand that is used as a string. With `takes_lines`, it can also be an entire JSON line."""
+        if column := self._column(node):
+            topic, name, _ = column
+            if topic.has_text(name) or (takes_lines and topic.is_json_line(name)):
+                return replace(node, name=topic.text_column(name))
+        return self.rewrite(node)
+
+    def _holder(self, node: syntax.Expression) -> Any:
+        """Rewrite an operand whose field or element is read."""
+        if column := self._column(node):
+            topic, name, _ = column
+            if topic.flattens_json(name):
+                return replace(node, name=topic.json_column(name))
+        return self.rewrite(node)
 
     def _is_spelled(self, node: syntax.Expression, others: Sequence[syntax.Expression]) -> bool:
         """Return whether a CSV column is compared with strings that make sense only as text, such as 'N/A' or '007'."""
-        column = self._find(node)
+        column = self._column(node)
         values = [self._constant(operand) for operand in others]
-        if column is None or not all(isinstance(value, str) for value in values):
+        if (
+            column is None
+            or not column[0].has_text(column[1])
+            or not all(isinstance(value, str) for value in values)
+        ):
             return False
         if isinstance(self._parameters, ParameterValues) and any(
             isinstance(other, syntax.Parameter) for other in others

@@ -230,15 +230,20 @@ def find_fractions(topic: TopicSource, query: syntax.Query) -> None:
                 return
 
 
+def has_star(query: syntax.Query) -> bool:
+    """Return whether a query or one of its subqueries selects `*`."""
+    return any(
+        isinstance(part, syntax.Selected) and isinstance(part.expression, syntax.Star)
+        for part in parts_of(query)
+    )
+
+
 class NewFields:
     """A collector of the fields that a query reads but that the topic's sample lacked."""
 
     def __init__(self, topic: TopicSource, query: syntax.Query) -> None:
         self._topic = topic
-        self.has_star = any(
-            isinstance(part, syntax.Selected) and isinstance(part.expression, syntax.Star)
-            for part in parts_of(query)
-        )
+        self.has_star = has_star(query)
         self._known = set(topic.inferred_fields)
         self._new: dict[object, Columns] = {}
         """An example record for each new field and each first byte of its value, which indicates the type."""

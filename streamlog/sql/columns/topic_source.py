@@ -40,6 +40,7 @@ from streamlog.client.services.staleness import AddedPartitions
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.columns import Columns
 from streamlog.files.change_headers import is_change
+from streamlog.files.json_logs import LOG_FIELDS
 from streamlog.files.source_tables import AddedColumns, SourceColumn, example_row
 from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import Headers, TopicPartition
@@ -49,7 +50,8 @@ from streamlog.sql.formats import object_keys, typed_json
 from streamlog.sql.formats.column_decoders import Report, ignore_losses
 from streamlog.sql.formats.event_time import ColumnTimeRule, EventTime, milliseconds
 from streamlog.sql.formats.inference import OVERRIDABLE, SAMPLE_RECORDS, Found, Inference
-from streamlog.sql.formats.log_values import JsonLogValues, LineValues
+from streamlog.sql.formats.log_checks import LogChecks
+from streamlog.sql.formats.log_values import JsonLogValues, LineValues, json_lines, nested_json
 from streamlog.sql.formats.record_batches import (
     captured_rows,
     header_column,
@@ -166,6 +168,8 @@ class TopicSource:
         """A check of the event times in each batch that is decoded."""
         self.check_keys: Callable[[list[bytes | None]], None] | None = None
         """A check of the keys in each batch of a persistent or push query."""
+        self.log_checks: LogChecks | None = None
+        """The checks of a pull query, if the records can be log lines."""
         self.output_types: OutputTypes | None = None
         """The types that an application writes to the topic, as far as the query uses them."""
         self._entire_values: ValueDecoder | None = None
@@ -195,8 +199,10 @@ class TopicSource:
         """Whether resent dead letters are rows in addition to their originals."""
         self.first_change: tuple[bytes | None, Headers] | None = None
         """The key and headers of the first sampled row of a database table."""
-        self._text_columns: dict[str, str] = {}
-        """The field of each hidden column that holds unparsed CSV cells."""
+        self._text_columns: dict[str, str | None] = {}
+        """The field of each hidden column that holds unparsed CSV cells, or None for the entire value."""
+        self._json_columns: dict[str, str | None] = {}
+        """The field of each hidden column that holds nested JSON, or None for the entire value."""
         self._topic_types = TopicTypes(make_consumer, topic, partitions)
         read_lines = None
         if cluster is not None and (reading is None or not reading.has_structured_values):
@@ -235,6 +241,8 @@ class TopicSource:
                 self._spellings.setdefault(name.lower(), []).append(name)
         if isinstance(layout.values, JsonLogValues):
             layout.values.with_metadata = self._with_metadata
+        if isinstance(layout.values, JsonLogValues | LineValues):
+            layout.values.checks = self.log_checks
         regular = {**self._in_keys, **{name: type for name, (_, type) in layout.headers.items()}}
         columns_win = self.semantics.columns_hide_pseudo_columns
         hidden = filter(self._is_hidden, layout.values.columns) if columns_win else []
@@ -254,6 +262,7 @@ class TopicSource:
             pseudo |= dict.fromkeys(("key", "rowkey"), self.reading.key_type)
         self._pseudo = {name: type for name, type in pseudo.items() if name not in taken}
         known = regular | self._pseudo | dict.fromkeys(self._text_columns, STRING)
+        known |= dict.fromkeys(self._json_columns, UNKNOWN)
         self.columns: dict[str, SqlType] = {name: known[name] for name in (*layout.shown, *known)}
         """All columns that a query can refer to, with their types."""
 
@@ -272,10 +281,35 @@ class TopicSource:
         is_csv = not self.is_declared and isinstance(values, JsonValues) and values.has_cell_types
         return column not in self._pseudo and (type.is_from_text or (is_csv and type.name == "BOOLEAN"))
 
+    def is_json_line(self, column: str) -> bool:
+        """Return whether a column is the entire value of JSON objects, whose text `text_column` can provide."""
+        is_json = bool(self.inferred_fields) and self._entire_values is None
+        return is_json and self._pseudo.get(column) == UNKNOWN and _RECORD_FIELDS[column] == "value"
+
+    @property
+    def has_log_fields(self) -> bool:
+        """Whether the values have a field in which loggers put the level, or `message` or `msg`."""
+        return any(name.lower() in (*LOG_FIELDS["level"], "message", "msg") for name in self._in_values)
+
     def text_column(self, field: str) -> str:
-        """Add a hidden column with the unparsed CSV cells of a field, and return its name."""
+        """Add a hidden column with the unparsed CSV cells of a field, or the unparsed value, and return its name."""
         name = f"{field} (as text)"
-        self._text_columns[name] = self._renamed.get(field, field)
+        self._text_columns[name] = None if self.is_json_line(field) else self._renamed.get(field, field)
+        self._use(self._layout)
+        return name
+
+    def flattens_json(self, column: str) -> bool:
+        """Return whether a column of a text log has the objects and arrays of JSON lines as strings."""
+        if not isinstance(self._layout.values, LineValues):
+            return False
+        return self._in_values.get(column) == STRING or (
+            column in self._pseudo and _RECORD_FIELDS[column] == "value"
+        )
+
+    def json_column(self, column: str) -> str:
+        """Add a hidden column with the objects and arrays that a column flattens, and return its name."""
+        name = f"{column} (as JSON)"
+        self._json_columns[name] = None if column in self._pseudo else column
         self._use(self._layout)
         return name
 
@@ -346,7 +380,12 @@ class TopicSource:
         """Return the part of the record that stores a column."""
         if name in self._pseudo:
             return _RECORD_FIELDS[name]
-        if name in self._in_values or name in self._renamed or name in self._text_columns:
+        if (
+            name in self._in_values
+            or name in self._renamed
+            or name in self._text_columns
+            or name in self._json_columns
+        ):
             return "value"
         return "headers" if name in self._layout.headers else "key" if name in self._in_keys else None
 
@@ -452,6 +491,11 @@ class TopicSource:
         """Replace the decoder of the pseudo-column `value`."""
         self._entire_values = decoder
         self._use(self._layout)
+
+    def use_log_checks(self, create: Callable[[], LogChecks]) -> None:
+        """Check the records for a pull query, if they can be log lines."""
+        if isinstance(values := self._layout.values, JsonLogValues | LineValues):
+            self.log_checks = values.checks = create()
 
     # -- inference ---------------------------------------------------------------------------------------
 
@@ -760,6 +804,8 @@ class TopicSource:
         for name in () if self.is_declared or part.partition == NO_PARTITION else names:
             if self._may_hide_field(name):
                 self._warnings.check_hidden_field(name, part)
+            elif name == "value (as text)" and self._may_hide_field("value"):
+                self._warnings.check_hidden_field("value", part)
             elif self.columns.get(name, UNKNOWN).is_from_text:
                 self._warnings.check_cells(name, self.columns[name], block[name], part)
             if others := [other for other in self._spellings.get(name.lower(), ()) if other not in names]:
@@ -793,9 +839,12 @@ class TopicSource:
         for name in names:
             if name in block:
                 continue
-            if name in self._text_columns:
-                cells = JsonValues({self._text_columns[name]: STRING}, is_declared=True)
-                (block[name],) = cells.read(part, list(cells.columns), report)
+            if (field := self._text_columns.get(name)) is not None:
+                (block[name],) = JsonValues({field: STRING}, is_declared=True).read(part, [field], report)
+            elif name in self._text_columns:
+                block[name] = json_lines(part.values or [])
+            elif name in self._json_columns:
+                block[name] = nested_json(part.values or [], self._json_columns[name])
             elif name in layout.headers:
                 block[name] = header_column(original, name, *layout.headers[name], report)
             elif _RECORD_FIELDS[name] == "value":

@@ -52,6 +52,28 @@ def check_untyped_fields(source: TopicSource, alias: str, query: syntax.Query) -
                 )
 
 
+def orders_column(query: syntax.Query, name: str) -> bool:
+    """Return whether a query depends on the order of the values in a column, given its name in lower case."""
+    parts = list(parts_of(query))
+    aliases = {
+        part.alias.lower(): part.expression
+        for part in parts
+        if isinstance(part, syntax.Selected) and part.alias
+    }
+    for part in parts:
+        operands = _ordered(part)
+        if isinstance(part, syntax.Order) and isinstance(part.expression, syntax.Name):
+            operands = (aliases.get(part.expression.name.lower(), part.expression),)
+        elif isinstance(part, syntax.Order) and isinstance(part.expression, syntax.Literal):
+            position = part.expression.value
+            operands = tuple(item.expression for at, item in enumerate(query.select, 1) if at == position)
+        names = [operand.name.lower() for operand in operands if isinstance(operand, syntax.Name)]
+        # A comparison with a constant parses the times.
+        if name in names and len(names) == len(operands):
+            return True
+    return False
+
+
 def _has_several_offsets(source: TopicSource, path: list[str]) -> bool:
     """Return whether the first records differ in the UTC offset of a time."""
     values = (value for part in source.records() for value in part.values or () if value)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -12,8 +12,16 @@ from streamlog.sql.columns.scope import Scope
 from streamlog.sql.parsing.tree_transforms import changed
 
 
-def with_dotted_fields(query: syntax.Query, scopes: Sequence[Scope]) -> syntax.Query:
-    """Rewrite a query, but not its subqueries. `scopes` has its own columns and those of the enclosing queries."""
+def with_dotted_fields(
+    query: syntax.Query, scopes: Sequence[Scope], of_lines: Collection[str] = ()
+) -> syntax.Query:
+    """Rewrite a query, but not its subqueries.
+
+    Args:
+        query: The query.
+        scopes: Its own columns and those of the enclosing queries.
+        of_lines: The string columns of text logs, in upper case, which can have fields in a JSON line.
+    """
     sources = {(source or "").upper() for scope in scopes for source, _ in scope.columns}
 
     def change(of_lambda: set[str], node: syntax.Node) -> syntax.Node | None:
@@ -29,6 +37,7 @@ def with_dotted_fields(query: syntax.Query, scopes: Sequence[Scope]) -> syntax.Q
         # The parser has expanded the last part of a source's name, which may be a column as well.
         column = node.source.rpartition(".")[2] if node.source.upper() in sources else node.source
         has_fields = column.upper() in of_lambda or any(scope.has_fields(column) for scope in scopes)
+        has_fields = has_fields or (column.upper() in of_lines and column.upper() not in sources)
         if is_column or not has_fields:
             return node
         holder = syntax.Name(column, at=node.at, width=node.width)

@@ -1,18 +1,23 @@
-"""Warn when a query compares the local times of a log with the current time, which is in UTC."""
+"""Warn when a query compares the local times of a log with times in UTC: the current time, or another log's."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import datetime
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
 from streamlog.client.rows import ResultWarning
-from streamlog.files.log_times import lacks_zone
+from streamlog.files.log_times import has_zone, lacks_zone
 from streamlog.sql import syntax
+from streamlog.sql.columns.sampled_lines import LineSampler
 from streamlog.sql.columns.topic_source import TopicSource
-from streamlog.sql.execution import warn
-from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.execution import warn, warn_by_name
+from streamlog.sql.parsing.tree_transforms import columns_in, parts_of
 from streamlog.values.times import epoch_ms
+
+if TYPE_CHECKING:
+    from streamlog.columns import Columns
 
 _NAME: Final = "log-times-are-local"
 _CLOCKS: Final = frozenset({"NOW", "CURRENT_TIMESTAMP", "CURRENT_DATE"})
@@ -37,6 +42,52 @@ def check_local_times(topic: TopicSource, query: syntax.Query) -> None:
         )
         pitfalls.record(_NAME, subject, message, count=0)
         warn([ResultWarning(pitfalls.describe(_NAME, subject, message), 0, topic.name)])
+
+
+def check_mixed_zones(topic: TopicSource, query: syntax.Query) -> None:
+    """Let a query that computes with `time` warn if it reads both local times and times that are converted to UTC."""
+    parts = list(parts_of(query))
+    uses = sum(isinstance(part, syntax.Name) and part.name.lower() == "time" for part in parts)
+    selections = [part.expression for part in parts if isinstance(part, syntax.Selected)]
+    shown = sum(isinstance(part, syntax.Name) and part.name.lower() == "time" for part in selections)
+    choices = (query.where, *(part for part in parts if isinstance(part, syntax.Case)))
+    # A query that chooses by file either reads one log, or converts each in its own way.
+    chooses_files = any(name.name.lower() == "headers" for name in columns_in(choices))
+    if uses > shown and not chooses_files and topic.log_checks is not None:
+        topic.check_times = _MixedZones(topic.name, query, topic.check_times).check
+
+
+class _MixedZones:
+    """A check of a sample of each batch. It does nothing on a machine whose local time is UTC."""
+
+    def __init__(self, topic: str, query: syntax.Query, then: Callable[[Columns], None] | None) -> None:
+        self._topic = topic
+        self._sampler = LineSampler(query)
+        self._then = then
+        self._is_active = any(
+            epoch_ms(day) != epoch_ms(day, is_local=True)
+            for day in (datetime(2026, 1, 1), datetime(2026, 7, 1))
+        )
+        self._are_zoned: set[bool] = set()
+        self._has_text = False
+
+    def check(self, part: Columns) -> None:
+        if self._then is not None:
+            self._then(part)
+        if not self._is_active:
+            return
+        for line in self._sampler.lines(part):
+            if line.time:
+                self._are_zoned.add(has_zone(line.time))
+                self._has_text |= not line.is_json
+        if len(self._are_zoned) > 1 and self._has_text:
+            self._is_active = False
+            message = "time is in UTC for the lines that have a zone, but seems to be local for the others"
+            remedy = (
+                "Import the logs with --line-time and use FROM_UNIXTIME(rowtime), or convert only the local ones, as "
+                "in CASE WHEN headers['file'] LIKE '%app.log' THEN CONVERT_TZ(time, 'Europe/Paris', 'UTC') ELSE time END"
+            )
+            warn_by_name(_NAME, f"topic {self._topic!r}", message, self._topic, remedy)
 
 
 def _has_local_times(topic: TopicSource) -> bool:

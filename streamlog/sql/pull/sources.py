@@ -10,6 +10,7 @@ those columns unknown. That shows whether more records could make it valid, and 
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Sequence
+from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
@@ -31,10 +32,13 @@ from streamlog.sql.columns.rare_fields import (
     find_fractions,
     find_other_spellings,
     find_unknown_column,
+    has_star,
 )
 from streamlog.sql.columns.scan import ROW_ORDER, Scan
 from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.sql.columns.untyped_fields import orders_column
 from streamlog.sql.columns.window_tables import WindowTable
+from streamlog.sql.formats.log_checks import LogChecks
 from streamlog.sql.functions.aggregates import AGGREGATES, IN_ROW_ORDER
 from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS, built_in_name
 from streamlog.sql.functions.types import BOOLEAN, UNKNOWN
@@ -44,7 +48,7 @@ from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.pull.correlation import KeyedResult, OuterReferences, check_one_row, literal_of
 from streamlog.sql.pull.dotted_fields import with_dotted_fields
 from streamlog.sql.pull.joins import JoinedRows, JoinSource
-from streamlog.sql.pull.local_times import check_local_times
+from streamlog.sql.pull.local_times import check_local_times, check_mixed_zones
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
 from streamlog.sql.pull.row_history import RowHistory, check_history_is_read
@@ -72,7 +76,7 @@ def ask(context: Context, text: str, query: syntax.Query, parameters: Parameters
     """
     statement = Statement(context, text, query, parameters)
     result = statement.validated().answer()
-    return statement.validated().answer() if statement.add_new_fields() else result
+    return statement.checked(statement.validated().answer() if statement.add_new_fields() else result)
 
 
 def depends(query: syntax.Query) -> bool:
@@ -174,6 +178,18 @@ class Statement:
         """Add what the last execution found beyond the samples, and return whether any columns changed."""
         return any([field.add_to_topic() for field in self._new_fields])  # noqa: C419 (each call is needed)
 
+    def checked(self, result: ColumnarResult) -> ColumnarResult:
+        """Return the final result, and warn if `*` has omitted columns of the log lines in it."""
+        for topic in self._topics():
+            if topic.log_checks is not None:
+                topic.log_checks.check_result(dict(zip(result.names, result.columns, strict=True)))
+        return result
+
+    def _log_checks(self, topic: str) -> LogChecks:
+        parts = list(parts_of(self._query))
+        named = {part.name.lower() for part in parts if isinstance(part, syntax.Name)}
+        return LogChecks(topic, named, has_star(self._query), orders_column(self._query, "time"))
+
     # -- sampled columns -------------------------------------------------------------------------------------
 
     @property
@@ -215,9 +231,14 @@ class Statement:
             source.alias or source.name or f"query_{number}" for number, source in enumerate(references, 1)
         ]
         sources = _Sources([replace(source, windows=None) for source in references], names, tables, topics)
-        query = with_dotted_fields(
-            query, [rows.scope() for rows in (self._columns_of(sources), *self._outer)]
-        )
+        scopes = [rows.scope() for rows in (self._columns_of(sources), *self._outer)]
+        of_lines = {
+            name.upper()
+            for topic in topics
+            if isinstance(topic, TopicSource)
+            for name in filter(topic.flattens_json, topic.columns)
+        }
+        query = with_dotted_fields(query, scopes, of_lines)
         # The time of a window table function can be such a field too.
         return query, replace(sources, references=[query.source, *(join.source for join in query.joins)])
 
@@ -301,6 +322,8 @@ class Statement:
                 find_other_spellings(self._text, topic, self._query)
                 find_fractions(topic, self._query)
                 check_local_times(topic, self._query)
+                topic.use_log_checks(partial(self._log_checks, topic.name))
+                check_mixed_zones(topic, self._query)
         return self._sources[key]
 
     def _topic(self, source: syntax.TableReference) -> TopicSource:

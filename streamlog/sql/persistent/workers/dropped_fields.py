@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from streamlog import pitfalls
+from streamlog.files.log_lines import FORMATS, GENERIC, columns_of
 from streamlog.sql import syntax
+from streamlog.sql.columns.sampled_lines import LineSampler, sample_of
 from streamlog.sql.columns.topic_source import OF_RECORDS
 from streamlog.sql.formats.column_decoders import json_values
+from streamlog.sql.formats.log_values import MAIN_COLUMNS
 from streamlog.sql.lexer import quoted
 from streamlog.sql.persistent.planner import query_of
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
     from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
-
-SAMPLED_RECORDS: Final = 16
 
 
 def selects_all(entry: CatalogueEntry, columns: Collection[str]) -> bool:
@@ -32,10 +33,10 @@ def selects_all(entry: CatalogueEntry, columns: Collection[str]) -> bool:
     )
 
 
-def warn_of_dropped(query: str, topic: str, fields: Collection[str]) -> None:
+def warn_of_dropped(query: str, topic: str, fields: Collection[str], remedy: str | None = None) -> None:
     """Report the fields that a query's `*` does not include."""
     message = f"its * was expanded when it was created, so its results lack {', '.join(sorted(fields)):.200}"
-    pitfalls.warn("star-omits-field", f"query {query}, topic {topic!r}", message, count=0)
+    pitfalls.warn("star-omits-field", f"query {query}, topic {topic!r}", message, count=0, remedy=remedy)
 
 
 class DroppedFields:
@@ -43,17 +44,43 @@ class DroppedFields:
 
     def __init__(self, entry: CatalogueEntry) -> None:
         self._name = entry.name
-        self._known = {
-            topic: set(map(str.lower, fields))
-            for topic, fields in entry.found.items()
-            if isinstance(fields, dict) and selects_all(entry, fields.keys() - OF_RECORDS.keys())
+        self._known: dict[str, set[str]] = {}
+        self._text_logs: set[str] = set()
+        for topic, found in entry.found.items():
+            is_format = isinstance(found, str) and found.partition("+")[0] in (*FORMATS, GENERIC)
+            fields = list(found) if isinstance(found, dict) else columns_of(found) if is_format else []
+            if fields and selects_all(entry, set(fields).difference(OF_RECORDS)):
+                self._known[topic] = set(map(str.lower, fields))
+                if is_format:
+                    self._text_logs.add(topic)
+        self._sampler = LineSampler(query_of(entry)) if self._known else None
+        selected = query_of(entry).select if self._known else ()
+        self._selected = {
+            item.expression.name.lower() for item in selected if isinstance(item.expression, syntax.Name)
         }
 
     def check(self, columns: Columns) -> None:
         """Check records that were read, including the newest one."""
-        if (known := self._known.get(columns.topic)) is not None and columns.values:
-            rows = json_values(columns.values[:: -1 - len(columns) // SAMPLED_RECORDS])
-            names = {name for row in rows if isinstance(row, dict) for name in row}
-            if new := [name for name in names if name.lower() not in known]:
+        topic = columns.topic
+        if (known := self._known.get(topic)) is None or not columns.values:
+            return
+        rows = [] if topic in self._text_logs else json_values(sample_of(columns))
+        objects = [row for row in rows if isinstance(row, dict)]
+        if new := {name for row in objects for name in row if name.lower() not in known}:
+            del self._known[topic]
+            warn_of_dropped(self._name, topic, new)
+        elif not objects or len(objects) < len(rows):
+            self._check_lines(columns, known | self._selected)
+
+    def _check_lines(self, columns: Columns, known: set[str]) -> None:
+        """Check for the lines of other log layouts, whose columns even a new `*` would lack."""
+        assert self._sampler is not None
+        for line in () if "value" in known else self._sampler.lines(columns):
+            omitted = line.columns - known
+            if omitted and (
+                columns.topic in self._text_logs if line.is_json else not omitted.isdisjoint(MAIN_COLUMNS)
+            ):
                 del self._known[columns.topic]
-                warn_of_dropped(self._name, columns.topic, new)
+                remedy = "Add the columns of other log layouts after `*`, or add value for the whole line"
+                warn_of_dropped(self._name, columns.topic, omitted, remedy)
+                return
