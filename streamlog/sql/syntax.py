@@ -43,6 +43,11 @@ class Parameter(Node, frozen=True):
     semantics: Semantics = SEMANTICS
 
 
+LINE_SUFFIX: Final = " (of the line)"
+JSON_SUFFIX: Final = " (as json)"
+"""The endings of the hidden columns for JSON lines. They are not part of the text that identifies a query's state."""
+
+
 class Name(Node, frozen=True):
     """A column reference, optionally qualified by its source, as in `c.page`."""
 

@@ -247,3 +247,37 @@ def test_advice_for_entries_that_first_line_joins(cluster, tmp_path, layout, war
     assert "without --first-line" in warning
     import_files(cluster, "b.log")
     assert result(cluster, "SELECT COUNT(*) FROM mixed WHERE headers['file'] = 'b.log'") == ([(5,)], [])
+
+
+@pytest.mark.parametrize(
+    ("first", "condition", "advice", "corrected"),
+    [
+        ("json", "value LIKE '%user%'", "CAST(value AS STRING)", "CAST(value AS STRING) LIKE '%user%'"),
+        (
+            "access",
+            "user->id = 3",
+            "EXTRACTJSONFIELD(user",
+            "CASE WHEN user LIKE '{%' THEN EXTRACTJSONFIELD(user, '$.id') END = '3'",
+        ),
+    ],
+)
+def test_advice_for_a_persistent_query_that_may_store_rows(
+    cluster, first, condition, advice, corrected, warned
+):
+    write_after(cluster, first, '{"user": {"id": 3}}')
+    query = "CREATE STREAM {} AS SELECT line FROM (SELECT key AS line FROM mixed WHERE {})"
+    cluster.sql(query.format("found", corrected))
+    assert result(cluster, "SELECT line FROM found") == ([("b-0",)], []) and not warned.take()
+    cluster.sql(query.format("missed", condition))
+    cluster.sql("SELECT line FROM missed")
+    assert {advice in warning for warning in warned.take()} == {True}
+
+
+def test_hidden_columns_are_not_in_the_text_that_identifies_stored_state(cluster):
+    write_after(cluster, "json", '{"level": "WARN"}')
+    cluster.sql(
+        "CREATE TABLE counts AS SELECT level, COUNT(*) AS n FROM mixed WHERE value LIKE '%WARN%' GROUP BY level"
+    )
+    assert result(cluster, "SELECT * FROM counts") == ([("WARN", 1)], [])
+    stored = b"".join(record.value or b"" for name in cluster.topics for record in cluster.topic(name).read())
+    assert b"filter((value LIKE '%WARN%'))" in stored

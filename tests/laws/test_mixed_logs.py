@@ -78,13 +78,16 @@ def test_line_has_the_columns_that_it_has_alone(cluster, first, second, mix, rea
 
 
 @cells(first=LAYOUTS, second=LAYOUTS, where=lambda first, second, **_: first != second)
-def test_star_has_the_columns_of_the_first_records(cluster, first, second):
+def test_star_has_the_columns_of_the_first_records(cluster, first, second, warned):
     write(cluster, "mixed", records_of("a", first, 2_400))
     before = cluster.sql("SELECT * FROM mixed").columns
     write(cluster, "mixed", records_of("b", second, LINES))
-    after = cluster.sql("SELECT * FROM mixed").columns
+    rows = cluster.sql("SELECT * FROM mixed")
+    assert all("omits those of other layouts" in str(warning) for warning in rows.warnings)
+    after = rows.columns
     both_are_json = first(0).startswith("{") and second(0).startswith("{")
     assert list(after)[: len(before) if both_are_json else None] == list(before)
+    assert all("omits those of other layouts" in warning for warning in warned.take())
 
 
 @cells(

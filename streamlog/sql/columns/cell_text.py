@@ -18,6 +18,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.files.number_cells import is_identifier
 from streamlog.sql import syntax
 from streamlog.sql.columns.coercion import STRING_FUNCTIONS, parse_constant
@@ -37,13 +38,16 @@ _OF_LINES = STRING_FUNCTIONS.union(("REGEXP_EXTRACT", "REGEXP_EXTRACT_ALL")).dif
 """The functions that have no result for an object. CONTAINS looks for a key, except in a log."""
 
 
-def with_cell_text(query: syntax.Query, tables: Sequence[object], parameters: Parameters) -> syntax.Query:
+def with_cell_text(
+    query: syntax.Query, tables: Sequence[object], parameters: Parameters, stores_rows: bool = False
+) -> syntax.Query:
     """Rewrite a query to read the text of CSV cells where it expects strings.
 
     Args:
         query: The query. Its subqueries are not changed.
         tables: The table of each source, in order. Topics among them gain the hidden columns.
         parameters: The values of the `?` placeholders.
+        stores_rows: Whether the query is persistent and may keep its input columns in its state.
     """
     sources = [query.source, *(join.source for join in query.joins)]
     named = {part.name.lower() for part in parts_of(query) if isinstance(part, syntax.Name)}
@@ -64,8 +68,8 @@ def with_cell_text(query: syntax.Query, tables: Sequence[object], parameters: Pa
     # The rows of one group can differ in their spelling of a grouping column.
     items = (*query.group_by, *(column.expression for column in query.select)) if query.group_by else ()
     grouped = {item.name.upper() for item in items if isinstance(item, syntax.Name)}
-    in_rows = _Rewriter(topics, lambdas, parameters).rewrite
-    in_results = _Rewriter(topics, lambdas | grouped, parameters).rewrite
+    in_rows = _Rewriter(topics, lambdas, parameters, stores_rows).rewrite
+    in_results = _Rewriter(topics, lambdas | grouped, parameters, stores_rows).rewrite
     select = tuple(
         column
         if (expression := in_results(column.expression)) == column.expression
@@ -83,9 +87,14 @@ def with_cell_text(query: syntax.Query, tables: Sequence[object], parameters: Pa
 
 class _Rewriter:
     def __init__(
-        self, topics: Sequence[tuple[str, TopicSource]], excluded: set[str], parameters: Parameters
+        self,
+        topics: Sequence[tuple[str, TopicSource]],
+        excluded: set[str],
+        parameters: Parameters,
+        stores_rows: bool,
     ) -> None:
         self._topics, self._excluded, self._parameters = topics, excluded, parameters
+        self._stores_rows = stores_rows
         self._has_logs = all(topic.has_log_fields for _, topic in topics)
 
     def rewrite(self, tree: Any) -> Any:
@@ -137,7 +146,9 @@ class _Rewriter:
         """Rewrite an operand that is used as a string. With `takes_lines`, it can also be an entire JSON line."""
         if column := self._column(node):
             topic, name, _ = column
-            if topic.has_text(name) or (takes_lines and topic.is_json_line(name)):
+            if topic.has_text(name) or (
+                takes_lines and topic.is_json_line(name) and self._may_read(topic, name)
+            ):
                 return replace(node, name=topic.text_column(name))
         return self.rewrite(node)
 
@@ -145,9 +156,26 @@ class _Rewriter:
         """Rewrite an operand whose field or element is read."""
         if column := self._column(node):
             topic, name, _ = column
-            if topic.flattens_json(name):
+            if topic.flattens_json(name) and self._may_read(topic, name):
                 return replace(node, name=topic.json_column(name))
         return self.rewrite(node)
+
+    def _may_read(self, topic: TopicSource, name: str) -> bool:
+        """Return whether a hidden column can be added for JSON lines, and warn if not.
+
+        It would change the layout of stored rows, which must stay the same for the queries that already run.
+        """
+        if self._stores_rows:
+            if topic.is_json_line(name):
+                problem, call = "is an object and not text", f"CAST({name} AS STRING)"
+            else:
+                problem, call = (
+                    "is text and has no fields",
+                    f"CASE WHEN {name} LIKE '{{%' THEN EXTRACTJSONFIELD({name}, '$.field') END",
+                )
+            message = f"in this persistent query, {name} of a JSON line {problem}"
+            pitfalls.warn("log-not-parsed", f"topic {topic.name!r}", message, count=0, remedy=f"Write {call}")
+        return not self._stores_rows
 
     def _is_spelled(self, node: syntax.Expression, others: Sequence[syntax.Expression]) -> bool:
         """Return whether a CSV column is compared with strings that make sense only as text, such as 'N/A' or '007'."""

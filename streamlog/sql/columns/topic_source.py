@@ -65,6 +65,7 @@ from streamlog.sql.functions.identity import written_out
 from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlType
 from streamlog.sql.functions.zone_marks import is_marking
 from streamlog.sql.semantics import SEMANTICS, Semantics
+from streamlog.sql.syntax import JSON_SUFFIX, LINE_SUFFIX
 from streamlog.sql.typedefs import Block, Column, RowStruct
 from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.rows.arguments import described
@@ -293,7 +294,7 @@ class TopicSource:
 
     def text_column(self, field: str) -> str:
         """Add a hidden column with the unparsed CSV cells of a field, or the unparsed value, and return its name."""
-        name = f"{field} (as text)"
+        name = field + (LINE_SUFFIX if self.is_json_line(field) else " (as text)")
         self._text_columns[name] = None if self.is_json_line(field) else self._renamed.get(field, field)
         self._use(self._layout)
         return name
@@ -308,7 +309,7 @@ class TopicSource:
 
     def json_column(self, column: str) -> str:
         """Add a hidden column with the objects and arrays that a column flattens, and return its name."""
-        name = f"{column} (as JSON)"
+        name = column + JSON_SUFFIX
         self._json_columns[name] = None if column in self._pseudo else column
         self._use(self._layout)
         return name
@@ -804,7 +805,7 @@ class TopicSource:
         for name in () if self.is_declared or part.partition == NO_PARTITION else names:
             if self._may_hide_field(name):
                 self._warnings.check_hidden_field(name, part)
-            elif name == "value (as text)" and self._may_hide_field("value"):
+            elif name == "value" + LINE_SUFFIX and self._may_hide_field("value"):
                 self._warnings.check_hidden_field("value", part)
             elif self.columns.get(name, UNKNOWN).is_from_text:
                 self._warnings.check_cells(name, self.columns[name], block[name], part)

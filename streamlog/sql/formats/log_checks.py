@@ -53,7 +53,7 @@ class LogChecks:
 
     def check_result(self, result: Mapping[str, Column]) -> None:
         """Warn if the query has returned any of the rows that `note_omitted` was given."""
-        if not self._omitted or not all(name in result for name in self._star_columns):
+        if not self._omitted or "value" in result or not all(name in result for name in self._star_columns):
             return
         omitted: set[str] = set()
         for row in zip(*(result[name] for name in self._star_columns), strict=True):

@@ -227,10 +227,10 @@ def nested_json(values: Sequence[bytes | None], field: str | None) -> Column:
     return objects if field is None else [item(row, field) for row in objects]
 
 
-def _with_other_names(name: str, column: Column, objects: Columns) -> Column:
+def _with_other_names(name: str, column: Column, objects: Columns) -> list[Any]:
     """Complete a log column of JSON lines from the fields that have another name for it, such as `ts`."""
     if name.lower() not in LOG_FIELDS or None not in column:
-        return column
+        return list(column)
     completed = list(column)
     for row, value in enumerate(objects.values or ()):
         if completed[row] is None and value and value.lstrip().startswith(b"{"):

@@ -80,7 +80,10 @@ def _bound(offset: float | None, side: str) -> str:
 
 _WRITTEN: Final[dict[type, Callable[[Any, Write], str]]] = {
     syntax.Literal: lambda node, write: _value(node.value),
-    syntax.Name: lambda node, write: (f"{node.source}." if node.source else "").lower() + node.name.lower(),
+    syntax.Name: lambda node, write: (
+        (f"{node.source}." if node.source else "").lower()
+        + node.name.lower().removesuffix(syntax.LINE_SUFFIX).removesuffix(syntax.JSON_SUFFIX)
+    ),
     syntax.Star: lambda node, write: "*" if node.source is None else f"{node.source}.*",
     syntax.Call: lambda node, write: f"{node.name}({_list(node.arguments, write)})",
     syntax.Unary: lambda node, write: f"{node.operator} {write(node.operand)}",

@@ -542,7 +542,8 @@ def _as_flat(query: syntax.Query, sides: Sequence[QuerySource], parameters: Para
     tables = [side.source for side in sides]
     if tables[0].semantics.columns_hide_pseudo_columns:
         query = with_precedence(query, [side.name for side in sides], tables)
-    return _with_grace(with_cell_text(query, tables, parameters), sides)
+    stores_rows = bool(query.joins or (query.group_by and tables[0].is_table))
+    return _with_grace(with_cell_text(query, tables, parameters, stores_rows), sides)
 
 
 def _with_grace(query: syntax.Query, sides: Sequence[QuerySource]) -> syntax.Query:

@@ -10,7 +10,7 @@ from streamlog import pitfalls
 from streamlog.client.rows import ResultWarning
 from streamlog.files.log_times import has_zone, lacks_zone
 from streamlog.sql import syntax
-from streamlog.sql.columns.sampled_lines import LineSampler
+from streamlog.sql.columns.sampled_lines import LineSampler, sample_of
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.execution import warn, warn_by_name
 from streamlog.sql.parsing.tree_transforms import columns_in, parts_of
@@ -76,6 +76,12 @@ class _MixedZones:
             self._then(part)
         if not self._is_active:
             return
+        if (
+            self._are_zoned
+            and not self._has_text
+            and all(value[:1] == b"{" for value in sample_of(part) if value)
+        ):
+            return  # A topic of only JSON needs no further work.
         for line in self._sampler.lines(part):
             if line.time:
                 self._are_zoned.add(has_zone(line.time))

@@ -193,7 +193,9 @@ class QueryTranslator:
         tables: list[Any] = [
             resolved.source if isinstance(resolved, QuerySource) else resolved for resolved in found
         ]
-        query = with_cell_text(with_precedence(query, aliases, tables), tables, self._parameters)
+        query = with_cell_text(
+            with_precedence(query, aliases, tables), tables, self._parameters, stores_rows=True
+        )
         inputs = []
         for source, resolved in zip(sources, found, strict=True):
             rows = _scan(source, resolved) if isinstance(resolved, QuerySource) else resolved
