@@ -9,9 +9,8 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from streamlog.client.reading.log_parser import day_of
+from streamlog.client.reading.log_parser import converted, day_of
 from streamlog.files.json_logs import LOG_FIELDS, log_field
-from streamlog.sql.columns.time_strings import is_time_string, normalized_time
 from streamlog.sql.execution import warn_by_name
 from streamlog.sql.formats.column_decoders import json_value
 from streamlog.sql.typedefs import Column
@@ -37,8 +36,8 @@ class LogChecks:
         self.has_star = has_star
         self.orders_time = orders_time
         self._star_columns: Sequence[str] = ()
-        self._omitted: dict[int, frozenset[str]] = {}
-        """The columns that `*` omits from a row, by the hash of the values that it has."""
+        self._omitted: dict[tuple[object, ...], frozenset[str]] = {}
+        """The columns that `*` omits from a row, by the values that it has."""
         self._distinct_omissions: dict[frozenset[str], frozenset[str]] = {}
         self._line_times: list[str] = []
         self._json_times: list[str] = []
@@ -49,7 +48,7 @@ class LogChecks:
         self._star_columns = list(block)
         for row, names in omitted.items():
             shared = self._distinct_omissions.setdefault(names, names)
-            self._omitted[hash(tuple(column[row] for column in block.values()))] = shared
+            self._omitted[tuple(column[row] for column in block.values())] = shared
 
     def check_result(self, result: Mapping[str, Column]) -> None:
         """Warn if the query has returned any of the rows that `note_omitted` was given."""
@@ -60,7 +59,7 @@ class LogChecks:
             with suppress(
                 TypeError
             ):  # Only a JSON record with nested values is unhashable, and it is complete.
-                omitted.update(self._omitted.get(hash(row), ()))
+                omitted.update(self._omitted.get(row, ()))
         if names := sorted(omitted.difference(map(str.lower, result))):
             listed = ", ".join(names)
             message = (
@@ -91,9 +90,9 @@ class LogChecks:
         if not self._json_times or not self._line_times:
             return
         first, last = self._line_times
-        is_utc = all(text.startswith(normalized_time(text)[:19]) for text in self._json_times)
-        # Each JSON time sorts where its text is, but belongs where its normalized form is.
-        places = [*self._json_times, *map(normalized_time, self._json_times)]
+        is_utc = all(text.startswith(_in_utc(text)[:16]) for text in self._json_times)
+        # Each JSON time sorts where its text is, but belongs where its UTC form is.
+        places = [*self._json_times, *map(_in_utc, self._json_times)]
         if not is_utc and min(places) <= last and first <= max(places):
             message = (
                 f"time is a string, because its first records are JSON, so {self._json_times[0]!r} is ordered as "
@@ -107,5 +106,11 @@ class LogChecks:
 
 
 def _extremes(values: Column) -> list[str]:
-    times = list(filter(is_time_string, values))
-    return [min(times), max(times)] if times else []
+    strings = [value for value in values if isinstance(value, str) and value[:1].isdigit()]
+    return [min(strings), max(strings)] if strings else []
+
+
+def _in_utc(text: str) -> str:
+    """Return a time as a text line has it in a column of strings. Any other string is unchanged."""
+    time = converted(text, "timestamp", 0)
+    return text if time is None else str(time.isoformat())
