@@ -345,8 +345,9 @@ def seal_one(
 
 
 def _sealed(keys: object, values: Sequence[bytes | None], timestamps: object, *header: int) -> Batch | None:
-    """Encode columns as an uncompressed batch with the C extension. Return None if the Python encoder must be used
-    instead.
+    """Encode columns as an uncompressed batch with the C extension.
+
+    Return None if the Python encoder must be used instead.
     """
     found = speedups.encode_columnar(keys, values, timestamps, *header)  # type: ignore[union-attr]
     if found is None:

@@ -56,8 +56,9 @@ _decode_headers: Callable[[msgspec.Raw], HeadersColumn] = msgspec.msgpack.Decode
 HAS_KEY, HAS_VALUE = "has_key", "has_value"
 """Fields that can be requested instead of "key" and "value", to test only for presence."""
 COPY_HEADERS = "copy_headers"
-"""A pseudo-field that decodes a batch's headers only if they may mark a resent dead letter, and
-otherwise skips them.
+"""A pseudo-field that decodes a batch's headers only if they may mark a resent dead letter.
+
+Otherwise the headers are skipped.
 """
 COPY_PREFIX = "__streamlog.resent."
 """The prefix of the headers that mark a resent dead letter."""

@@ -91,8 +91,9 @@ DELETE_HORIZON = 0x40
 
 
 class BatchHeader(msgspec.Struct, frozen=True, gc=False):
-    """The parsed header of a record batch. Its length, magic, codec and counts are valid, but its CRC
-    was not checked.
+    """The parsed header of a record batch.
+
+    Its length, magic, codec and counts are valid, but its CRC was not checked.
     """
 
     base_offset: int
@@ -215,8 +216,9 @@ def parse_header(data: bytes | memoryview, position: int = 0) -> BatchHeader:
 def check_fields(
     base_offset: int, length: int, magic: int, attributes: int, last_offset_delta: int, record_count: int
 ) -> None:
-    """Raise CorruptRecordError for a batch header's invalid length or magic, and InvalidRecordError for its other
-    fields.
+    """Raise the error for an invalid field of a batch header.
+
+    The error is CorruptRecordError for the length or magic, and InvalidRecordError for the other fields.
     """
     if length < HEADER_BYTES - LENGTH_END:
         raise CorruptRecordError(

@@ -162,8 +162,9 @@ def encode_length(content: bytes | None) -> bytes:
 
 
 def _lengths_and_bytes(column: BytesColumn) -> tuple[Iterable[bytes], Iterable[bytes]]:
-    """Return two iterables for a column of keys or values: each item's length as a varint, and its bytes (b"" for
-    null).
+    """Return two iterables for a column of keys or values: the items' lengths and their bytes.
+
+    Each length is encoded as a varint. The bytes of a null item are b"".
     """
     varint = _varints.__getitem__
     if column is None:
@@ -266,10 +267,9 @@ def _decode_bytes(payload: bytes, position: int) -> tuple[bytes | None, int]:
 def _decode_records(
     body: bytes, count: int, timestamps: _Ints, offsets: _Ints, keys: _Cells, values: _Cells, headers: _Found
 ) -> int:
-    """Decode `count` records from a body in Kafka's format, append their fields to the given lists, and return the end
-    position.
+    """Decode `count` records from a body in Kafka's format, and append their fields to the given lists.
 
-    The varint decoding is inlined, which halves the time.
+    Return the position at which the records end. The varint decoding is inlined, which halves the time.
     """
     position = 0
     names: dict[bytes, str] = {}

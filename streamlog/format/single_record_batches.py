@@ -131,10 +131,9 @@ def single_columns_of(
     check_crc: bool,
     position: int,
 ) -> SingleColumns | None:
-    """Decode single-record batches at consecutive offsets into columns. Return None if one does not qualify or is
-    corrupt.
+    """Decode single-record batches at consecutive offsets into columns.
 
-    The arguments are those of `single_records_of`.
+    Return None if a batch does not qualify or is corrupt. The arguments are those of `single_records_of`.
     """
     size = sizes[0]
     if min(sizes) <= position + HEADER_BYTES:
@@ -233,11 +232,11 @@ def _take_alike(
 
 
 def _crcs_match(joined: bytes, size: int, position: int) -> bool:
-    """Return whether each of the equally sized batches in `joined` matches its CRC-32C, using one CRC computation for
-    all.
+    """Return whether each of the equally sized batches in `joined` matches its CRC-32C.
 
-    That costs a third as much as one computation per batch. After a payload followed by its own CRC, the CRC
-    register depends only on the sizes and on its previous state, not on the payload. So a single CRC over
+    One CRC computation checks all the batches. That costs a third as much as one computation per batch. After a
+    payload followed by its own CRC, the CRC register depends only on the sizes and on its previous state, not on the
+    payload. So a single CRC over
 
     `payload | its CRC | zeros | payload | its CRC | zeros | ... payload | its CRC`
 
@@ -322,11 +321,10 @@ def _general(
 
 
 def _time_code(data: bytes, stride: int, position: int, codec: int = 0) -> str | None:
-    """Return the `struct` format that reads the record's timestamp from each of several batch headers, `stride` bytes
-    apart.
+    """Return the `struct` format that reads the record's timestamp from each of several batch headers.
 
-    Return None if they cannot be decoded together. Each must describe exactly one ordinary record, with this codec
-    and the same timestamp type.
+    The headers are `stride` bytes apart. Return None if they cannot be decoded together. Each must describe exactly
+    one ordinary record, with this codec and the same timestamp type.
     """
     count = len(data) // stride
     for at, byte in _CONSTANTS:

@@ -171,10 +171,10 @@ def read(
 def newest_batch_end(
     reader: Reader, log_id: int, below_offset: int = CHECKPOINT_BASE
 ) -> tuple[int, int] | None:
-    """Find the newest batch that ends below `below_offset`, and return its last offset and the log's largest timestamp
-    so far.
+    """Find the newest batch that ends below `below_offset`.
 
-    Return None if there is no such batch. The header is not parsed, so this works even if it is corrupt.
+    Return its last offset, and the log's largest timestamp up to that batch. Return None if there is no such batch.
+    The header is not parsed, so this works even if it is corrupt.
     """
     try:
         cursor = reader.cursor()
@@ -435,8 +435,9 @@ def truncate_tail(
 
 
 def _lower_cleaner_checkpoint(transaction: WriteTransaction, log_id: int, end_offset: int) -> None:
-    """After a truncation to `end_offset`, move the compaction checkpoint back, so that later records count as
-    uncompacted.
+    """Move the compaction checkpoint back after a truncation to `end_offset`.
+
+    Later records then count as uncompacted.
 
     Source: Kafka LogCleanerManager.maybeTruncateCheckpoint.
     """

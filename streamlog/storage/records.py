@@ -50,16 +50,18 @@ SINGLE_BYTES_MAX: Final = 4096
 SINGLE_BATCHES_MIN: Final = 16
 """After this many single-record batches in a row, a read starts to decode such batches in bulk (as a run)."""
 RUN_RECORDS_WORTHWHILE: Final = 128
-"""If bulk decoding of single-record batches stops after fewer records, the read waits four times as
-long to retry it.
+"""The number of records from which bulk decoding of single-record batches is worthwhile.
+
+If bulk decoding stops after fewer records, the read waits four times as long to retry it.
 """
 NATIVE_BATCHES_WORTHWHILE: Final = 4
 """If the C extension has read this many batches, it is tried again right after the batch that stopped it."""
 RUN_RECORDS_MIN: Final = 24
 """The fewest single-record batches that are decoded in bulk. With fewer, decoding them individually is as fast."""
 STEP_RECORDS: Final = 32
-"""The number of batches taken from the LMDB cursor at a time for bulk decoding. It limits the waste if they do not
-qualify.
+"""The number of batches taken from the LMDB cursor at a time for bulk decoding.
+
+It limits the wasted work if the batches do not qualify.
 """
 EXPANDED_BYTES_MAX: Final = 4 << 20
 """A read of columns ends once it has decompressed this much, since a small read can expand to gigabytes."""
@@ -146,8 +148,9 @@ class Reading:
         raise NotImplementedError
 
     def add_natively(self, cursor: Cursor) -> bool:
-        """Decode as many batches as the C extension can, add them to the result, and return whether the read is
-        finished.
+        """Decode as many batches as the C extension can, and add them to the result.
+
+        Return whether the read is finished.
         """
         raise NotImplementedError
 
@@ -163,10 +166,10 @@ class Reading:
             raise snapshot.environment.named(error) from error
 
     def _alternate(self, cursor: Cursor) -> None:
-        """Finish the read by decoding batches individually in Python, switching to a faster method whenever it may
-        apply.
+        """Finish the read by decoding batches individually in Python, or faster where possible.
 
-        The faster methods are the C extension, and bulk decoding of consecutive single-record batches.
+        The read switches to a faster method whenever one may apply. The faster methods are the C extension, and bulk
+        decoding of consecutive single-record batches.
         """
         while self.one_by_one(cursor):
             before = self.batches
@@ -217,10 +220,10 @@ class Reading:
         return bisect_right(bounds, last_offset) % 2 == 1
 
     def one_by_one(self, cursor: Cursor) -> bool:
-        """Decode batches individually from `next_offset`. Return False when the read is done, or True to try a faster
-        method.
+        """Decode batches individually from `next_offset`.
 
-        Raises CorruptRecordError if the first batch of the read is corrupt.
+        Return False when the read is done, or True to try a faster method. Raises CorruptRecordError if the first
+        batch of the read is corrupt.
         """
         log_id = self.log_id
         end_offset = self.end_offset
@@ -264,8 +267,9 @@ class Reading:
         return is_run
 
     def in_runs(self, cursor: Cursor) -> bool:
-        """Decode consecutive single-record batches in bulk. Return False when the read is done, or True to use
-        `one_by_one` again.
+        """Decode consecutive single-record batches in bulk.
+
+        Return False when the read is done, or True to use `one_by_one` again.
         """
         taken = 0
         while self.end_offset - self.next_offset >= RUN_RECORDS_MIN:
@@ -302,8 +306,9 @@ class Reading:
         return self.next_offset < self.end_offset
 
     def _take(self, cursor: Cursor, count: int) -> list[memoryview]:
-        """Return up to `count` stored batches from `next_offset` whose last offsets are consecutive, so each likely has
-        one record.
+        """Return up to `count` stored batches from `next_offset` whose last offsets are consecutive.
+
+        Each such batch is likely to have one record.
         """
         values: list[memoryview] = []
         log_id = self.log_id

@@ -87,8 +87,10 @@ class TypeShape(msgspec.Struct, frozen=True, dict=True):
     symbols: tuple[tuple[int, str], ...] = ()
     """The numbers and names of a Protobuf enum, whose kind is `string`."""
     written: TypeShape | msgspec.UnsetType = msgspec.UNSET
-    """The type that a class writes, if that is not the column's own; see `written_shapes`. Unless it is set, it is
-    not encoded, because the digest of a stored shape must not change."""
+    """The type that a class writes, if that is not the column's own; see `written_shapes`.
+
+    Unless this field is set, it is not encoded, because the digest of a stored shape must not change.
+    """
 
     @property
     def actual(self) -> TypeShape:

@@ -58,14 +58,16 @@ KEYLESS_CHUNK_RECORDS: Final = 1000
 """The most records without a key that one bulk send puts into the same partition in a row, whatever their size."""
 
 STEP_RECORDS: Final = 1000
-"""The size of the first slice that a bulk send appends. Later slices are sized from its bytes to fill
-one batch each.
+"""The size of the first slice that a bulk send appends.
+
+Later slices are sized from the bytes of the first, so that each fills one batch.
 """
 
 
 class RecordAccumulator:
-    """Collects one producer's records into an open batch for each partition, and passes closed batches
-    to its `Sender`.
+    """Collects one producer's records into an open batch for each partition.
+
+    Closed batches are passed to the producer's `Sender`.
     """
 
     timestamp_ms_min = 0
@@ -138,10 +140,10 @@ class RecordAccumulator:
                 raise
 
     def move_to(self, backend: WritableBackend, timeout_ms: int) -> None:
-        """Switch the producer to another backend of the same cluster, after writing all its records through the current
-        one.
+        """Switch the producer to another backend of the same cluster.
 
-        If they are not written in time, raise StreamlogTimeoutError and keep the current backend.
+        All its records are first written through the current backend. If they are not written in time, raise
+        StreamlogTimeoutError and keep the current backend.
         """
         if backend is not self._backend:
             self.sender.run_step(self._move, backend, timeout_ms)
@@ -187,11 +189,10 @@ class RecordAccumulator:
         return installed
 
     def _install(self, fresh: TopicBuffer) -> TopicBuffer:
-        """Make `fresh` its topic's buffer, after sending the old buffer's batches, and return the topic's current
-        buffer.
+        """Make `fresh` its topic's buffer, and return the topic's current buffer.
 
-        The old buffer stays if it has the same metadata, or if `fresh` is itself outdated. The caller holds the
-        sender's lock.
+        The old buffer's batches are sent first. The old buffer stays if it has the same metadata, or if `fresh` is
+        itself outdated. The caller holds the sender's lock.
         """
         topic = fresh.image.name
         former = self.topics.get(topic)
@@ -315,10 +316,10 @@ class RecordAccumulator:
             self.transactions.check_may_send()
 
     def _batch_for(self, topic: str, partition: int, fits: bool) -> ProducerBatch:
-        """Return the partition's open batch. Open a new one if there is none, or if `fits` says that the records do not
-        fit.
+        """Return the partition's open batch, opening a new one if necessary.
 
-        The caller must hold the sender's lock, through `Sender.run_step` or `try_step`.
+        A new batch is opened if there is none, or if `fits` says that the records do not fit. The caller must hold
+        the sender's lock, through `Sender.run_step` or `try_step`.
         """
         buffer = self.topics[topic]
         if partition >= buffer.count:  # the topic was recreated after the partition was validated
@@ -420,8 +421,9 @@ class RecordAccumulator:
         capacity_bytes: int,
         segments: list[tuple[ProducerBatch, int, int]],
     ) -> None:
-        """Append records that fit in one batch to the partition's open batch, or to a new one if that
-        lacks the space.
+        """Append records that fit in one batch to the partition's open batch.
+
+        If that batch lacks the space, they go to a new one.
         """
         if self._gate.record_bytes_max < 0:
             self._pool.admit(0, topic)
@@ -433,10 +435,10 @@ class RecordAccumulator:
     def _extend(
         self, topic: str, partition: int, records: Outgoing, size_bytes: int, capacity_bytes: int
     ) -> tuple[ProducerBatch, int, int]:
-        """Add records to a partition's open batch, and return the batch, the index of the first added record and their
-        count.
+        """Add records to a partition's open batch.
 
-        The batch is closed and sent if it could not take as many bytes again. The caller holds the sender's lock.
+        Return the batch, the index of the first added record and the number of added records. The batch is closed and
+        sent if it could not take as many bytes again. The caller holds the sender's lock.
         """
         before = self.topics[topic].batches[partition]
         fits = before is not None and before.size_bytes + size_bytes <= capacity_bytes
@@ -579,10 +581,10 @@ class RecordAccumulator:
     # -- the producer's thread -----------------------------------------------------------------------------
 
     def _serve(self, now_ms: int) -> int | None:
-        """Do one round of the producer's background thread: send batches whose `linger_ms` has expired, and run
-        callbacks.
+        """Do one round of the producer's background thread.
 
-        Return the time at which to run again, or None to sleep until woken.
+        A round sends the batches whose `linger_ms` has expired, and runs callbacks. Return the time at which to run
+        again, or None to sleep until woken.
         """
         if self.is_closed:
             return None

@@ -99,9 +99,7 @@ class LocalBackend:
     # -- partitions ------------------------------------------------------------------------------------------
 
     def open_partition(self, tp: TopicPartition) -> AssignedPartition:
-        """Create the consumer's state for a newly assigned partition, and start watching the partition
-        for new records.
-        """
+        """Create the consumer's state for a newly assigned partition, and start watching it for new records."""
         try:
             partition = self._cluster.partition(tp.topic, tp.partition)
         except (LeaderNotAvailableError, NetworkError, StreamlogTimeoutError):
@@ -136,8 +134,9 @@ class LocalBackend:
                 self._topics_with_aborted.add(assigned.tp.topic)
 
     def seek(self, assigned: AssignedPartition, offset: int) -> None:
-        """Move a partition's position to `offset`. As in Kafka, only the next fetch checks the offset
-        against the log.
+        """Move a partition's position to `offset`.
+
+        As in Kafka, only the next fetch checks the offset against the log.
         """
         # Mark first, so that an interrupt causes a needless fetch and not a missed one.
         self.fetch_again(assigned)
@@ -220,8 +219,9 @@ class LocalBackend:
         return found
 
     def fetch_again(self, assigned: AssignedPartition | None) -> None:
-        """Mark a partition as having more to fetch. With None, put the partition that has just failed first in line
-        again.
+        """Mark a partition as having more to fetch.
+
+        If `assigned` is None, put the partition that has just failed first in line again.
         """
         if assigned is None:
             self.watcher.put_back(first=True)
@@ -300,10 +300,10 @@ class LocalBackend:
         return None
 
     def _remaining_bytes(self, assigned: AssignedPartition) -> int | None:
-        """Return how much of `fetch_max_bytes` is left for this partition, or None if its next batch does not fit in
-        that.
+        """Return how much of `fetch_max_bytes` is left for this partition.
 
-        The first batch of a fetch is always returned, whatever its size.
+        Return None if the partition's next batch does not fit in what is left. The first batch of a fetch is always
+        returned, whatever its size.
         """
         left_bytes = self._config.fetch_max_bytes - self.fetched_bytes
         if self.fetched_bytes:
@@ -387,8 +387,9 @@ class LocalBackend:
         return commit
 
     def commit(self, offsets: Offsets, timeout_ms: int) -> Errors:
-        """Send offsets to the group's coordinator and wait. Return each partition's error, or None where the commit
-        succeeded.
+        """Send offsets to the group's coordinator and wait for its reply.
+
+        Return each partition's error, or None where the commit succeeded.
         """
         event = self.offset_commit(offsets)
         reply: OffsetCommitReply = self._cluster.call_group(str(self._config.group_id), event, timeout_ms)
@@ -439,8 +440,9 @@ class LocalBackend:
     # -- closing -------------------------------------------------------------------------------------------
 
     def after_own_turn(self, call: Callable[[], None]) -> bool:
-        """Postpone `call` if a signal handler has interrupted a commit in this thread, and return whether it was
-        postponed.
+        """Postpone `call` if a signal handler has interrupted a commit in this thread.
+
+        Return whether the call was postponed.
         """
         return self._cluster.after_own_turn(call)
 
@@ -455,8 +457,9 @@ class LocalBackend:
 def _native_fetch(
     cluster: LogBackend, watcher: Watcher, engine: ConsumerEngine
 ) -> Callable[[int], Any] | None:
-    """Return the C function that fetches this consumer's next records, with its options bound, or None without the
-    extension.
+    """Return the C function that fetches this consumer's next records, with its options bound.
+
+    Return None if the C extension is not available.
     """
     if speedups is None:
         return None

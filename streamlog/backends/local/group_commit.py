@@ -35,13 +35,15 @@ class _Round:
         self.members = 1
         self.written = written
         self.dissolved = dissolved
-        """An event that is set when the leader and all followers have left this round, so that the next round can
-        start.
+        """An event that is set when the leader and all followers have left this round.
+
+        The next round can then start.
         """
 
     def follow(self, batch: ProducerBatch) -> None:
-        """Add the calling thread's batch to this round, and wait up to `WAIT_MS_MAX` for the round's leader to write
-        it.
+        """Add the calling thread's batch to this round, and wait for the round's leader to write it.
+
+        The wait lasts at most `WAIT_MS_MAX`.
         """
         self.members += 1
         try:
@@ -59,8 +61,9 @@ class _Round:
 
 
 class GroupCommit:
-    """Combines the batches of threads that share a producer and wait at the same time, so that they share one disk
-    sync.
+    """Combines the batches of several threads so that they share one disk sync.
+
+    This applies to threads that share a producer and wait at the same time.
     """
 
     def __init__(self, runtime: Runtime) -> None:
@@ -69,11 +72,10 @@ class GroupCommit:
         self._latest: _Round | None = None
 
     def write(self, batch: ProducerBatch, write: Callable[[list[ProducerBatch]], None]) -> None:
-        """Write a batch together with those of other waiting threads. One of the threads calls `write` with all of
-        them.
+        """Write a batch together with those of other waiting threads.
 
-        The wait for another thread is limited, so the batch may still be unsent on return. The caller then sends
-        it.
+        One of the threads calls `write` with all the batches. The wait for another thread is limited, so the batch
+        may still be unsent on return. The caller then sends it.
         """
         joined = self._next
         if joined is not None:

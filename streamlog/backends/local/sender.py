@@ -164,8 +164,9 @@ class Sender:
                     pass  # it was not acquired
 
     def has_lock(self) -> bool:
-        """Return whether this thread holds the producer's lock, as in a signal handler that interrupted a producer
-        call.
+        """Return whether this thread holds the producer's lock.
+
+        That is the case, for example, in a signal handler that interrupted a producer call.
         """
         return self.lock._is_owned()
 
@@ -184,8 +185,9 @@ class Sender:
     # -- sending ---------------------------------------------------------------------------------------------
 
     def send_ready(self) -> None:
-        """Send the closed batches to the brokers, in order. The caller must hold the producer's lock, through
-        `run_step`.
+        """Send the closed batches to the brokers, in order.
+
+        The caller must hold the producer's lock, through `run_step`.
         """
         if not self.ready:
             return
@@ -315,8 +317,9 @@ class Sender:
         return self.identity
 
     def advance(self) -> None:
-        """Make the brokers process the sent batches in this thread, and handle the responses. An event loop's thread
-        skips this.
+        """Make the brokers process the sent batches in this thread, and handle the responses.
+
+        In an event loop's thread, this does nothing.
         """
         if self._loop is None or not self._loop.is_running():
             self.backend.advance()
@@ -369,10 +372,10 @@ class Sender:
                     self._complete(batch)
 
     def _complete(self, batch: ProducerBatch) -> None:
-        """Finish a batch that was written or has failed: update the metrics, free its buffer space and stop tracking
-        it.
+        """Finish a batch that was written or has failed.
 
-        It is safe to repeat this after an interrupt.
+        This updates the metrics, frees the batch's buffer space and stops tracking the batch. It is safe to repeat
+        this after an interrupt.
         """
         self.traffic.settled(batch)
         if batch.error is not None:

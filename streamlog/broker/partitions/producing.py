@@ -113,8 +113,9 @@ def _join_transaction(
 def _known(
     broker: Broker, turn: Turn, draft: PartitionDraft, batch: Batch, request: Produce
 ) -> KnownBatch | None:
-    """Check a batch's producer epoch and sequence number. Return the stored original if it is a duplicate, or None if
-    it is new.
+    """Check a batch's producer epoch and sequence number.
+
+    Return the stored original if the batch is a duplicate, or None if it is new.
 
     For a transactional batch, this also adds the partition to the transaction if necessary. Raises
     InvalidProducerEpochError, OutOfOrderSequenceError or InvalidTxnStateError.

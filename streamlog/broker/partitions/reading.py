@@ -72,8 +72,9 @@ class PartitionLog(Protocol):
 
 
 def view_of(partition: PartitionLog) -> ReplicaState:
-    """Return a partition's current offsets (its view). Raises NotLeaderOrFollowerError if this replica does not serve
-    clients.
+    """Return a partition's current offsets (its view).
+
+    Raises NotLeaderOrFollowerError if this replica does not serve clients.
     """
     view = partition.view
     if view is None or not partition.serves:
@@ -175,10 +176,9 @@ class LogReader:
         self._waiter = waiter
 
     def open(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
-        """Return a partition's current offsets (its view), and an LMDB snapshot that contains the records in that
-        range.
+        """Return a partition's current offsets (its view) and a matching LMDB snapshot.
 
-        The caller must close the snapshot promptly.
+        The snapshot contains the records in that range of offsets. The caller must close it promptly.
         """
         while True:
             view = partition.view
@@ -191,10 +191,10 @@ class LogReader:
                 return view, snapshot
 
     def open_follower(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
-        """Return the offsets of a follower's replica and a matching snapshot, for a consumer in the same rack
-        (KIP-392).
+        """Return the offsets of a follower's replica and a matching snapshot.
 
-        Raises NotLeaderOrFollowerError if the replica is no longer following a leader.
+        This serves a consumer in the same rack as the follower (KIP-392). Raises NotLeaderOrFollowerError if the
+        replica is no longer following a leader.
         """
         while True:
             view = partition.view
@@ -209,8 +209,9 @@ class LogReader:
                 return view, snapshot
 
     def open_as_replica(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
-        """Return a replica's offsets and a matching snapshot for another broker, even if the replica does not serve
-        clients.
+        """Return a replica's offsets and a matching snapshot for another broker.
+
+        This works even if the replica does not serve clients.
         """
         while True:
             view = partition.view or view_of(partition)  # `view_of` raises the appropriate error

@@ -119,22 +119,24 @@ class RequestHandler:
         self.disk_is_full = False
         self.commit_delay_ms = 0
         self.busy: dict[RequestHandler, bool] = {}
-        """The handlers that are running a turn right now. Handlers whose turns must not be nested in each other share
-        this dict.
+        """The handlers that are running a turn right now.
 
-        The value is True for a turn in the C extension, which has no Python frame.
+        Handlers whose turns must not be nested in each other share this dict. The value is True for a turn in the C
+        extension, which has no Python frame.
         """
 
         self.deciders: dict[type, Decide] = defaultdict(lambda: self._decide)
-        """For each type of request, the function that validates it and stages its changes and reply. The default is
-        `_decide`.
+        """For each type of request, the function that validates it and stages its changes and reply.
+
+        The default is `_decide`.
         """
 
     # -- hooks for subclasses --------------------------------------------------------------------------------
 
     def _decide(self, turn: Turn, pending: Pending, request: Any) -> object:
-        """Process one request in a turn: validate it, stage its changes, and either stage its reply or keep it to
-        answer later.
+        """Process one request in a turn.
+
+        Validate the request, stage its changes, and either stage its reply or keep the request to answer it later.
 
         Writes go to `self.transaction(turn)`, and errors may be raised only before the first one. Return DEFER to
         postpone the request to a later turn. Other return values are ignored.
@@ -156,24 +158,28 @@ class RequestHandler:
         """Fail with `refusal` the requests that are waiting for a later reply, because the handler is stopping."""
 
     def _before_commit(self, turn: Turn) -> None:
-        """Write the turn's remaining staged changes, such as checkpoints, to its transaction just before it is
-        committed.
+        """Write the turn's remaining staged changes, such as checkpoints, to its transaction.
+
+        This is called just before the transaction is committed.
         """
 
     def _may_defer_sync(self, turn: Turn) -> bool:
-        """Return whether a turn's disk sync can be left to a later turn, because it neither acknowledges nor publishes
-        anything.
+        """Return whether a turn's disk sync can be left to a later turn.
+
+        That is possible if the turn neither acknowledges nor publishes anything.
         """
         return False
 
     def _on_slow_commit(self) -> None:
-        """Schedule a call of `advance` for `commit_due_ms`, to finish a turn that an injected slow-disk fault is
-        delaying.
+        """Schedule a call of `advance` for `commit_due_ms`.
+
+        That call finishes the turn that an injected slow-disk fault is delaying.
         """
 
     def _apply(self, turn: Turn) -> None:
-        """Apply a committed turn's changes to the state in memory, and make them visible to readers. Must be
-        idempotent.
+        """Apply a committed turn's changes to the state in memory, and make them visible to readers.
+
+        This method must be idempotent.
         """
 
     # -- callers ---------------------------------------------------------------------------------------------
@@ -181,8 +187,9 @@ class RequestHandler:
     def post(
         self, request: object, cost_bytes: int = 0, on_done: Callable[[Pending], None] | None = None
     ) -> Pending:
-        """Enqueue a request and process the inbox in this thread, unless another thread is doing so. Do not wait for
-        the reply.
+        """Enqueue a request and process the inbox in this thread, unless another thread is doing so.
+
+        This does not wait for the reply.
         """
         pending = self.enqueue(request, cost_bytes, on_done)
         self.advance()
@@ -191,8 +198,9 @@ class RequestHandler:
     def enqueue(
         self, request: object, cost_bytes: int = 0, on_done: Callable[[Pending], None] | None = None
     ) -> Pending:
-        """Add a request to the inbox without processing it. If the inbox is full, first make space.
-        Raises ClosedError.
+        """Add a request to the inbox without processing it.
+
+        If the inbox is full, first make space. Raises ClosedError.
         """
         if self.closed or len(self.inbox) >= self.requests_max:
             self.admit()
@@ -302,8 +310,9 @@ class RequestHandler:
     # -- running turns ---------------------------------------------------------------------------------------
 
     def advance(self) -> None:
-        """Process the inbox in the calling thread, one turn after another, unless another thread is
-        already doing so.
+        """Process the inbox in the calling thread, one turn after another.
+
+        If another thread is already processing the inbox, leave the work to that thread.
         """
         if self.paused and not self.has_slow_commit():
             return
@@ -351,8 +360,9 @@ class RequestHandler:
             self._empty_outbox()
 
     def commit_due_ms(self) -> int | None:
-        """Return the time until which an injected slow-disk fault delays the current turn, or None if
-        it delays none.
+        """Return the time until which an injected slow-disk fault delays the current turn.
+
+        Return None if no turn is being delayed.
         """
         turn = self.unfinished
         if turn is None or turn.slow_commit_ms is None or self.paused:
@@ -361,15 +371,17 @@ class RequestHandler:
         return due_ms if due_ms > self.clock.monotonic_ms() else None
 
     def has_slow_commit(self) -> bool:
-        """Return whether an injected slow-disk fault has left a committed turn unfinished, even if its delay has
-        passed.
+        """Return whether an injected slow-disk fault has left a committed turn unfinished.
+
+        Such a turn counts even if its delay has passed.
         """
         turn = self.unfinished
         return turn is not None and turn.slow_commit_ms is not None
 
     def pause(self) -> None:
-        """Stop starting turns, and return when the current one has finished. An injected commit delay
-        is ended early.
+        """Stop starting turns, and return when the current one has finished.
+
+        An injected commit delay is ended early.
         """
         self.paused = True
         with self._lock:
@@ -513,8 +525,9 @@ class RequestHandler:
             call()
 
     def _own_turn(self, frame: FrameType) -> RequestHandler | None:
-        """Return the handler for which the calling thread is in the middle of a turn, or None. `frame` is the caller's
-        frame.
+        """Return the handler for which the calling thread is in the middle of a turn, or None.
+
+        `frame` is the caller's frame.
         """
         for handler in list(self.busy):
             if handler._lock._is_owned() and (self.busy.get(handler) or handler._is_inside(frame)):
@@ -572,8 +585,9 @@ class RequestHandler:
             self.inbox.popleft()  # last, so that an interrupt repeats the reply instead of losing it
 
     def _hand_over(self) -> bool:
-        """Wake the first thread that waits for a queued request, so that it runs the next turn. Return whether there
-        was one.
+        """Wake the first thread that waits for a queued request, so that it runs the next turn.
+
+        Return whether there was such a thread.
         """
         for pending in list(self.inbox):
             if pending.waiter is not None and not pending.taken:
@@ -619,8 +633,9 @@ class RequestHandler:
         return self.journal.release_pages()
 
     def _is_committed(self, turn: Turn) -> bool:
-        """Return whether the transaction of an interrupted turn was committed. If it was not, abort it and discard the
-        turn.
+        """Return whether the transaction of an interrupted turn was committed.
+
+        If it was not, abort the transaction and discard the turn.
         """
         if turn.committed:
             return True
@@ -633,8 +648,9 @@ class RequestHandler:
         return turn.committed
 
     def _decide_all(self, turn: Turn) -> None:
-        """Validate the queued requests and stage their changes and replies, until a turn's limit on size, count or
-        time.
+        """Validate the queued requests and stage their changes and replies.
+
+        Stop when the turn reaches its limit on size, request count or time.
         """
         requests = turn.requests
         bytes_taken = 0
@@ -669,8 +685,9 @@ class RequestHandler:
                 raise
 
     def _commit(self, turn: Turn, transaction: WriteTransaction) -> None:
-        """Commit a turn's transaction and record how long its disk sync took, or start the delay of an injected slow
-        disk.
+        """Commit a turn's transaction and record how long its disk sync took.
+
+        If a slow-disk fault is injected, start its delay instead of timing the sync.
         """
         transaction.may_defer_sync = self.journal is not None and self._may_defer_sync(turn)
         if self.commit_delay_ms:
@@ -744,8 +761,9 @@ class RequestHandler:
         self.unfinished = None
 
     def answer(self, pending: Pending, value: object, error: BaseException | None = None) -> None:
-        """Give a request its reply or error outside the normal end of a turn, as for one that waited for replication.
-        Idempotent.
+        """Give a request its reply or error outside the normal end of a turn.
+
+        An example is a request that waited for replication. This method is idempotent.
         """
         if not pending.done:
             pending.reply = value
@@ -757,8 +775,9 @@ class RequestHandler:
         self._notify(pending)
 
     def _notify(self, pending: Pending) -> None:
-        """Wake the thread that waits for a finished request, and queue its `on_done` callback to run after the turn.
-        Idempotent.
+        """Wake the thread that waits for a finished request, and queue the request's `on_done` callback.
+
+        The callback runs after the turn. This method is idempotent.
         """
         if pending.waiter is not None and not pending.is_chained:
             pending.waiter.set()
@@ -768,8 +787,9 @@ class RequestHandler:
             pending.on_done = None  # last, so that an interrupt repeats the callback instead of losing it
 
     def _break(self, turn: Turn, error: Exception) -> None:
-        """Stop the handler and fail its requests, because a committed turn could not be applied to its
-        state in memory.
+        """Stop the handler and fail its requests.
+
+        This is called when a committed turn could not be applied to the handler's state in memory.
         """
         self._broken = error
         for pending in turn.requests:
@@ -795,11 +815,11 @@ class RequestHandler:
                 # best-effort wake-up and is unrelated to this caller, so ignore the error.
 
     def _fails_on_retry(self, callback: Callable[[], None], exc: BaseException) -> bool:
-        """Call a callback again after it raised `exc`, to find out whether the callback or a signal handler caused
-        that.
+        """Call a callback again after it raised `exc`, to find the cause of the exception.
 
-        Return True if the callback keeps failing, so that the error is ignored. Return False if `exc` was an
-        interrupt, such as Ctrl-C, which the caller must re-raise.
+        The cause is either the callback itself or a signal handler. Return True if the callback keeps
+        failing, so that the error is ignored. Return False if `exc` was an interrupt, such as Ctrl-C,
+        which the caller must re-raise.
         """
         for _ in range(ATTEMPTS_MAX - 1):
             try:

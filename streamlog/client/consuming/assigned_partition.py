@@ -71,8 +71,9 @@ class KeptColumns(msgspec.Struct, frozen=True, gc=False):
 
 
 class AssignedPartition:
-    """A consumer's state for one assigned partition: its position, and the fetched records that it has not returned
-    yet.
+    """A consumer's state for one assigned partition.
+
+    It holds the position, and the fetched records that the consumer has not returned yet.
     """
 
     __slots__ = (
@@ -315,8 +316,9 @@ class AssignedPartition:
         return columns
 
     def put_back(self, records: list[Record]) -> None:
-        """Undo the last `take`: return its records to the buffer and move the position back. They must not be
-        deserialized.
+        """Undo the last `take`: return its records to the buffer and move the position back.
+
+        The records must not have been deserialized.
         """
         self.buffer = records + self.buffer[self.next_index :]
         self.next_index = 0

@@ -276,10 +276,10 @@ class Assignment:
             assigned.next_index = 0
 
     def _record_start(self, assigned: AssignedPartition) -> None:
-        """Save the offset of the first record that this member has yet to process in the cluster's history of group
-        reads.
+        """Save this member's starting offset in the cluster's history of group reads.
 
-        This applies only to a consumer that has subscribed to topics.
+        That is the offset of the first record that the member has yet to process. This applies only to a consumer
+        that has subscribed to topics.
         """
         if self.is_subscribed:
             engine = self._engine

@@ -149,8 +149,9 @@ class GroupMember(Protocol):
         """Note that the subscription may have changed."""
 
     def is_answered(self) -> bool:
-        """Return whether the coordinator has answered this member's latest request. It returns True only once per
-        request.
+        """Return whether the coordinator has answered this member's latest request.
+
+        This returns True only once per request.
         """
 
     def request_rejoin(self) -> None:

@@ -52,8 +52,9 @@ class Undecided(Protocol):
     """A transaction whose outcome has not been applied to the consumer's positions yet."""
 
     def learn(self) -> None:
-        """Update the consumer's positions according to whether the transaction committed or aborted, if that is known
-        yet.
+        """Update the consumer's positions according to whether the transaction committed or aborted.
+
+        If the outcome is not known yet, do nothing.
         """
 
 
@@ -71,8 +72,9 @@ class Commits:
         self._renew_ms = self._clock.monotonic_ms() + self._renew_every_ms
         self.counts = engine.traffic.member
         self.lost: set[TopicPartition] = set()
-        """Partitions that the consumer lost since its last transaction ended, while it had uncommitted records from
-        them.
+        """Partitions that the consumer lost while it had uncommitted records from them.
+
+        Only the losses since its last transaction ended are included.
         """
         self.undecided: Undecided | None = None
         """The consumer's last transaction, until its outcome has been applied to the positions."""
@@ -90,8 +92,9 @@ class Commits:
         # The latch that a commit waits on during a rebalance. Created on first use.
         self.waiter: Waiter | None = None
         self.finished_offsets: Callable[[], Mapping[TopicPartition, int]] | None = None
-        """A callback that `run` sets while its handler works on a poll. It returns the offsets after the finished
-        records.
+        """A callback that returns the offsets after the records that `run` has finished.
+
+        `run` sets it while its handler works on a poll.
         """
         self.barred_thread: int | None = None
         """The thread that is closing the consumer while another thread or task may still be processing its records.
@@ -176,8 +179,9 @@ class Commits:
                 _log_lost_commit(self._config.group_id, error)
 
     def commit_finished(self) -> None:
-        """Commit the records that a `run` has finished, if the consumer is closed while its handler works on later
-        ones.
+        """Commit the records that a `run` has finished.
+
+        This applies if the consumer is closed while the run's handler works on later records.
         """
         finished_offsets = self.finished_offsets
         if finished_offsets is not None and (offsets := self.checked(finished_offsets())):
@@ -225,8 +229,9 @@ class Commits:
             del self._pending_commit[tp]
 
     def forfeit(self, partitions: Collection[TopicPartition]) -> None:
-        """Drop lost partitions from a `commit()` call that is waiting for a rebalance. That call then reports them as
-        failed.
+        """Drop lost partitions from a `commit()` call that is waiting for a rebalance.
+
+        That call then reports them as failed.
         """
         if self._pending_commit is not None:
             self._forfeited += [tp for tp in partitions if self._pending_commit.pop(tp, None) is not None]
@@ -250,10 +255,10 @@ class Commits:
         return found | self._unnamed_topics(found) if skips_start else found
 
     def _unnamed_topics(self, moved: Collection[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Return commits of offset 0 for the unread topics that have no committed offset, if another assigned topic has
-        one.
+        """Return commits of offset 0 for the unread topics that have no committed offset.
 
-        A stopped group's topics are known only from its commits, so its lag would otherwise omit those topics.
+        This applies only if another assigned topic has a committed offset. A stopped group's topics are known only
+        from its commits, so its lag would otherwise omit those topics.
         """
         starts = {tp for tp, position in self.never_committed().items() if not position and tp not in moved}
         named = {tp.topic for tp in self._assigned.keys() - starts}
@@ -272,8 +277,9 @@ class Commits:
         return checked
 
     def commit(self, offsets: Mapping[TopicPartition, Any] | None, timeout_ms: int) -> None:
-        """Commit the given offsets, or the current positions if None, and wait. A rebalance that blocks this is
-        completed first.
+        """Commit the given offsets, or the current positions if None, and wait.
+
+        If a rebalance blocks the commit, it is completed first.
         """
         group_id = self._config.group_id
         if group_id is None:
@@ -396,8 +402,9 @@ class Commits:
         self._apply_result(offsets, self._engine.backend.commit(offsets, timeout_ms), begun_us)
 
     def _store_last(self, offsets: Offsets, timeout_ms: int, rebalance_timeout_ms: int) -> None:
-        """Make the final commit for partitions that are being given up, waiting up to `rebalance_timeout_ms` for a
-        rebalance.
+        """Make the final commit for partitions that are being given up.
+
+        Wait up to `rebalance_timeout_ms` for a rebalance.
         """
         begun_us = self._clock.monotonic_us()
         errors = self._engine.backend.commit_last(offsets, timeout_ms, rebalance_timeout_ms)

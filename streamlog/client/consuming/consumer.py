@@ -548,8 +548,9 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         return [self._assigned(tp) for tp in checked_partitions(partitions)]
 
     def _named(self, arguments: tuple[Any, ...]) -> list[AssignedPartition]:
-        """Return the consumer's state for the partitions that a caller passed, either as separate arguments or as one
-        list.
+        """Return the consumer's state for the partitions that a caller passed.
+
+        The partitions may be passed as separate arguments or as one list.
         """
         one_list = len(arguments) == 1 and isinstance(arguments[0], (list, set, frozenset))
         return self._several(arguments[0] if one_list else list(arguments))

@@ -93,8 +93,9 @@ class ConsumerEngine:
         self._set_deserializers(config.key_deserializer, config.value_deserializer)
         self.assigned: dict[TopicPartition, AssignedPartition] = {}
         self.filled: dict[AssignedPartition, None] = {}
-        """The partitions that may have fetched records in their buffers, so that a poll need not scan all assigned
-        ones.
+        """The partitions that may have fetched records in their buffers.
+
+        They are tracked so that a poll need not scan all assigned partitions.
         """
         self.gaps = Gaps(self)
         self.offsets = OffsetLookup(cluster, config, self.gaps)
@@ -106,8 +107,9 @@ class ConsumerEngine:
         self.last_stored: list[Record] = []
         """The records of the last poll before deserialization. It is empty if there are no deserializers."""
         self.last_polled: PolledList[Record] | None = None
-        """The list that the last poll returned to a group member, kept to warn if the application's loop over it ended
-        early.
+        """The list that the last poll returned to a group member.
+
+        It is kept in order to warn if the application's loop over it ended early.
         """
         self.collect_fast: Callable[[int], list[Record] | AssignedPartition | None] | None = None
         """An optional fast path, set by the backend, that takes the maximum number of records to return.
@@ -116,12 +118,14 @@ class ConsumerEngine:
         nothing.
         """
         self.is_internal = False
-        """Whether streamlog created this consumer for its own use, so that the application is not
-        expected to close it.
+        """Whether streamlog created this consumer for its own use.
+
+        The application is not expected to close such a consumer.
         """
         self.reads_recreated_topics = True
-        """Whether to continue reading if an assigned topic is deleted and created again, instead of
-        raising an error.
+        """Whether to continue reading if an assigned topic is deleted and created again.
+
+        If False, the consumer raises an error instead.
         """
         self.backend = connect(self)
         self._on_close = on_close
@@ -134,8 +138,9 @@ class ConsumerEngine:
         closing it commits nothing, because its positions may be past records that were never delivered.
         """
         self.is_waiting = False
-        """Whether the consumer is blocked waiting for records, or was interrupted there. No record is being processed
-        then.
+        """Whether the consumer is blocked waiting for records, or was interrupted there.
+
+        In either case, no record is being processed.
         """
         self.deadline_ms: int | None = None
         """The deadline of the current poll."""
@@ -145,15 +150,16 @@ class ConsumerEngine:
         self.is_drained = False
         """Whether the last poll found no records, so the application has processed all earlier ones."""
         self.poller: Poller | None = None
-        """The thread or task that received the last poll's records. None if there were none, or the consumer has no
-        group.
+        """The thread or task that received the last poll's records.
 
-        Closing commits only if this poller has finished with them.
+        It is None if there were no records, or if the consumer has no group. Closing commits only if this poller has
+        finished with the records.
         """
         self._find_poller: Callable[[], Poller | None] = current_poller if config.group_id else lambda: None
         self.lifeline: Lifeline | None = None
-        """Keeps the application's rebalance listeners alive after it calls `close`, in case closing has to be
-        postponed.
+        """Keeps the application's rebalance listeners alive after it calls `close`.
+
+        They are still needed if closing has to be postponed.
         """
         self._closer: int | None = None
         self._is_close_deferred = False
@@ -162,8 +168,9 @@ class ConsumerEngine:
     # -- steps -----------------------------------------------------------------------------------------------
 
     def run_step(self, step: Callable[..., ResultT], *arguments: Any) -> ResultT:
-        """Call `step(*arguments)`, which changes the consumer's state, after checking that the consumer is open and not
-        in use.
+        """Call `step(*arguments)`, which changes the consumer's state.
+
+        First check that the consumer is open and not in use.
 
         `in_step` is still set on return, and the calling method must clear it as its last action. If the call is
         interrupted before that, the flag stays set to show that the application never received the result.
@@ -216,8 +223,10 @@ class ConsumerEngine:
             self._check_closing(self.runtime.caller())
 
     def check_usable(self) -> None:
-        """Raise ClosedError if the consumer is closed, or IllegalStateError if an interrupt has left it in an unknown
-        state.
+        """Raise an error if the consumer can no longer be used.
+
+        The error is ClosedError if the consumer is closed, or IllegalStateError if an interrupt has
+        left it in an unknown state.
         """
         if self.is_closed or self.cluster.closed or not is_current[0]:
             self.check_open()
@@ -225,8 +234,9 @@ class ConsumerEngine:
             raise _interrupted()
 
     def call_listener(self, listener: Listener | None, partitions: Sequence[TopicPartition]) -> None:
-        """Call an application's rebalance listener, with `in_step` cleared so that it may use the consumer or raise an
-        error.
+        """Call an application's rebalance listener.
+
+        `in_step` is cleared during the call, so that the listener may use the consumer or raise an error.
         """
         if listener is not None:
             before = self.caller, self.in_step
@@ -336,8 +346,9 @@ class ConsumerEngine:
         """Functions that tell whether deserializing a record may block, because it needs to look up a schema."""
 
     def use_formats(self, key: object = None, value: object = None) -> None:
-        """Set the key and value deserializers of declared topics. Deserializers in the consumer's options take
-        precedence.
+        """Set the key and value deserializers of declared topics.
+
+        Deserializers in the consumer's options take precedence.
         """
         self._set_deserializers(self.config.key_deserializer or key, self.config.value_deserializer or value)
         if self.deserialize_key is not None or self.deserialize_value is not None:
@@ -433,8 +444,9 @@ class ConsumerEngine:
         return None
 
     def _collect(self, count_max: int) -> list[Record]:
-        """Return up to `count_max` records, from the partitions' buffers and then from further fetches, without
-        waiting.
+        """Return up to `count_max` records without waiting.
+
+        They come from the partitions' buffers first, and then from further fetches.
         """
         filled = self.filled
         is_first = True
@@ -538,8 +550,9 @@ class ConsumerEngine:
         self.poller = None
 
     def _rewind(self, assigned: AssignedPartition, offset: int) -> None:
-        """Seek back to `offset` to fetch undelivered records again, without forgetting that earlier ones are
-        uncommitted.
+        """Seek back to `offset` to fetch undelivered records again.
+
+        Earlier records that are uncommitted stay marked as uncommitted.
         """
         uncommitted_from = assigned.uncommitted_from
         reset_position = assigned.reset_position
@@ -550,8 +563,9 @@ class ConsumerEngine:
 
     @property
     def at_end(self) -> bool:
-        """Whether a consumer with `stop_at_end` has read each of its partitions to the end offset noted
-        at assignment.
+        """Whether a consumer with `stop_at_end` has read each of its partitions to the end.
+
+        A partition's end is the end offset that was noted when it was assigned.
         """
         if not self.config.stop_at_end or not self.assignment.is_known:
             return False
@@ -568,8 +582,9 @@ class ConsumerEngine:
         self.backend.wake()
 
     def note_alive(self) -> None:
-        """Record that the application is still working, which restarts the `max_poll_interval_ms` timer as a poll
-        would.
+        """Record that the application is still working.
+
+        This restarts the `max_poll_interval_ms` timer, as a poll would.
         """
         membership = self.membership
         if membership is not None:
@@ -577,8 +592,9 @@ class ConsumerEngine:
         self.backend.note_alive()
 
     def wait_with(self, waiter: Waiter, for_commits: Waiter) -> None:
-        """Make the consumer wait on these asyncio waiters from now on: one for records and group changes, one for
-        commits.
+        """Make the consumer wait on these asyncio waiters from now on.
+
+        `waiter` is for records and group changes, and `for_commits` is for commits.
         """
         self.backend.wait_with(waiter)
         if self.membership is not None:

@@ -74,8 +74,9 @@ class Gaps:
             self._report(assigned, 0, offset, offset)
 
     def on_reset(self, assigned: AssignedPartition, log_start_offset: int, offset: int | None) -> None:
-        """Warn that a partition's position is outside its log, and will be reset. `offset` is the new position, if
-        known.
+        """Warn that a partition's position is outside its log, and will be reset.
+
+        `offset` is the new position, if it is known.
         """
         if assigned.position < log_start_offset:
             self._report(assigned, assigned.position, log_start_offset, offset or log_start_offset)

@@ -81,8 +81,9 @@ def checked_count(argument: str, count: object) -> int:
 
 
 class OffsetLookup:
-    """Finds committed, first and last offsets and starting positions, using one consumer's isolation level and reset
-    policy.
+    """Finds committed, first and last offsets and starting positions.
+
+    It uses the isolation level and reset policy of one consumer.
     """
 
     def __init__(self, backend: Backend, config: ConsumerConfig, gaps: Gaps | None = None) -> None:

@@ -99,8 +99,9 @@ class ProducerBatch(msgspec.Struct, eq=False):
         return len(self.values) + len(self.tail)
 
     def keys_from(self, start: int) -> list[bytes | None]:
-        """Return the keys of the batch's records from index `start` onward. The caller need not hold the producer's
-        lock.
+        """Return the keys of the batch's records from index `start` onward.
+
+        The caller need not hold the producer's lock.
         """
         while True:
             taken = len(self.keys)

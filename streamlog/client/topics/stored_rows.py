@@ -26,8 +26,11 @@ if TYPE_CHECKING:
 ROW_BYTES: Final = 170
 """The memory of a row apart from its key and value: two objects, the prefix and an entry in a dict."""
 _PREFIX: Final = Struct("<qqqI?")
-"""Precedes a value: the key's first offset, the offset, the timestamp, the number of its headers in a list, and
-whether it is a tombstone. A tuple of these would double the memory of a row."""
+"""The fields that are packed in front of a row's value.
+
+They are the key's first offset, the record's offset, its timestamp, the index of its headers in a list, and whether
+it is a tombstone. A tuple of these would double the memory of a row.
+"""
 _BATCH_ROWS: Final = 2_000
 _SPELLINGS_MAX: Final = 8
 _DECODING_HEADERS: Final = frozenset({"__key_schema_id", "__value_schema_id", HEADER, NATIVE_HEADER})

@@ -137,8 +137,9 @@ class ClusterReader:
         The owner should store a higher one soon. If it dies first, this reader must compute it from the replicas.
         """
         self._topic_views: tuple[object, dict[str, tuple[str, Sequence[ReplicaState]]]] = None, {}
-        """The cache of `topic_views`: the stores' commit counters, and the results that are valid until
-        those change.
+        """The cache of `topic_views`.
+
+        It holds the stores' commit counters, and the results that are valid until those counters change.
         """
         self._has_died = False
         self._owner_check_ms = 0
@@ -215,8 +216,9 @@ class ClusterReader:
         raise AssertionError("the last attempt returns or raises")
 
     def detect_overwriting(self) -> None:
-        """Mark the directory as overwritten if its open LMDB files have gone back in time, as when a backup is copied
-        over them.
+        """Mark the directory as overwritten if its open LMDB files have gone back in time.
+
+        That happens, for example, when a backup is copied over them.
         """
         stores = self._stores
         with suppress(ClosedError):  # the next read reopens the stores
@@ -296,8 +298,9 @@ class ClusterReader:
         return None if owner is None else owner.incarnation
 
     def _owned_here(self) -> str | None:
-        """Return the owner's incarnation (the ID of its current opening) if this process owns the directory, or else
-        None.
+        """Return the owner's incarnation if this process owns the directory, or else None.
+
+        The incarnation is the ID of the owner's current opening of the directory.
         """
         stores = self._stores
         return None if stores is None or stores.metadata.closing else stores.incarnation
@@ -305,8 +308,9 @@ class ClusterReader:
     # -- metadata --------------------------------------------------------------------------------------------
 
     def image(self) -> ClusterImage:
-        """Return the cluster's current metadata, such as its topics and brokers, after reading any new metadata
-        records.
+        """Return the cluster's current metadata, such as its topics and brokers.
+
+        Any new metadata records are read first.
         """
         return self.with_stores(self._refresh)
 
@@ -367,8 +371,9 @@ class ClusterReader:
         return self.partition_in(self.topic(topic), number)
 
     def partition_in(self, image: TopicImage, number: int) -> ReaderPartition:
-        """Return the cached object for partition `number` of the topic that `image` describes, creating it if
-        necessary.
+        """Return the cached object for partition `number` of the topic that `image` describes.
+
+        The object is created if necessary.
         """
         log_id = image.partition(number).log_id
         partition = self._partitions.get(log_id)
@@ -435,10 +440,9 @@ class ClusterReader:
     # -- views -----------------------------------------------------------------------------------------------
 
     def open_view(self, partition: Partition) -> tuple[ReplicaState, Snapshot]:
-        """Return a partition's current offsets (its view) and the LMDB snapshot that they describe, which the caller
-        closes.
+        """Return a partition's current offsets (its view) and the LMDB snapshot that they describe.
 
-        Raises NotLeaderOrFollowerError if the topic was deleted.
+        The caller must close the snapshot. Raises NotLeaderOrFollowerError if the topic was deleted.
         """
 
         def read(stores: Stores) -> tuple[ReplicaState | None, Snapshot]:
@@ -512,11 +516,11 @@ class ClusterReader:
         return image.topic_id, self._settled_views(name, [view.log_end_offset for view in views])
 
     def _settled_views(self, name: str, ends: list[int]) -> list[ReplicaState]:
-        """Return the offsets of a topic's partitions, once their high watermarks have reached `ends` if that can be
-        expected.
+        """Return the offsets of a topic's partitions, once their high watermarks have reached `ends`.
 
-        The owner stores high watermarks with a delay. A read-only cluster therefore waits for a limited time, as
-        long as the owner is alive.
+        The owner stores high watermarks with a delay. A read-only cluster therefore waits for a limited
+        time, as long as the owner is alive. If the high watermarks cannot be expected to reach `ends`,
+        the offsets are returned as they are.
         """
         clock = self.runtime.clock
         interval_ms = self.config.replica_high_watermark_checkpoint_interval_ms
@@ -530,8 +534,9 @@ class ClusterReader:
             self.runtime.waiter().wait(POLL_MS_MAX)
 
     def _leader_id(self, stores: Stores, image: ClusterImage, partition: Partition) -> int:
-        """Return the ID of the broker from whose store to read a partition. For a deleted topic, return the last one
-        used.
+        """Return the ID of the broker from whose store to read a partition.
+
+        For a deleted topic, return the ID that was last used.
         """
         topic = image.topics.get(partition.topic)
         if topic is not None and topic.topic_id == partition.topic_id:
@@ -539,8 +544,9 @@ class ClusterReader:
         return partition.leader_id
 
     def _good_replica(self, stores: Stores, partition: Partition, image: PartitionImage) -> int:
-        """Return the broker ID of the partition's leader, or of another in-sync replica if the leader's store is faulty
-        or stale.
+        """Return the broker ID of a partition's replica that is safe to read.
+
+        This is the leader, or another in-sync replica if the leader's store is faulty or stale.
         """
         leader_id = broker_of(image)
         audit = stores.audit(self.directory)
@@ -556,8 +562,9 @@ class ClusterReader:
         return leader_id if leader_id in good else good[0]
 
     def owner_here(self) -> BrokerCluster:
-        """Return the cluster that owns the directory in this process, whose open stores this reader uses. Raises
-        ClosedError.
+        """Return the cluster that owns the directory in this process, whose open stores this reader uses.
+
+        Raises ClosedError if the owner has just closed it.
         """
         with self._opening_lock:
             owner = self._find_owner()
@@ -588,10 +595,10 @@ class ClusterReader:
         image: PartitionImage,
         state: ReplicaState,
     ) -> ReplicaState:
-        """Return `state` with a high watermark computed from the replicas' logs, if the owner died before storing its
-        own.
+        """Return `state`, with a recomputed high watermark if the owner died before storing its own.
 
-        While the owner is alive, return `state` unchanged.
+        The high watermark is then computed from the replicas' logs. While the owner is alive, return
+        `state` unchanged.
         """
         stored, marked = self._marked.get(image.log_id, (None, state))
         if stored != state:
@@ -650,8 +657,9 @@ class ClusterReader:
         return nullcontext()
 
     def after_own_turn(self, call: Callable[[], None]) -> bool:
-        """Return False, which means that `call` was not postponed. A reader has no broker that a signal could
-        interrupt.
+        """Return False, which means that `call` was not postponed.
+
+        A reader has no broker that a signal could interrupt.
         """
         return False
 

@@ -20,8 +20,9 @@ BACKOFF_COMMITS_MAX: Final = 256
 
 
 class Writer:
-    """The backoff state of one guest, which keeps the host from delaying commits for a guest that rarely writes in
-    time.
+    """The backoff state of one guest.
+
+    It keeps the host from delaying commits for a guest that rarely writes in time.
     """
 
     backoff = 0

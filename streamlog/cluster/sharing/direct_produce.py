@@ -23,8 +23,9 @@ if TYPE_CHECKING:
 
 
 def write_directly(brokers: BrokerCluster, entry: ProduceEntry, batch: Batch) -> Sequence[Produced] | None:
-    """Commit a guest's batch with one call into the C extension and return its result, or None if an ordinary turn is
-    needed.
+    """Commit a guest's batch with one call into the C extension, and return its result.
+
+    Return None if the batch needs an ordinary turn.
 
     This fast path takes only the next batch in sequence of a producer that the partition knows, outside a
     transaction. `batch` is the parsed batch of `entry`. The caller must advance the broker afterwards, to wake its

@@ -45,8 +45,9 @@ class Hello(Frame, frozen=True):
     protocol: int
     version: str
     visitor: bytes
-    """An encoded `Visitor`, which describes the connecting process. It is decoded only if the protocol
-    versions match.
+    """An encoded `Visitor`, which describes the connecting process.
+
+    It is decoded only if the protocol versions match.
     """
 
 
@@ -147,10 +148,10 @@ class Listen(Frame, frozen=True):
 
 
 class Ask(Frame, frozen=True):
-    """A request that the owner passes to the handlers of every process that shares the directory, to collect their
-    answers.
+    """A request for answers from every process that shares the directory.
 
-    It is the only frame that is sent on its connection.
+    The owner passes the request to the handlers of each process, and collects their answers. It is the only frame
+    that is sent on its connection.
     """
 
     protocol: int
@@ -235,8 +236,9 @@ FromHost: TypeAlias = (
 
 
 class _EndTxn(msgspec.Struct):
-    """The schema for decoding a guest's request to end a transaction. It omits the fields of `EndTxn` that only the
-    owner sets.
+    """The schema for decoding a guest's request to end a transaction.
+
+    It omits the fields of `EndTxn` that only the owner sets.
     """
 
     producer_id: int

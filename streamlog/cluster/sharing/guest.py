@@ -176,8 +176,9 @@ class Guest(GuestReader):
         return frames.Hello(frames.PROTOCOL, frames.COMPATIBLE_VERSION, frames.encode_value(visitor))
 
     def greet_again(self) -> None:
-        """Reconnect to the host, so that it learns that this process now has a higher priority for owning the
-        directory.
+        """Reconnect to the host to announce a new priority.
+
+        The host then learns that this process now has a higher priority for owning the directory.
         """
         self._admitted_with = -1
         self.link.reconnect()
@@ -336,8 +337,7 @@ class Guest(GuestReader):
                 raise self.timed_out("Produce", timeout_ms or 0) from None
 
     def corrected(self, request: api.Produce, results: list[api.Produced]) -> list[api.Produced]:
-        """Return the results to report for a Produce with failed batches, after correcting the errors that are
-        misleading.
+        """Return the results to report for a Produce with failed batches, with misleading errors corrected.
 
         A resent batch that is already committed becomes a success, and the error for a deleted topic becomes
         permanent.
@@ -352,11 +352,10 @@ class Guest(GuestReader):
         return results
 
     def _is_deleted(self, topic: str, number: int) -> bool:
-        """Return whether a partition no longer exists in a cluster of one broker, so that retrying a write to it is
-        pointless.
+        """Return whether a partition no longer exists in a cluster of one broker.
 
-        The broker's UnknownTopicOrPartitionError does not prove that, because a guest can see a new partition just
-        before the broker does.
+        If so, retrying a write to it is pointless. The broker's UnknownTopicOrPartitionError does not prove that the
+        partition was deleted, because a guest can see a new partition just before the broker does.
         """
         with suppress(StreamlogError):
             image = self.topics.get(topic)
@@ -419,8 +418,9 @@ class Guest(GuestReader):
         return start
 
     def change(self, name: str, *arguments: Any) -> Any:
-        """Have the owner execute an admin call that changes the metadata, and then reload the metadata
-        in this process.
+        """Have the owner execute an admin call that changes the metadata.
+
+        Afterwards, reload the metadata in this process.
         """
         result = self.call(name, *arguments, timeout_ms=REQUEST_WAIT_MS + GRACE_MS)
         self.image()

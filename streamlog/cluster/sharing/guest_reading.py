@@ -66,8 +66,9 @@ class GuestReader(ClusterReader):
     """The base class of `Guest` that reads records directly from the directory's stores, without asking the owner."""
 
     def __init__(self, stores: ClusterReader, config: ClusterConfig, runtime: Runtime) -> None:
-        """Create the reader on top of `stores`, the one reader that has the directory's LMDB files open in this
-        process.
+        """Create the reader on top of `stores`.
+
+        `stores` is the one reader that has the directory's LMDB files open in this process.
         """
         super().__init__(stores.directory.location, config, lambda: None, runtime.lock(), runtime)
         self.directory.read_only = False
@@ -80,8 +81,9 @@ class GuestReader(ClusterReader):
         raise NotImplementedError
 
     def _ask_watermarks(self, keys: list[tuple[str, int]]) -> list[tuple[int, int, int]]:
-        """Ask the owner for (log ID, leader epoch, high watermark) of these partitions. Return [] if it does not
-        respond.
+        """Ask the owner for the (log ID, leader epoch, high watermark) of each of these partitions.
+
+        Return an empty list if the owner does not respond.
         """
         raise NotImplementedError
 
@@ -195,8 +197,9 @@ class GuestReader(ClusterReader):
 
 
 def _leadership(partition: Partition, image: PartitionImage) -> Leadership:
-    """Rebuild enough of the leader's state to tell whether the leader is so new that its high watermark
-    may be too low.
+    """Rebuild enough of the leader's state to tell whether the leader is very new.
+
+    The high watermark of such a leader may be too low.
     """
     entries = partition.epochs.entries
     start_offset = entries[-1].start_offset if entries else 0

@@ -102,10 +102,9 @@ class GuestTransactions:
         return stamp
 
     def _remember(self, event: api.EndTxn, produce: api.Produce) -> list[int]:
-        """Record the log offsets from which `_find` can search for a transaction's batches if the commit's reply is
-        lost.
+        """Record the log offsets from which `_find` can search for a transaction's batches.
 
-        Return the log ID of each batch in `produce`.
+        That search is needed if the commit's reply is lost. Return the log ID of each batch in `produce`.
         """
         log_ids = []
         for topic, number, _ in produce.entries:
@@ -135,8 +134,9 @@ class GuestTransactions:
                 )
 
     def corrected(self, request: api.Produce, results: list[api.Produced]) -> list[api.Produced]:
-        """Return `results`, with a success in place of the error of each resent batch that is already committed in the
-        log.
+        """Return `results`, with the errors of already committed batches corrected.
+
+        A success replaces the error of each resent batch that is already committed in the log.
         """
         return [
             produced if produced.error is None else self._find(*entry) or produced

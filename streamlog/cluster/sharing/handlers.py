@@ -55,8 +55,9 @@ def answers(number: int, handlers: list[Handler], request: dict[str, Any]) -> fr
 
 
 def encode_answers(frame: frames.Answers) -> bytearray:
-    """Encode an `Answers` frame. If it is too large or cannot be encoded, encode one that reports this
-    failure instead.
+    """Encode an `Answers` frame.
+
+    If it is too large or cannot be encoded, encode a frame that reports this failure instead.
     """
     try:
         return frames.encode(frame, ANSWER_BYTES_MAX)

@@ -48,15 +48,17 @@ class HostWatches:
         self._views: dict[str, GroupView | None] = {}
         """For each watched group ID, the state that was last sent to the guest, or None if none was sent yet."""
         self._watches: dict[int | str, Watch] = {}
-        """The active watches, by log ID or group ID. There is none while a partition has no leader or a group no
-        coordinator.
+        """The active watches, by log ID or group ID.
+
+        A partition has no watch while it has no leader, and a group has none while it has no coordinator.
         """
         self._deleted: dict[int, None] = {}
 
     @property
     def is_incomplete(self) -> bool:
-        """Whether a watched partition has no leader or a watched group no coordinator, so that `refresh` is needed
-        soon.
+        """Whether a watched partition has no leader, or a watched group has no coordinator.
+
+        If so, `refresh` must be called soon.
         """
         return len(self._watches) < len(self._partitions) + len(self._views)
 
@@ -79,8 +81,9 @@ class HostWatches:
             raise frames.MalformedFrameError(f"unexpected {type(frame).__name__}")
 
     def refresh(self) -> None:
-        """Look up the leader of each watched partition and the coordinator of each watched group, and move the watches
-        there.
+        """Move the watches to the current leaders and coordinators.
+
+        This looks up the leader of each watched partition and the coordinator of each watched group.
         """
         for wanted in list(self._partitions.values()):
             self._find_leader(wanted)
@@ -140,8 +143,9 @@ class HostWatches:
         return hosted
 
     def _follow(self, watcher: Watcher, key: int | str, source: Watched | None) -> None:
-        """Make the watch for a log ID or group ID observe `source`, such as a new leader's replica. None ends the
-        watch.
+        """Make the watch for a log ID or group ID observe `source`, such as a new leader's replica.
+
+        If `source` is None, end the watch.
         """
         watch = self._watches.get(key)
         if watch is not None:

@@ -69,9 +69,7 @@ class Client(Protocol):
         """Handle a frame that is not a reply."""
 
     def corrected(self, request: api.Produce, results: list[api.Produced]) -> list[api.Produced]:
-        """Return the results to report for a Produce with failed batches, after correcting the errors that are
-        misleading.
-        """
+        """Return the results to report for a Produce with failed batches, with misleading errors corrected."""
 
 
 class AttachedEnd(msgspec.Struct, frozen=True):
@@ -109,14 +107,17 @@ class Link:
         self._requests: dict[int, Pending] = {}
         self._unsent: dict[int, Pending] = {}
         self._ends: dict[int, tuple[int, api.TransactionRequest]] = {}
-        """For the number of each unsent Produce that also ends a transaction, the number and the request of that
-        EndTxn.
+        """The EndTxn requests that are attached to unsent Produce requests.
+
+        The key is the number of a Produce that also ends a transaction. The value is the number and the
+        request of its EndTxn.
         """
         self._connection: Connection | None = None
         """The connection to the host. It is None until the host has admitted this guest, and after a disconnection."""
         self._has_unflushed = False
-        """Whether the connection may have queued frames that were not flushed, because an exception interrupted
-        sending.
+        """Whether the connection may have queued frames that were not flushed.
+
+        That happens when an exception interrupts sending.
         """
         self._rejection: StreamlogError | None = None
         self._borrower: int | None = None
@@ -124,8 +125,9 @@ class Link:
         self._failures = self._upkeep_ms = 0
         self._task: Task | None = None
         self.admission = Pending(None)
-        """A request that completes when a host first admits this guest, or fails if the guest cannot join the
-        directory.
+        """A request that completes when a host first admits this guest.
+
+        It fails if the guest cannot join the directory.
         """
 
     def start(self, connection: Connection | None) -> None:
@@ -178,10 +180,10 @@ class Link:
         return pending
 
     def attach(self, produce: Pending, request: api.TransactionRequest) -> Pending | None:
-        """Make an EndTxn request travel in the same frame as `produce`, which is queued but unsent, and return its
-        `Pending`.
+        """Make an EndTxn request travel in the same frame as `produce`, which is queued but unsent.
 
-        Return None if `produce` was already sent or has an EndTxn, or if there is no connection.
+        Return the EndTxn's `Pending`. Return None if `produce` was already sent or has an EndTxn, or if
+        there is no connection.
         """
         with self._lock:
             carrier = next((number for number, unsent in self._unsent.items() if unsent is produce), None)
@@ -193,14 +195,16 @@ class Link:
             return pending
 
     def number_of(self, pending: Pending) -> int | None:
-        """Return the ID that identifies an unanswered request in frames, or None if the request is no longer
-        outstanding.
+        """Return the ID that identifies an unanswered request in frames.
+
+        Return None if the request is no longer outstanding.
         """
         return next((number for number, request in self._requests.copy().items() if request is pending), None)
 
     def cancel(self, pending: Pending) -> None:
-        """Forget a request whose caller has stopped waiting, so that it is not sent again. It may already have been
-        executed.
+        """Forget a request whose caller has stopped waiting, so that it is not sent again.
+
+        The request may already have been executed.
         """
         with self._lock:
             self._forget(self.number_of(pending) or 0)
@@ -574,7 +578,8 @@ def _deletes_group(request: object) -> bool:
 
 
 def _in_doubt(produced: api.Produced) -> api.Produced:
-    """Mark the error in a resent batch's result as `indefinite`, because an earlier transmission may
-    have been written.
+    """Mark the error in a resent batch's result as `indefinite`.
+
+    The outcome is unknown because an earlier transmission may have been written.
     """
     return produced if produced.error is None else api.Produced(-1, -1, -1, indefinite_copy(produced.error))

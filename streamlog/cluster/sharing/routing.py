@@ -72,10 +72,10 @@ def produce(
 def end_transaction(
     brokers: BrokerCluster, request: api.CoordinatorRequest, produces: list[Pending], on_reply: OnReply
 ) -> None:
-    """Enqueue an EndTxn so that it is committed together with the requests in `produces` that belong to its
-    transaction.
+    """Enqueue an EndTxn so that it is committed together with its transaction's records.
 
-    If that is impossible, as with replicas, `on_reply` receives a NetworkError.
+    Those records are in the requests in `produces` that belong to the transaction. If a joint commit is impossible,
+    as with replicas, `on_reply` receives a NetworkError.
     """
     after = tuple(produce for produce in produces if produce.request.transactional_id == request.name)  # type: ignore[attr-defined]
     if brokers.is_replicated or type(request.event) is not api.EndTxn or not after:
@@ -98,8 +98,9 @@ def coordinate(brokers: BrokerCluster, request: api.CoordinatorRequest, on_reply
 
 
 def advance(brokers: BrokerCluster) -> None:
-    """Make the brokers process their enqueued requests in this thread, along with the replica fetches that replies wait
-    for.
+    """Make the brokers process their enqueued requests in this thread.
+
+    The replica fetches that the replies wait for are processed too.
     """
     if not brokers.is_replicated:
         brokers.broker.advance()

@@ -43,8 +43,9 @@ class Session:
 
 
 class Server:
-    """Accepts connections on a directory's socket and serves them in one thread. By itself, it only answers `Ask`
-    frames.
+    """Accepts connections on a directory's socket and serves them in one thread.
+
+    By itself, this class only answers `Ask` frames.
     """
 
     def __init__(
@@ -207,8 +208,9 @@ class Server:
         """Process the requests that this round of the loop has read. `Host` overrides this to run the brokers."""
 
     def _before_replying(self) -> None:
-        """Do the work that must precede this round's replies. `Host` overrides this to update the
-        status that it sends.
+        """Do the work that must precede this round's replies.
+
+        `Host` overrides this to update the status that it sends.
         """
 
     def _after_replying(self) -> None:

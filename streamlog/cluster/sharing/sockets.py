@@ -316,8 +316,9 @@ class SocketPoller:
             greenlets.from_select("epoll"),
         )
         self.has_epoll = new_epoll is not None
-        """Whether epoll is in use. `lend` needs it, because only epoll lets one thread change what another is waiting
-        for.
+        """Whether epoll is in use.
+
+        `lend` needs epoll, because only epoll lets one thread change what another is waiting for.
         """
         self._poll: Any = (new_epoll or self.new_poll)()
         self._unit_ms = 1000 if self.has_epoll else 1  # the unit of a timeout

@@ -103,8 +103,9 @@ def check_terms(location: str, pid: int | None, wanted: Terms, present: Terms) -
 
 
 def check_remembered(location: str, pid: int | None, wanted: Terms, options: dict[str, Any]) -> None:
-    """Raise ConfigError if a new process and the process `pid` pass different values for an option that the directory
-    stores.
+    """Raise ConfigError if two processes pass different values for an option that the directory stores.
+
+    The options of a new process are compared with those of the process `pid`.
     """
     new, old = config_of(wanted), ClusterConfig.from_options(options)
     for option in sorted(REMEMBERED_OPTIONS.intersection(wanted.options, options)):

@@ -34,8 +34,9 @@ class Connection(Protocol):
         """
 
     def await_frames(self, timeout_ms: int) -> bool:
-        """Wait up to `timeout_ms` for incoming data on a connection taken with `lend`, and return whether some has
-        arrived.
+        """Wait up to `timeout_ms` for incoming data on a connection taken with `lend`.
+
+        Return whether any data has arrived.
         """
 
     def abort(self) -> None:
@@ -64,8 +65,9 @@ class Poller(Protocol):
     def remove(self, source: Any) -> None: ...
 
     def wait(self, timeout_ms: int | None) -> list[Any]:
-        """Return the connections and listeners that are ready, after blocking until there is one, `wake` or the
-        timeout.
+        """Return the connections and listeners that are ready.
+
+        Block until one is ready, `wake` is called or the timeout expires.
         """
 
     def wake(self) -> None: ...
@@ -75,8 +77,9 @@ class Poller(Protocol):
 
 class Transport(Protocol):
     def listen(self, location: str) -> Listener:
-        """Start accepting connections for a directory. This process must hold the directory's lock. Raises
-        StorageError.
+        """Start accepting connections for a directory.
+
+        This process must hold the directory's lock. Raises StorageError.
         """
 
     def connect(self, location: str) -> Connection | None:

@@ -38,8 +38,11 @@ OF_ANY_TOPIC: Final = ""
 """The topic ID assumed for legacy keys, which have none. The source's first topic adopts the position."""
 IDENTITY: Final = "identity"
 CHECKED: Final = "streamlog.checked"
-"""A hidden field of a built-in source's position. Without it, the source began in a release that did not check its
-rows against a declared class, so that check must not stop it."""
+"""A hidden field of a built-in source's position, which shows that the source's rows are checked.
+
+Without it, the source began in a release that did not check its rows against a declared class, so that check must not
+stop the source.
+"""
 
 POLL_MS: Final = 50
 WARN_AFTER_POLLS: Final = 40

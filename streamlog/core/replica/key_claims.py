@@ -23,8 +23,9 @@ class _Claim(NamedTuple):
 
 
 class KeyClaims:
-    """The keys that callers have reserved at one leader, so that an update that keeps conflicting
-    eventually succeeds.
+    """The keys that callers have reserved at one leader.
+
+    A reservation ensures that an update that keeps conflicting eventually succeeds.
     """
 
     def __init__(self) -> None:

@@ -70,8 +70,9 @@ class EpochHistory:
         return UNDEFINED
 
     def is_in(self, epoch: int, log_end_offset: int) -> bool:
-        """Return whether `epoch` is the log's latest leader epoch and already has records, so an append adds no new
-        entry.
+        """Return whether `epoch` is the log's latest leader epoch and already has records.
+
+        If so, an append adds no new entry to the history.
         """
         return epoch == self.latest_epoch and self.latest_start_offset < log_end_offset
 
@@ -96,8 +97,9 @@ class EpochHistory:
     # -- commands --------------------------------------------------------------------------------------------
 
     def entered(self, epoch: int, start_offset: int) -> EpochHistory:
-        """Return the history with a new leader epoch that starts at `start_offset`. An epoch that is not newer is
-        ignored.
+        """Return the history with a new leader epoch that starts at `start_offset`.
+
+        An epoch that is not newer than the latest one is ignored.
         """
         if epoch <= self.latest_epoch:
             return self
@@ -112,8 +114,9 @@ class EpochHistory:
         return EpochHistory(tuple(entry for entry in self.entries if entry.start_offset < log_end_offset))
 
     def head_deleted(self, log_start_offset: int) -> EpochHistory:
-        """Return the history after the records before `log_start_offset` are deleted, without the epochs that end by
-        then.
+        """Return the history after the records before `log_start_offset` are deleted.
+
+        The epochs that end at or before that offset are left out.
         """
         if len(self.entries) < 2 or self.entries[1].start_offset > log_start_offset:
             return self

@@ -57,8 +57,10 @@ class Leadership(msgspec.Struct, frozen=True):
     followers: dict[int, FollowerProgress]
     proposed_isr: tuple[int, ...] | None = None
     unavailable: frozenset[int] = frozenset()
-    """Fenced or stopping brokers. They cannot join the ISR, and hold back the high watermark only while they
-    are in the maximal ISR."""
+    """The brokers that are fenced or stopping.
+
+    They cannot join the ISR, and they hold back the high watermark only while they are in the maximal ISR.
+    """
 
     @property
     def maximal_isr(self) -> tuple[int, ...]:

@@ -62,8 +62,9 @@ class ReplicaState(msgspec.Struct, frozen=True, gc=False):
 
 
 def appended(state: ReplicaState, record_offsets: int, stored_bytes: int, max_timestamp: int) -> ReplicaState:
-    """Return the state after appending `record_offsets` records without followers, so the high
-    watermark advances too.
+    """Return the state after appending `record_offsets` records without followers.
+
+    Since there are no followers to wait for, the high watermark advances too.
     """
     end = state.log_end_offset + record_offsets
     return ReplicaState(

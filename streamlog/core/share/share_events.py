@@ -116,8 +116,10 @@ class ShareFetchReply(msgspec.Struct, frozen=True, array_like=True):
     losses: list[Loss] = []
     """The losses that an in-process member's acknowledgements have caused, which that member reports."""
     finished_ends: list[tuple[TopicPartition, str, int]] = []
-    """If an in-process member has acknowledged records and acquired none, each partition that has no
-    unfinished records, with its topic id and next offset."""
+    """Each partition that has no unfinished records, with its topic id and next offset.
+
+    The list is filled only if an in-process member has acknowledged records and acquired none.
+    """
     delays_returns: bool = False
     """Whether the coordinator applies the delay of a RETURN. That of 0.2.0 ignores it, and omits this field."""
 

@@ -154,10 +154,10 @@ def _poller_of(future: Any) -> Poller:
 
 
 def _poller_in_thread() -> Poller:
-    """Return the `Poller` of the executor job that this thread is running, or of the thread if it is not in an
-    executor.
+    """Return the `Poller` of the executor job that this thread is running.
 
-    An executor's thread outlives its jobs, and only its call stack shows which job it is running.
+    If the thread is not in an executor, return the thread's own `Poller`. An executor's thread outlives its jobs, and
+    only its call stack shows which job it is running.
     """
     frame = sys._getframe().f_back
     is_direct = True

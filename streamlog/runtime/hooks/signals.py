@@ -67,11 +67,10 @@ class _Loop:
         self.signals: list[int] = []
         """The signals whose handlers were installed for this run. It is empty outside the main thread."""
         self.is_in_other_thread = not (is_main_thread() or is_own_thread())
-        """Whether the run is in a thread that the application started, and not in the main thread or one of
-        streamlog's.
+        """Whether the run is in a thread that the application started.
 
-        Ctrl-C must stop such a run directly. A run in one of streamlog's threads is stopped by the code that
-        started it.
+        Ctrl-C must stop such a run directly. The value is False in the main thread and in streamlog's own threads.
+        A run in one of streamlog's threads is stopped by the code that started it.
         """
         self.interrupted_by = 0
         """The signal that has stopped it without having to end the process, or 0."""

@@ -31,8 +31,11 @@ T = TypeVar("T")
 
 REUSE_REMOTE_US: Final = 1_000
 REUSE_EMBEDDED_US: Final = 50
-"""A read that starts this soon after an update reuses it, so that a loop over keys does not query the brokers
-for each key. Both limits are less than the time it takes to process and commit a record."""
+"""A read that starts this soon after an update reuses that update.
+
+This keeps a loop over keys from querying the brokers for each key. Both limits are less than the time it takes to
+process and commit a record.
+"""
 SLOW_UPDATE_US: Final = 250_000
 """An update that took longer than this is not reused, because more may have been committed meanwhile."""
 _NO_TASKS: Final = ()
