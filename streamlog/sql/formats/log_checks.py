@@ -56,9 +56,8 @@ class LogChecks:
             return
         omitted: set[str] = set()
         for row in zip(*(result[name] for name in self._star_columns), strict=True):
-            with suppress(
-                TypeError
-            ):  # Only a JSON record with nested values is unhashable, and it is complete.
+            # Only a JSON record with nested values is unhashable, and it is complete.
+            with suppress(TypeError):
                 omitted.update(self._omitted.get(row, ()))
         if names := sorted(omitted.difference(map(str.lower, result))):
             listed = ", ".join(names)
