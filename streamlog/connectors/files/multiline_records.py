@@ -52,9 +52,7 @@ class MultilineRecords:
             del bounds[-1]
         if bounds[-1] > first_match:
             self._log.parser[MATCHED_FIELD] = True
-        if any(
-            end - start > 2 and all(map(_is_entry, lines[end - 2 : end])) for start, end in pairwise(bounds)
-        ):
+        if any(end - start > 1 and _is_entry(lines[end - 1]) for start, end in pairwise(bounds)):
             message = "has entries of another layout after a line that matches first_line, so they became one record"
             remedy = "Copy the file without --first-line (first_line=), or with a pattern that matches all its entries"
             pitfalls.warn("file-misread", self._file.path, message, remedy=remedy)
