@@ -1,16 +1,19 @@
 """Law 10 for the queries that people run on logs: the result does not depend on which log came first."""
 
+import csv
 import json
 import logging
 import sqlite3
 import time as clock
 from contextlib import closing
 from datetime import datetime
+from functools import partial
+from pathlib import Path
 
 import pytest
 
 from streamlog import connectors, pitfalls
-from tests.laws.logs import LAYOUTS, LINES, READERS, comparable, export, records_of, write
+from tests.laws.logs import LAYOUTS, LINES, READERS, comparable, export, records_of, table_rows, write
 
 FIRST_LOGS = ["access", "python", "json", "json_fields"]
 
@@ -91,6 +94,55 @@ def test_json_line_has_log_columns_under_other_names(cluster, first, reader):
     rows = [row for row in READERS[reader](cluster, "mixed", runs, names) if row["key"].startswith("b")]
     expected = {"time": datetime(2026, 1, 5, 10), "level": "ERROR", "message": "late"}
     assert [comparable(row, names) for row in rows] == [expected] * len(lines)
+
+
+def json_with_other_names(number):
+    return json.dumps({"timestamp": "2026-01-05T10:00:00Z", "level": "ERROR", "msg": "late"})
+
+
+def exported(kind):
+    """Return a sink, and a function that reads its rows."""
+    if kind == "sqlite":
+        return connectors.sql("sqlite:///copy.db", key="key", auto_evolve=True), lambda: table_rows("mixed")
+    path = Path(f"copy.{kind}")
+    parse = csv.DictReader if kind == "csv" else partial(map, json.loads)
+    return connectors.file(str(path), include_keys=True), lambda: list(parse(path.read_text().splitlines()))
+
+
+@pytest.mark.parametrize("kind", ["sqlite", "csv", "jsonl"])
+@pytest.mark.parametrize("first", ["access", "python"])
+def test_sink_fills_log_columns_from_other_names_whichever_text_log_is_first(cluster, first, kind, warned):
+    write_after(cluster, first, json_with_other_names(0))
+    sink, rows = exported(kind)
+    export(cluster, "mixed", sink)
+    [row] = [row for row in rows() if row["key"] == "b-0"]
+    assert str(row["time"]).replace("T", " ").startswith("2026-01-05 10:00:00")
+    if (first, kind) != ("access", "csv"):  # Its header has been written without that column.
+        assert row["message"] == "late"
+    assert all("has no column" in warning for warning in warned.take())
+
+
+@pytest.mark.parametrize("count", [10, 2_400])
+@pytest.mark.parametrize("is_incremental", [False, True])
+def test_advice_for_json_lines_that_were_copied_before_the_first_text_line(
+    cluster, count, is_incremental, warned
+):
+    write(cluster, "mixed", records_of("a", json_with_other_names, count))
+    if is_incremental:
+        export(cluster, "mixed", exported("sqlite")[0])
+        assert "time" not in table_rows("mixed")[0] and not warned.take()
+    write(cluster, "mixed", records_of("b", LAYOUTS["python"], 1))
+    export(cluster, "mixed", exported("sqlite")[0])
+    is_complete = all(row["time"] and row["message"] for row in table_rows("mixed"))
+    assert is_complete == (count == 10 and not is_incremental)
+    advice = 'COALESCE(time, "timestamp") and COALESCE(message, "msg")'
+    assert [advice in warning for warning in warned.take()] == [True] * (not is_complete)
+    with closing(sqlite3.connect("copy.db")) as database:
+        query = f"SELECT {advice.replace(' and ', ', ')} FROM mixed"
+        assert all(map(all, database.execute(query)))
+    write(cluster, "mixed", records_of("c", json_with_other_names, 1) + records_of("d", LAYOUTS["python"], 1))
+    export(cluster, "mixed", exported("sqlite")[0])
+    assert [row["message"] for row in table_rows("mixed") if row["key"] == "c-0"] == ["late"]
 
 
 def log_an_error(cluster):
@@ -237,16 +289,20 @@ def test_advice_for_local_times_among_times_with_a_zone(cluster, tmp_path, one_h
     assert result(cluster, query.format("time", "WHERE status = 200")) == ([(hour, 1)], [])
 
 
+@pytest.mark.parametrize("count", [1, 3])
 @pytest.mark.parametrize("layout", ["json", "gunicorn", "access"])
-def test_advice_for_entries_that_first_line_joins(cluster, tmp_path, layout, warned):
-    lines = [LAYOUTS[layout](0), LAYOUTS["python"](0), *map(LAYOUTS[layout], range(3))]
+def test_advice_for_entries_that_first_line_joins(cluster, tmp_path, layout, count, warned):
+    lines = [LAYOUTS[layout](0), LAYOUTS["python"](0), *map(LAYOUTS[layout], range(count))]
     for name in "a.log", "b.log":
         (tmp_path / name).write_text("\n".join(lines) + "\n")
     import_files(cluster, "a.log", first_line=r"^\d{4}-")
     [warning] = warned.take()
     assert "without --first-line" in warning
     import_files(cluster, "b.log")
-    assert result(cluster, "SELECT COUNT(*) FROM mixed WHERE headers['file'] = 'b.log'") == ([(5,)], [])
+    assert result(cluster, "SELECT COUNT(*) FROM mixed WHERE headers['file'] = 'b.log'") == (
+        [(len(lines),)],
+        [],
+    )
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,8 @@
 """The sink option `parse_logs`, which turns log lines into rows with the columns that SQL finds in them.
 
 A text line gets the columns of the topic's format, those that its own layout adds, its `file` and its whole `value`.
-A JSON line keeps its fields and gets a `file`. If the target has typed columns, a value is converted to the type that
-another layout has given its column.
+A JSON line keeps its fields and gets a `file`. Among text lines, it also gets the log columns that it has under other
+names. If the target has typed columns, a value is converted to the type that another layout has given its column.
 """
 
 from __future__ import annotations
@@ -34,6 +34,8 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 _CONVERTED_KINDS: Final = ("string", "timestamp", "integer", "double", "decimal")
+_USUAL_COLUMNS: Final = ("time", "level", "message")
+"""The columns that a topic of several logs is expected to have, even if its first log lacks them."""
 _parts_of: Final = attrgetter("offset", "timestamp", "value", "headers")
 _decode_fields: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
@@ -123,6 +125,11 @@ class _TopicRows:
         """The kinds to which the values of log columns are converted."""
         self._has_lines = is_typed and self._format is not None
         """Whether text lines have given the log columns their types."""
+        self._is_mixed = self._format is not None or self._is_json_log
+        """Whether the topic is known to have text lines. Until then, JSON lines get no log columns."""
+        self._other_names = _other_names(objects[0]) if objects else {}
+        """The fields in which the first JSON line has log columns, by column."""
+        self._has_incomplete_rows = False
         self._batch: dict[tuple[int, int], tuple[_Run, int]] = {}
         """The run of each line in the current batch and its index there, by partition and offset."""
         self._conversions: dict[tuple[str, ...], tuple[list[str], Headers]] = {}
@@ -140,11 +147,31 @@ class _TopicRows:
             self._kinds = {name: kind for name, kind in known.items() if kind in _CONVERTED_KINDS}
             self._conversions = {}
             self._has_lines |= (target.get("time"), target.get("value")) == ("timestamp", "string")
+            self._is_mixed |= self._has_lines
         self._batch = {}
         lines = [record for record in batch if record.value is not None and record.value[:1] != b"{"]
         for partition, records in groupby(lines, attrgetter("partition")):
             run = _Run(list(records), self._layouts, self._format)
             self._batch |= {(partition, offset): (run, at) for at, offset in enumerate(run.part.offsets)}
+        if self._is_mixed or any(run.lines.columns_in(at) for run, at in self._batch.values()):
+            self._is_mixed = True
+            self._check_earlier_rows()
+
+    def _check_earlier_rows(self) -> None:
+        """Warn if text lines bring log columns that the JSON lines before them were copied without."""
+        missing = {
+            name: field
+            for name, field in self._other_names.items()
+            if self._has_incomplete_rows or (field in self._target and name not in self._target)
+        }
+        self._other_names = {}
+        if missing:
+            message = (
+                f"the JSON lines that were copied before its first text line lack {' and '.join(missing)}, "
+                "which they call differently"
+            )
+            expressions = " and ".join(f'COALESCE({name}, "{field}")' for name, field in missing.items())
+            pitfalls.warn("log-not-parsed", self._subject, message, count=0, remedy=f"Select {expressions}")
 
     def _read(self, starts: Mapping[TopicPartition, int]) -> Iterable[Columns]:
         from streamlog.streams.deployment.survey import read_committed  # Most layouts never need it.
@@ -189,21 +216,26 @@ class _TopicRows:
         return self._conversions[names]
 
     def of_object(self, record: Record) -> Record:
-        """Convert the fields of a JSON line for the columns that text lines have typed."""
-        if not self._has_lines or types_of(record.headers):
+        """Give a JSON line the log columns of text lines, and convert the fields that those lines have typed."""
+        if not self._is_mixed:
+            self._has_incomplete_rows = True
+            return record
+        if types_of(record.headers):
             return record
         fields = _fields_of(record.value or b"")
-        if not fields:
+        added = self._from_other_names(fields, record)
+        typed = self._kinds if self._has_lines else {}
+        if not fields or not (added or typed):
             return record
         row: dict[str, Any] = {}
         for field, raw in fields.items():
             name = field.lower()
-            if name in self._kinds and (name == field or name not in fields):
+            if name in typed and (name == field or name not in fields):
                 row[name] = self._converted(name, _decoded(raw), record)
             else:
                 row[field] = raw
-        row |= self._from_other_names(fields, record)
-        _, headers = self._conversion(tuple(name for name in self._kinds if name in row))
+        _, headers = self._conversion((*(name for name in typed if name in row), *added))
+        row |= added
         return replace(record, value=msgspec.json.encode(row), headers=(*record.headers, *headers))
 
     def _from_other_names(self, fields: Mapping[str, msgspec.Raw], record: Record) -> dict[str, Any]:
@@ -211,11 +243,12 @@ class _TopicRows:
         lowercase = {field.lower(): raw for field, raw in fields.items()}
         row = {}
         for name, others in LOG_FIELDS.items():
-            # An access log has no level, but the logs that share its topic usually do.
-            if name not in lowercase and (name in self._kinds or name == "level"):
+            if name not in lowercase and (
+                name in self._kinds or name in self._names or name in _USUAL_COLUMNS
+            ):
                 values = {other: _decoded(lowercase[other]) for other in others if other in lowercase}
                 if found := log_field(values, name, day_of(record.timestamp)):
-                    row[name] = self._converted(name, found[1], record) if name in self._kinds else found[1]
+                    row[name] = self._converted(name, found[1], record)
         return row
 
     def _check_time_order(self) -> None:
@@ -233,7 +266,7 @@ class _TopicRows:
             )
 
     def _converted(self, name: str, value: Any, record: Record) -> Any:
-        kind = self._kinds[name]
+        kind = self._kinds.get(name, KINDS[name])
         result = None if value is None else converted(value, kind, record.timestamp)
         if result is None and value not in (None, ""):
             message = (
@@ -273,6 +306,13 @@ def _kinds_in(objects: list[bytes]) -> dict[str, str]:
                 values.setdefault(field.lower(), []).append(_decoded(raw))
     kinds = {name: common_kind(found) for name, column in values.items() if (found := kinds_of(column))}
     return {name: kind for name, kind in kinds.items() if kind in _CONVERTED_KINDS}
+
+
+def _other_names(value: bytes) -> dict[str, str]:
+    """Return the fields in which a JSON line has the usual log columns, if their names differ."""
+    fields = {field.lower(): _decoded(raw) for field, raw in _fields_of(value).items()}
+    found = {name: log_field(fields, name, day_of(0)) for name in _USUAL_COLUMNS if name not in fields}
+    return {name: field[0] for name, field in found.items() if field is not None}
 
 
 def _unsortable_time(objects: list[bytes]) -> str | None:
