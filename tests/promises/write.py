@@ -24,6 +24,7 @@ from tests.promises.directories import write_directories
 from tests.promises.events import start_events
 from tests.promises.files import start_files
 from tests.promises.imports import start_imports
+from tests.promises.indexed_topics import start_indexed_topics
 from tests.promises.interface import class_paths, interface
 from tests.promises.jobs import start_jobs, start_periodic_jobs
 from tests.promises.queries import start_queries
@@ -58,6 +59,7 @@ def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
         "events": start_events,
         "files": start_files,
         "imports": start_imports,
+        "indexed-topics": start_indexed_topics,
         "jobs": start_jobs,
         "periodic-jobs": start_periodic_jobs,
         "queries": partial(start_queries, release not in WITHOUT_NESTED_QUERIES),
