@@ -398,6 +398,7 @@ def test_index_is_removed_during_a_read(cluster, monkeypatch):
     assert cents_of([first, *records]) == list(range(9))
 
 
+@pytest.mark.exclusive("a guest reads its view from the snapshot, so the two cannot differ")
 def test_row_that_is_compacted_during_a_lookup_is_found(cluster, monkeypatch):
     def open_with_an_old_view(reader, partition):
         monkeypatch.undo()
