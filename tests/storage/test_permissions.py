@@ -26,7 +26,9 @@ def use(path):
     return cluster
 
 os.setgroups([int(sys.argv[3])])
-use(sys.argv[1] + f"-{os.getpid()}").close()  # another user may not be able to import the modules
+# Another user may not be able to import the modules. A group that resumes needs more of them than a new one.
+for _ in range(2):
+    use(sys.argv[1] + f"-{os.getpid()}").close()
 os.setgid(int(sys.argv[2]))
 os.setuid(int(sys.argv[2]))
 try:
