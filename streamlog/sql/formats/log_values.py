@@ -213,11 +213,11 @@ class JsonLogValues(JsonValues):
 
 def json_lines(values: Sequence[bytes | None]) -> Column:
     """Return values as the text that was written. A value that is a JSON string loses its quotes."""
-    texts = [None if value is None else value.decode("utf-8", "backslashreplace") for value in values]
-    for row, text in enumerate(texts):
+    lines = [None if value is None else value.decode("utf-8", "backslashreplace") for value in values]
+    for row, text in enumerate(lines):
         if text and text[0] == '"' and isinstance(unquoted := json_value(text.encode()), str):
-            texts[row] = unquoted
-    return texts
+            lines[row] = unquoted
+    return lines
 
 
 def nested_json(values: Sequence[bytes | None], field: str | None) -> Column:

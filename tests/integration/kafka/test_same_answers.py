@@ -121,12 +121,12 @@ def what_is_not_there(cluster: Cluster, name: str) -> Any:
 @program
 def growing(cluster: Cluster, name: str) -> Any:
     topic = cluster.create_topic(name, partitions=2)
-    told_before = [outcome_of(lambda: topic.add_partitions(2)), outcome_of(lambda: topic.add_partitions(0))]
+    rejections = [outcome_of(lambda: topic.add_partitions(2)), outcome_of(lambda: topic.add_partitions(0))]
     with cluster.producer() as producer:
         before = producer.send(name, b"", key=b"alice").result().partition
         topic.add_partitions(5)
         after = producer.send(name, b"", key=b"alice").result().partition
-        return told_before, before, after, len(topic), producer.send(name, b"", partition=4).result().offset
+        return rejections, before, after, len(topic), producer.send(name, b"", partition=4).result().offset
 
 
 @program
@@ -483,8 +483,8 @@ def handlers(cluster: Cluster, name: str) -> Any:
 def two_members(cluster: Cluster, name: str) -> Any:
     fill(cluster, name, 4, partitions=4)
     group = cluster.consumer_group(name, [name], **QUICK)
-    told_of: list[Any] = []
-    with group.consumer(on_assigned=lambda tps: told_of.append(len(tps))) as one:
+    assigned_counts: list[Any] = []
+    with group.consumer(on_assigned=lambda tps: assigned_counts.append(len(tps))) as one:
         one.poll(10)
         with group.consumer() as two:
             for _ in range(200):
@@ -498,7 +498,7 @@ def two_members(cluster: Cluster, name: str) -> Any:
             one.poll(0.02)
             if len(one.assignment) == 4:
                 break
-        return sorted(shared), members, len(one.assignment), told_of
+        return sorted(shared), members, len(one.assignment), assigned_counts
 
 
 # -- transactions ------------------------------------------------------------------------------------------
