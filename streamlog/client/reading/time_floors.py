@@ -37,22 +37,31 @@ class TimeFloors:
         self._partitions = {}
 
     def trimmed(
-        self, follower: LogFollower, number: int, offsets: range, end: LogPosition, until_ms: int
+        self,
+        follower: LogFollower,
+        number: int,
+        offsets: range,
+        log_start_offset: int,
+        end: LogPosition,
+        until_ms: int,
     ) -> range:
         """Shorten a partition's stable offsets by blocks in which every timestamp is after `until_ms`."""
         earlier, floors = self._partitions.get(number, (end, {}))
         if may_have_diverged(earlier, end):
             floors = {}
         self._partitions[number] = end, floors
+        # A floor covers its whole block, even if `offsets` starts inside it. On Kafka, a read below the
+        # log start would be reported as missed records.
+        readable = range(log_start_offset, offsets.stop)
         block = offsets.stop // BLOCK_OFFSETS
         # The last block can still grow, so its floor is not kept.
-        if min(_read_floors(follower, number, range(block, block + 1), offsets.stop).values()) <= until_ms:
+        if min(_read_floors(follower, number, range(block, block + 1), readable).values()) <= until_ms:
             return offsets
         count = 1
         while block * BLOCK_OFFSETS > offsets.start:
             if block - 1 not in floors:
                 blocks = range(max(offsets.start // BLOCK_OFFSETS, block - count), block)
-                floors.update(_read_floors(follower, number, blocks, offsets.stop))
+                floors.update(_read_floors(follower, number, blocks, readable))
                 count = min(2 * count, BLOCKS_PER_READ_MAX)
             if floors[block - 1] <= until_ms:
                 break
@@ -60,10 +69,11 @@ class TimeFloors:
         return range(offsets.start, block * BLOCK_OFFSETS)
 
 
-def _read_floors(follower: LogFollower, number: int, blocks: range, end_offset: int) -> dict[int, int]:
+def _read_floors(follower: LogFollower, number: int, blocks: range, readable: range) -> dict[int, int]:
     floors = dict.fromkeys(blocks, _NO_RECORDS)
-    offsets = range(blocks.start * BLOCK_OFFSETS, min(blocks.stop * BLOCK_OFFSETS, end_offset))
-    with closing(follower.read_spans([(number, offsets)], _TIMES)) as parts:
+    start = max(blocks.start * BLOCK_OFFSETS, readable.start)
+    stop = min(blocks.stop * BLOCK_OFFSETS, readable.stop)
+    with closing(follower.read_spans([(number, range(start, stop))], _TIMES)) as parts:
         for block, floor in _floors_in(parts):
             floors[block] = min(floors[block], floor)
     return floors

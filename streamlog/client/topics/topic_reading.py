@@ -165,8 +165,11 @@ class TopicReading:
         floors = component_of(self.cluster, TimeFloors, self.topic)
         trimmed = {}
         for number, offsets in ranges.items():
-            end = LogPosition(topic_id, views[number].leader_epoch, views[number].high_watermark)
-            trimmed[number] = offsets and floors.trimmed(follower, number, offsets, end, self._until[0])
+            view = views[number]
+            end = LogPosition(topic_id, view.leader_epoch, view.high_watermark)
+            trimmed[number] = offsets and floors.trimmed(
+                follower, number, offsets, view.log_start_offset, end, self._until[0]
+            )
         return trimmed
 
     def _indexed(self, unread: dict[int, range], tails: dict[int, list[Record]] | None) -> Iterator[Columns]:

@@ -103,6 +103,23 @@ def test_until_finds_records_that_are_out_of_order(cluster, has_index):
             )
 
 
+@pytest.mark.parametrize("kind", [*KINDS, "indexed"])
+def test_until_does_not_report_records_that_were_deleted_earlier(kind, tmp_path):
+    with cluster_of_kind(kind.replace("indexed", "owner"), tmp_path) as cluster:
+        topic = declare(cluster, index=kind == "indexed")
+        for number in range(30):
+            topic.write(number, key="a", partition=0, timestamp=START_MS + number)
+        # The first start is inside an older block, and the second is inside the last one.
+        for log_start in 10, 26:
+            topic[0].delete_records(log_start)
+            for end in log_start, log_start + 2, 30:
+                expected = list(range(log_start, end))
+                with warnings_as_errors():
+                    assert values(topic.read(until=START_MS + end)) == expected
+                    assert values(topic.read(since=START_MS + 1, until=START_MS + end)) == expected
+                    assert values(topic.read(last=3, until=(START_MS + end, 0, 0))) == expected[-3:]
+
+
 def test_until_takes_what_since_takes(cluster):
     topic, now = declare(cluster), datetime.now(timezone.utc)
     for hours in 3, 2, 0:
