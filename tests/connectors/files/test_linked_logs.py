@@ -107,6 +107,28 @@ def test_the_link_is_pointed_to_a_new_file(copy, caplog, folder, change):
     assert not caplog.messages
 
 
+@pytest.mark.parametrize("is_broken_at_first", [False, True])
+def test_files_from_before_the_first_run_stay_unread_when_the_link_moves(copy, caplog, is_broken_at_first):
+    days = {day: LINK.parent / f"web-2026-01-0{day}.log" for day in range(1, 7)}
+    for day in (1, 2):
+        write(days[day], day)
+        os.utime(days[day], (1_700_000_000, 1_700_000_000))
+    point_to(days[3])
+    if is_broken_at_first:
+        assert copy(LINK, skipped=1) == []
+        caplog.clear()
+    write(days[3], 3)
+    assert copy(LINK) == [(3, LINK)]
+    write(days[4], 4)
+    point_to(days[4])
+    assert copy(LINK) == [(4, LINK)]
+    for day in (5, 6):
+        write(days[day], day)
+    point_to(days[6])
+    assert copy(LINK) == [(5, days[5]), (6, LINK)]
+    assert not caplog.messages
+
+
 def test_the_last_lines_are_read_after_the_link_is_removed(copy, caplog):
     write(LOG, 1)
     copy("node/containers")
