@@ -91,6 +91,8 @@ class RepeatedKeys:
         if self._are_unique:
             self._recall(by_path)
             self._are_unique = all(self._add(path, keys) for path, keys in by_path.items())
+        if self._are_unique:
+            self._check_dates(by_path)
         if self._are_unique and self._overwrites:
             self._are_unique = self._were_unique
         if self._are_unique and self._overwrites:
@@ -168,20 +170,32 @@ class RepeatedKeys:
         # Stored records do not show which version of a file they came from.
         self._files.update(dict.fromkeys(keys.difference(self._files), (path, 0)))
 
-    def _find_newer_rows(self, path: bytes | None, keys: list[bytes | None]) -> None:
-        """Search the whole topic for a row with one of a late file's keys, whose own file has a later date."""
-        name = DatedName.of(os.fsdecode(path or b""))
-        if name.dates >= self._last_dates.get(name.series, ()) or self._versions.get(path) in self._late:
+    def _check_dates(self, by_path: Mapping[bytes | None, list[bytes | None]]) -> None:
+        """Find the newer rows that a batch's late files replace, if `_files` may lack them."""
+        wanted: dict[bytes | None, bytes | None] = {}
+        for path, keys in by_path.items():
+            name = _dated_name(path)
+            if name.dates < self._last_dates.get(name.series, ()) and self._versions[path] not in self._late:
+                wanted.update((key, path) for key in keys if key not in wanted)
+            self.note_paths([os.fsdecode(path or b"")])
+        has_loaded_history = self._searches_left < 0 or not len(self._history)
+        if wanted and not (has_loaded_history and self.knows_rows):
+            self._find_newer_rows(wanted)
+
+    def _find_newer_rows(self, wanted: dict[bytes | None, bytes | None]) -> None:
+        """Search the whole topic for rows that came from files with later dates. `wanted` has each key's late file."""
+        imported = ImportedKeys(self._cluster, self._topic)
+        if not imported.has_any(wanted):
             return
-        wanted = set(keys)
-        for file in ImportedKeys(self._cluster, self._topic).files(KEYS_MAX):
-            if name.precedes(DatedName.of(os.fsdecode(file.path or b""))) and not wanted.isdisjoint(
-                file.keys
-            ):
-                self._overwrites.add((file.path, path))
-                self._late.add(self._versions[path])
+        for file in imported.files(KEYS_MAX):
+            paths = {wanted.pop(key) for key in wanted.keys() & file.keys}
+            for path in paths:
+                if _dated_name(path).precedes(_dated_name(file.path)):
+                    self._overwrites.add((file.path, path))
+                    self._late.add(self._versions[path])
+                    wanted = {key: own for key, own in wanted.items() if own != path}
+            if not wanted:
                 return
-            wanted -= file.keys
 
     def _report_late_files(self) -> None:
         """Warn if a file has replaced rows of one that has a later date."""
@@ -225,8 +239,6 @@ class RepeatedKeys:
                 self._overwrites.add((earlier[0], path))
             if earlier is not None or len(self._files) < KEYS_MAX:
                 self._files[key] = version
-        self._find_newer_rows(path, keys)
-        self.note_paths([os.fsdecode(path or b"")])
         return True
 
     def report(self) -> None:
@@ -256,5 +268,9 @@ class RepeatedKeys:
                 pitfalls.warn("import-repeats-key", f"topic {self._topic!r}", message, count=0)
 
 
+def _dated_name(path: bytes | None) -> DatedName:
+    return DatedName.of(os.fsdecode(path or b""))
+
+
 def _series(path: bytes | None) -> str:
-    return DatedName.of(os.fsdecode(path or b"")).series
+    return _dated_name(path).series

@@ -104,8 +104,10 @@ def test_keys_that_repeat_within_any_earlier_file_identify_no_rows(cluster, capl
     assert not has_row_keys(cluster, "t") and not caplog.messages
 
 
-@pytest.mark.parametrize("is_dated", [True, False], ids=["dated", "same_name"])
-def test_the_next_file_of_a_series_reads_only_the_newest_records(cluster, monkeypatch, caplog, is_dated):
+@pytest.fixture
+def counts(monkeypatch):
+    """A list whose last item counts the records that the checks read."""
+
     def counted(self, *arguments):
         for part in read_spans(self, *arguments):
             counts[-1] += len(part)
@@ -114,9 +116,42 @@ def test_the_next_file_of_a_series_reads_only_the_newest_records(cluster, monkey
     counts = []
     read_spans = LogFollower.read_spans
     monkeypatch.setattr(LogFollower, "read_spans", counted)
+    return counts
+
+
+@pytest.mark.parametrize("is_dated", [True, False], ids=["dated", "same_name"])
+def test_the_next_file_of_a_series_reads_only_the_newest_records(cluster, counts, caplog, is_dated):
     for day in range(24):
         deliver(day if is_dated else "prices", range(30 + (day > 3) + (day > 22)))
         counts.append(0)
         run(cluster)
     assert 0 < counts[23] <= 1.5 * counts[4]  # each of these two has a new key
     assert not caplog.messages
+
+
+@pytest.mark.parametrize("keys_max", [3, 1_000_000])
+@pytest.mark.parametrize("shared_key", [None, 1_000])
+def test_a_backfill_does_not_read_the_topic_for_each_file(
+    cluster, monkeypatch, counts, caplog, keys_max, shared_key
+):
+    monkeypatch.setattr(repeated_keys, "KEYS_MAX", keys_max)
+    counts.append(0)
+    deliver(100, range(1_000, 1_300))
+    run(cluster, append=True)
+    for day in range(30):
+        deliver(day, [day, shared_key] if shared_key and day == 20 else [day])
+    run(cluster, append=True)
+    assert counts[0] < 10 * 300
+    assert re.findall(r"(\d\d-\d\d).csv arrived late", caplog.text) == (["01-21"] if shared_key else [])
+
+
+def test_a_backfill_does_not_read_keys_that_the_source_remembers(cluster, counts, caplog):
+    counts.append(0)
+    deliver(100, range(1_000, 1_300))
+    with connectors.Worker(cluster) as worker:
+        worker.source("s", connectors.files("in", format="csv", key="sku", append=True), to="t")
+        waiting.until(lambda: worker.copied == 300)
+        for day in range(3):
+            deliver(day, [day])
+            waiting.until(lambda day=day: worker.copied == 301 + day)
+    assert counts == [0] and not caplog.messages
