@@ -16,7 +16,7 @@ from streamlog.client.declarations.descriptions import source_tables_of
 from streamlog.connectors.databases.postgres_changes import Relation, TextRowDecoder, key_of
 from streamlog.connectors.databases.postgres_snapshot import Position
 from streamlog.connectors.databases.postgres_tables import Catalog, Table
-from streamlog.connectors.databases.postgres_values import declared_type, learn
+from streamlog.connectors.databases.postgres_values import declared_type, is_portable, learn
 from streamlog.connectors.running.destination import Destination
 from streamlog.connectors.running.excluded_columns import ExcludedColumns
 from streamlog.files.source_tables import SourceColumn, SourceTable
@@ -91,16 +91,17 @@ class CapturedColumns:
             )
             if not is_logged or self._excluded.matches(name, relation.name):
                 continue
+            kind = declared_type(self._connection, type_oid, modifier)
             # Earlier rows have the value of a renamed column under its old name, and may have that of a dropped
             # column under this name. Neither can be completed.
             default = None
             if name in earlier and earlier[name].number == number:
                 default = earlier[name].default
             elif name not in earlier and number > before.last_number and len(missing) == 1:
-                default = self._as_json(relation, type_oid, missing[0])
-            columns.append(
-                SourceColumn(name, declared_type(self._connection, type_oid, modifier), default, number)
-            )
+                encoded = self._as_json(relation, type_oid, missing[0])
+                # A sink fills its earlier rows in a column of the declared type, so another value would stop it.
+                default = encoded if is_portable(encoded, kind) else None
+            columns.append(SourceColumn(name, kind, default, number))
         key = key_of(relation, (None,) * len(relation.columns))
         return SourceTable(tuple(columns), key.decode() if key else None, qualified, last_number=rows[-1][0])
 

@@ -11,6 +11,7 @@ The conversion uses the loaders of psycopg 3, some of which this module replaces
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import date, datetime, time
 from typing import Any, Final
 
 import msgspec
@@ -28,6 +29,9 @@ COLUMN_TYPES: Final = {
     701: "double", 1082: "date", 1083: "time", 1114: "timestamp", 1184: "timestamptz", 1700: "decimal",
 }  # fmt: skip
 """The types of `streamlog.files.column_types`, by OID."""
+_PYTHON_TYPES: Final[dict[str, type]] = {
+    "double": float, "decimal": float, "date": date, "time": time, "timestamp": datetime, "timestamptz": datetime,
+}  # fmt: skip
 _FIRST_USER_OID: Final = 16_384
 _DOMAIN: Final = "SELECT typbasetype, typtypmod FROM pg_type WHERE oid = %s"
 
@@ -93,6 +97,15 @@ def declared_type(connection: Any, oid: int, modifier: int) -> str | None:
     while oid >= _FIRST_USER_OID:
         oid, modifier = connection.execute(_DOMAIN, [oid]).fetchone() or (0, -1)
     return column_type(oid, *divmod(modifier - 4, 1 << 16))
+
+
+def is_portable(encoded: str, kind: str | None) -> bool:
+    """Return whether the JSON of a value fits its `column_type` in other systems. NaN and 'infinity' do not."""
+    try:
+        msgspec.json.decode(encoded, type=_PYTHON_TYPES.get((kind or "").partition(":")[0], msgspec.Raw))
+    except msgspec.ValidationError:
+        return False
+    return True
 
 
 def learn(connection: Any, oids: Iterable[int]) -> None:

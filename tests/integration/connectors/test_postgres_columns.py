@@ -227,6 +227,30 @@ def test_values_that_cannot_be_known_are_reported(cluster, captured, caplog, mig
     assert "cdc-column-changed" in caplog.text
 
 
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "TIMESTAMPTZ DEFAULT 'infinity'",
+        "TIMESTAMP DEFAULT '-infinity'",
+        "DATE DEFAULT 'infinity'",
+        "DATE DEFAULT '0044-03-15 BC'",
+        "TIME DEFAULT '24:00'",
+        "FLOAT8 DEFAULT 'NaN'",
+        "NUMERIC DEFAULT 'NaN'",
+    ],
+)
+def test_default_that_other_systems_lack_is_reported(cluster, captured, caplog, definition) -> None:
+    pytest.importorskip("pyarrow.parquet")
+    export(cluster, "lake", connectors.parquet("lake"))
+    captured.run(f"ALTER TABLE t ADD b {definition}, ADD c TEXT DEFAULT 'NaN'")
+    captured.run("INSERT INTO t VALUES (4, 'w')")
+    copy(cluster, captured.url, "t")
+    assert "cdc-column-changed" in caplog.text
+    export(cluster, "copy", evolving())
+    export(cluster, "lake", connectors.parquet("lake"))
+    assert in_sqlite("SELECT b IS NULL, c FROM t ORDER BY id") == [(1, "NaN")] * 3 + [(0, "NaN")]
+
+
 def test_excluded_column_has_no_default(cluster, captured) -> None:
     captured.run("ALTER TABLE t ADD secret TEXT DEFAULT 'hidden'")
     copy(cluster, captured.url, "t", exclude="secret")
