@@ -563,9 +563,9 @@ class SqlSink(Sink):
         """
         offsets = self._offsets
         with self._database.transaction() as connection:
-            target = self._definitions.target_for(
-                connection, self._resolve(connection, name, record), entries, is_default
-            )
+            table = self._resolve(connection, name, record)
+            is_unused = all(table != written for _, written in refills.written_tables(self._positions))
+            target = self._definitions.target_for(connection, table, entries, is_default, is_unused)
             if target is None:
                 return None
             marker = _marker(target)

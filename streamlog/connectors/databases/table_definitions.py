@@ -20,6 +20,7 @@ from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, R
 from streamlog.connectors.databases.inference import UNTYPED, inferred_kinds
 from streamlog.connectors.databases.row_identity import key_fields
 from streamlog.connectors.databases.sql_types import AnyValue, sa
+from streamlog.connectors.databases.table_checks import is_empty
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.connectors.databases.tables import INFERRED, Target, read_target, split_key
 from streamlog.connectors.databases.text_columns import warn_of_lost_cells
@@ -46,11 +47,17 @@ class TableDefinitions:
         """For each column that the last call of `widened` could not widen, the database's error."""
 
     def target_for(
-        self, connection: Any, name: TableName, entries: list[RowEntry], is_default: bool = False
+        self,
+        connection: Any,
+        name: TableName,
+        entries: list[RowEntry],
+        is_default: bool = False,
+        is_unused: bool = False,
     ) -> Target | None:
         """Return a table that has a column for every field of `entries`, creating it if necessary.
 
         If `is_default`, the existing rows get the values of the only entry in the columns that are added.
+        If `is_unused`, no sink is known to have written to the table.
 
         Returns:
             The table, or `None` if it does not exist and the entries need no columns.
@@ -75,7 +82,9 @@ class TableDefinitions:
             self._alter(target, f"ADD COLUMN {self._database.quoted(column)} {self._compiled(kind)}")
             for column, kind in missing.items()
         ]
-        if not self.may_evolve(target):
+        # A table that was created for an empty source must accept the first rows, as a table created for them would.
+        awaits_first_rows = is_unused and target.is_inferred and is_empty(connection, name)
+        if not (self.may_evolve(target) or awaits_first_rows):
             raise ConnectorError(
                 f"table {target.table.fullname!r} has no column {next(iter(missing))!r}. "
                 f"Add it, or set auto_evolve=True: {'; '.join(statements)}"
