@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections import deque
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator
 from contextlib import aclosing, suppress
 from contextvars import copy_context
@@ -33,47 +35,82 @@ async def read_records(workers: Workers, prepare: Callable[[], TopicReading]) ->
     """Yield the records that a topic has at the first step."""
     # Preparing may look up the key's schema, which can block.
     reading = await workers.submit(partial(copy_context().run, prepare), waits=True)
-    async for record in _records_in(workers, reading, reading.batches(READ_RECORDS)):
-        yield record
+    async for records in _lists_in(workers, reading, reading.batches(READ_RECORDS)):
+        for record in records:
+            yield record
 
 
-async def _records_in(
+async def _lists_in(
     workers: Workers, reading: TopicReading, batches: Iterator[Batch]
-) -> AsyncGenerator[Record, None]:
+) -> AsyncGenerator[list[Record], None]:
+    """Yield the lists of records among some batches, and apply the error policy to the others."""
     while (batch := await workers.submit(partial(next, batches, None), waits=True)) is not None:
         if isinstance(batch, list):
-            for record in batch:
-                yield record
+            yield batch
         elif isawaitable(result := reading.policy.give_up(batch)):
             await result
 
 
 class FollowedRecords(AsyncGenerator[Record[K, V], None]):
-    """The result of `read(follow=True)`. Awaiting it fixes its start, as its first step otherwise does."""
+    """The result of `read(follow=True)`. Awaiting it fixes its start, as its first step otherwise does.
+
+    A cancellation would end a plain generator, and with it a feed that waits for each record with a timeout.
+    The records are therefore read in a separate task, which the next step continues to wait for.
+    """
 
     def __init__(self, workers: Workers, prepare: Callable[[], TopicReading], adopt: Adopt) -> None:
-        # The generator must not refer to this object, so that dropping the object closes the consumer.
+        # The generator and the task must not refer to this object, so that dropping it closes the consumer.
         self._source = _Source(workers, prepare, adopt)
-        self._records = self._source.records()
+        self._lists = self._source.lists()
+        self._unread: deque[Record] = deque()
+        self._task: asyncio.Task[bool] | None = None
+
+    def __del__(self) -> None:
+        self._source.is_stopped = True
 
     def __await__(self) -> Generator[Any, None, Self]:
         yield from self._source.started().__await__()
         return self
 
     async def asend(self, value: None) -> Record[K, V]:
-        if self._source.is_ended:
-            await self.aclose()
-            raise StopAsyncIteration
-        return await anext(self._records)
+        while not self._source.is_ended:
+            if self._unread:
+                return self._unread.popleft()
+            if not await self._read_more():
+                break
+        await self.aclose()
+        raise StopAsyncIteration
+
+    async def _read_more(self) -> bool:
+        """Wait for the next list of records, and return whether there was one."""
+        if self._task is None:
+            self._task = asyncio.create_task(_append_next(self._lists, self._unread))
+        task = self._task
+        if not task.done():
+            await asyncio.wait([task])
+        if self._task is task:
+            self._task = None
+        return not task.cancelled() and task.result()
 
     async def athrow(self, *exception: Any) -> Record[K, V]:
-        return await self._records.athrow(*exception)
+        await self.aclose()
+        return await super().athrow(*exception)
 
     async def aclose(self) -> None:
         """End the iteration. Any task may call this."""
         self._source.stop()
+        task = self._task
+        if task is not None and task is not asyncio.current_task():  # `on_error` runs in that task
+            await asyncio.wait([task])
         with suppress(RuntimeError):  # another task is inside the generator, and will end it
-            await self._records.aclose()
+            await self._lists.aclose()
+
+
+async def _append_next(lists: AsyncGenerator[list[Record], None], unread: deque[Record]) -> bool:
+    """Append the next list of records to `unread`, and return whether there was one."""
+    records = await anext(lists, None)
+    unread.extend(records or ())
+    return records is not None
 
 
 class _Source:
@@ -85,14 +122,14 @@ class _Source:
         self._adopt = adopt
         self._reading: TopicReading | None = None
         self._consumer: Consumer | None = None
-        self._is_stopped = False
+        self.is_stopped = False
 
     @property
     def is_ended(self) -> bool:
-        return self._is_stopped or (self._reading is not None and self._reading.cluster.closed)
+        return self.is_stopped or (self._reading is not None and self._reading.cluster.closed)
 
     def stop(self) -> None:
-        self._is_stopped = True
+        self.is_stopped = True
         if self._consumer is not None:
             self._consumer.wakeup()
 
@@ -108,21 +145,21 @@ class _Source:
             self._reading = await self._workers.submit(partial(copy_context().run, start), waits=True)
         return self._reading
 
-    async def records(self) -> AsyncGenerator[Record, None]:
+    async def lists(self) -> AsyncGenerator[list[Record], None]:
         reading = await self.started()
         try:
-            async for record in _records_in(self._workers, reading, reading.batches(READ_RECORDS)):
-                yield record
-            async with aclosing(self._new_records(reading)) as records:
-                async for record in records:
-                    yield record
+            async for records in _lists_in(self._workers, reading, reading.batches(READ_RECORDS)):
+                yield records
+            async with aclosing(self._new_lists(reading)) as lists:
+                async for records in lists:
+                    yield records
         except ClosedError:
             # A cluster closes its consumers first.
             is_closing = self._consumer is not None and calls_of(self._consumer).is_closed
             if not (is_closing or reading.cluster.closed):
                 raise
 
-    async def _new_records(self, reading: TopicReading) -> AsyncGenerator[Record, None]:
+    async def _new_lists(self, reading: TopicReading) -> AsyncGenerator[list[Record], None]:
         created: list[NewRecords] = []
 
         def create() -> BlockingConsumer:
@@ -133,10 +170,9 @@ class _Source:
         try:
             while not self.is_ended:
                 if parts := await consumer.poll_columns(POLL_SECONDS, fields=FIELDS):
-                    async for record in _records_in(
-                        self._workers, reading, reading.decoded(parts, READ_RECORDS)
-                    ):
-                        yield record
+                    batches = reading.decoded(parts, READ_RECORDS)
+                    async for records in _lists_in(self._workers, reading, batches):
+                        yield records
                 await calls_of(consumer).run(lambda _: created[0].assign_added())
         finally:
             await consumer.close()

@@ -1,6 +1,7 @@
 """`Topic.read` with `until` and with `follow`."""
 
 import asyncio
+import gc
 import random
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -254,9 +255,77 @@ def test_asyncio_pages_and_follows(kind, closed, tmp_path):
                 await (records.aclose() if closed == "iterator" else cluster.close())
             await asyncio.wait([task])
             assert task.cancelled() if closed == "task" else task.result() is None
+            if closed == "task":
+                await records.aclose()
             assert not cluster._consumers
 
     if kind == "kafka":
         pytest.importorskip("confluent_kafka")
     with streamlog.open(tmp_path) as owner:
         asyncio.run(asyncio.wait_for(main(owner), 120))
+
+
+async def time_out(records):
+    with pytest.raises(asyncio.TimeoutError):
+        await asyncio.wait_for(anext(records), 0.01)
+
+
+def test_asyncio_follower_continues_after_a_timeout(tmp_path):
+    async def main():
+        async with aio.open(tmp_path) as cluster:
+            topic = await declare(cluster)
+            records = await topic.read(last=0, follow=True)
+            for number in range(3):
+                await time_out(records)
+                await time_out(records)
+                await topic.write(number, key="a")
+                assert (await anext(records)).value == number
+            await time_out(records)
+            await records.aclose()
+            assert not cluster._consumers
+            assert await anext(records, None) is None
+
+    asyncio.run(asyncio.wait_for(main(), 120))
+
+
+@pytest.mark.parametrize("turns", [1, 2, 5, 20])
+def test_asyncio_follower_loses_no_record_to_a_cancellation(turns, tmp_path):
+    async def main():
+        async with aio.open(tmp_path) as cluster:
+            topic, seen = await declare(cluster), []
+            for number in range(3):
+                await topic.write(number, key="a")
+            records = await topic.read(follow=True)
+            for number in range(3, 6):
+                await topic.write(number, key="a")
+            while len(seen) < 6:
+                step = asyncio.ensure_future(anext(records))
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                step.cancel()
+                await asyncio.wait([step])
+                if not step.cancelled():
+                    seen.append(step.result().value)
+            assert seen == list(range(6))
+
+    asyncio.run(asyncio.wait_for(main(), 120))
+
+
+@pytest.mark.parametrize("has_unread_record", [False, True])
+def test_dropping_an_asyncio_follower_closes_its_consumer(has_unread_record, tmp_path):
+    async def main():
+        async with aio.open(tmp_path) as cluster:
+            topic = await declare(cluster)
+            records = await topic.read(last=0, follow=True)
+            await topic.write(0, key="a")
+            assert (await anext(records)).value == 0
+            await time_out(records)
+            if has_unread_record:
+                await topic.write(1, key="a")
+            assert cluster._consumers
+            del records
+            gc.collect()  # the timeout's traceback may refer to it
+            while cluster._consumers:
+                await asyncio.sleep(0.01)
+
+    asyncio.run(asyncio.wait_for(main(), 120))
