@@ -64,6 +64,14 @@ def test_value_of_json_is_still_an_object(cluster):
 
 
 @pytest.mark.parametrize("is_persistent", [False, True])
+@pytest.mark.parametrize("field", ["message", "msg"])
+def test_contains_finds_keys_in_json_that_is_not_a_log(cluster, field, is_persistent):
+    results = [{field: "failed", "error": "timeout"}, {field: "no error found"}]
+    write(cluster, "mixed", records_of("a", lambda n: json.dumps(results[n]), 2))
+    assert keys_where(cluster, "CONTAINS(value, 'error')", is_persistent) == ["a-0"]
+
+
+@pytest.mark.parametrize("is_persistent", [False, True])
 @pytest.mark.parametrize("first", FIRST_LOGS)
 def test_nested_fields_of_a_json_line(cluster, first, is_persistent):
     write_after(cluster, first, '{"user": {"id": 3, "roles": ["admin"]}, "message": ["a", "b"]}')

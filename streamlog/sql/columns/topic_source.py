@@ -289,8 +289,8 @@ class TopicSource:
 
     @property
     def has_log_fields(self) -> bool:
-        """Whether the values have a field in which loggers put the level, or `message` or `msg`."""
-        return any(name.lower() in (*LOG_FIELDS["level"], "message", "msg") for name in self._in_values)
+        """Whether the values have a field in which loggers put the level. Many other records have a `message`."""
+        return any(name.lower() in LOG_FIELDS["level"] for name in self._in_values)
 
     def text_column(self, field: str) -> str:
         """Add a hidden column with the unparsed CSV cells of a field, or the unparsed value, and return its name."""
