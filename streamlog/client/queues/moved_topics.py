@@ -46,7 +46,8 @@ def warn_of_failed_jobs(queue: str, topic: str, count: int) -> None:
         f"left {plural(count, 'job')} among the failed ones, because the queue no longer reads this topic"
     )
     remedy = (
-        "To run them in the topic's new queue, write their values to the topic again. Then discard them with "
+        "If the topic has not moved, declare the queue with all its topics and retry. "
+        "To run the jobs in the topic's new queue, write their values to the topic again. Then discard them with "
         f"`streamlog queues purge {shlex.quote(queue)} --jobs JOB...`"
     )
     subject = f"share group {queue!r}, topic {topic!r}"
