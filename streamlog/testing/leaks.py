@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import sys
+import os
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -156,13 +156,9 @@ def _frames(thread: threading.Thread) -> Iterator[FrameType]:
 
 
 def _is_user_code(path: str) -> bool:
-    installed = (
-        "site-packages",
-        "dist-packages",
-        f"python{sys.version_info[0]}.{sys.version_info[1]}/",
-        "<frozen",
-    )
-    return not any(part in path for part in installed)
+    standard_library = os.path.dirname(threading.__file__) + os.sep
+    is_installed = "site-packages" in path or "dist-packages" in path
+    return not (is_installed or path.startswith((standard_library, "<frozen")))
 
 
 def _runs_user_code(thread: threading.Thread) -> bool:
