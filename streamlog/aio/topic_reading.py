@@ -168,11 +168,16 @@ class _Source:
 
         consumer = self._consumer = self._adopt(create)
         try:
-            while not self.is_ended:
-                if parts := await consumer.poll_columns(POLL_SECONDS, fields=FIELDS):
-                    batches = reading.decoded(parts, READ_RECORDS)
-                    async for records in _lists_in(self._workers, reading, batches):
-                        yield records
-                await calls_of(consumer).run(lambda _: created[0].assign_added())
+            async for records in self._polled(reading, consumer, lambda: created[0].assign_added()):
+                yield records
         finally:
             await consumer.close()
+
+    async def _polled(
+        self, reading: TopicReading, consumer: Consumer, assign_added: Callable[[], None]
+    ) -> AsyncGenerator[list[Record], None]:
+        while not self.is_ended:
+            if parts := await consumer.poll_columns(POLL_SECONDS, fields=FIELDS):
+                async for records in _lists_in(self._workers, reading, reading.decoded(parts, READ_RECORDS)):
+                    yield records
+            await calls_of(consumer).run(lambda _: assign_added())

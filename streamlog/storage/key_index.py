@@ -181,11 +181,15 @@ def _entry_slices(
             if LOOKUP_INDEX.stored_end(snapshot, log_id) is None or not cursor.set_range(start):
                 return  # an index without a checkpoint is being cleared
             keys = [bytes(key) for key in islice(cursor.iternext(values=False), SLICE_OFFSETS)]
-            fields = [INDEX_KEY.unpack(key) for key in keys if key < end and len(key) == INDEX_KEY.size]
-            yield snapshot, [(number - LOOKUP_INDEX.base, last_offset) for _, number, last_offset in fields]
+            yield snapshot, _entries_below(end, keys)
         if len(keys) < SLICE_OFFSETS or keys[-1] >= end:
             return
         start = keys[-1] + b"\0"
+
+
+def _entries_below(end: bytes, keys: list[bytes]) -> list[tuple[int, int]]:
+    fields = [INDEX_KEY.unpack(key) for key in keys if key < end and len(key) == INDEX_KEY.size]
+    return [(number - LOOKUP_INDEX.base, last_offset) for _, number, last_offset in fields]
 
 
 def _stored_slots(snapshot: log.Reader, log_id: int, last_offset: int) -> set[int] | None:

@@ -9,7 +9,6 @@ import ast
 import linecache
 import warnings
 from collections.abc import Iterable
-from contextlib import suppress
 from functools import lru_cache
 from types import CodeType
 from typing import Any
@@ -31,13 +30,17 @@ def definitions_of(code: CodeType, module_globals: dict[str, Any] | None = None)
 @lru_cache(8)
 def _definitions(source: str) -> dict[int, list[Definition]]:
     """Return the functions of a source file by their first line."""
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            tree = ast.parse(source)
+    except (SyntaxError, ValueError, RecursionError):
+        return {}
     definitions: dict[int, list[Definition]] = {}
-    with suppress(SyntaxError, ValueError, RecursionError), warnings.catch_warnings():
-        warnings.simplefilter("ignore")
-        for node in ast.walk(ast.parse(source)):
-            if isinstance(node, Definition):
-                first = min(part.lineno for part in (node, *getattr(node, "decorator_list", ())))
-                definitions.setdefault(first, []).append(node)
+    for node in ast.walk(tree):
+        if isinstance(node, Definition):
+            first = min(part.lineno for part in (node, *getattr(node, "decorator_list", ())))
+            definitions.setdefault(first, []).append(node)
     return definitions
 
 

@@ -182,14 +182,21 @@ class Backlog:
         partition = self._backend.partition(*self._tp)
         _, snapshot = self._backend.leader_of(partition).reader.open(partition)
         with snapshot, suppress(CorruptRecordError):
-            batches = iterate_values(snapshot, partition.log_id, record.offset)
-            headers = (parse_header(value, BATCH_START) for _, value in batches)
-            own = next(headers, None)
-            if own is not None and own.is_transactional:
-                for header in headers:
-                    if header.is_control and header.producer_id == own.producer_id:
-                        return header.max_timestamp
+            marker_ms = _marker_ms(iterate_values(snapshot, partition.log_id, record.offset))
+            if marker_ms is not None:
+                return marker_ms
         return record.timestamp
+
+
+def _marker_ms(batches: Iterator[tuple[int, memoryview]]) -> int | None:
+    """Return the time of the marker that ends the transaction of the first of some stored batches, if it has one."""
+    headers = (parse_header(value, BATCH_START) for _, value in batches)
+    own = next(headers, None)
+    if own is not None and own.is_transactional:
+        for header in headers:
+            if header.is_control and header.producer_id == own.producer_id:
+                return header.max_timestamp
+    return None
 
 
 def _within(records: list[Record], first: int, end: int) -> list[Record]:

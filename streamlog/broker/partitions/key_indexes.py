@@ -126,16 +126,19 @@ class KeyIndexes:
         return [number for number, image in enumerate(topic.partitions) if self._broker.id in image.replicas]
 
     def _unfinished(self, topic: TopicImage) -> list[int]:
-        wants_index = is_indexed(topic.config)
         try:
             with self._broker.environment.snapshot() as snapshot:
-                return [
-                    number
-                    for number in self._own(topic)
-                    if is_unfinished(snapshot, topic.partitions[number].log_id, wants_index)
-                ]
+                return self._unfinished_in(snapshot, topic)
         except StreamlogError:
             return []  # the store is closed or corrupt, which its readers and writers report
+
+    def _unfinished_in(self, snapshot: log.Reader, topic: TopicImage) -> list[int]:
+        wants_index = is_indexed(topic.config)
+        return [
+            number
+            for number in self._own(topic)
+            if is_unfinished(snapshot, topic.partitions[number].log_id, wants_index)
+        ]
 
     def _schedule(self, topic: str, number: int) -> None:
         self._backlog.setdefault((topic, number))

@@ -44,11 +44,14 @@ class _Writes:
     def stored_in(self, topic_id: str, partition: int) -> KnownRecords:
         """Return the records that are known to be in a partition."""
         with self._lock:
-            for _ in range(len(self.pending)):
-                write = self.pending.popleft()
-                if not self._add(write):
-                    self.pending.append(write)
+            self._add_pending()
         return self._known.setdefault((topic_id, partition), KnownRecords())
+
+    def _add_pending(self) -> None:
+        for _ in range(len(self.pending)):
+            write = self.pending.popleft()
+            if not self._add(write):
+                self.pending.append(write)
 
     def _add(self, write: Write) -> bool:
         """Add the stored records of a write, and return whether each of its records has an outcome."""

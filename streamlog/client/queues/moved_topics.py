@@ -33,11 +33,15 @@ def moved_topics(cluster: ClusterClients, letter_topic: str) -> MovedTopics:
     """
     moved: MovedTopics = set()
     with suppress(AuthorizationError):
-        for queue, omitted in omitted_topics(cluster).items():
-            groups = admin_of(cluster).share_groups()
-            if groups.config(queue).dead_letters == letter_topic:
-                moved.update((queue, topic) for topic in set(omitted) - groups.subscriptions(queue))
+        moved.update(_moves(cluster, letter_topic))
     return moved
+
+
+def _moves(cluster: ClusterClients, letter_topic: str) -> Iterator[tuple[str, str]]:
+    for queue, omitted in omitted_topics(cluster).items():
+        groups = admin_of(cluster).share_groups()
+        if groups.config(queue).dead_letters == letter_topic:
+            yield from ((queue, topic) for topic in set(omitted) - groups.subscriptions(queue))
 
 
 def warn_of_failed_jobs(queue: str, topic: str, count: int) -> None:

@@ -23,8 +23,10 @@ if TYPE_CHECKING:
     from streamlog.client.backend import LogBackend
     from streamlog.client.cluster_core import ClusterCore
     from streamlog.client.reading.key_forms import KeyForms
+    from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.record import Record
+    from streamlog.storage.log import Reader
 
 ResultT = TypeVar("ResultT")
 PAGE_RECORDS: Final = 1_000
@@ -74,16 +76,22 @@ class IndexedKeys:
             return empty
         with suppress(TooManyStraysError, ClosedError, *TRANSIENT_ERRORS):  # `search` handles these
             topic = self._backend.topic(self._topic)
-            store = topic.partitions[0].replicas
-            if topic.topic_id != topic_id or len(store) > 1:
+            if topic.topic_id != topic_id or len(topic.partitions[0].replicas) > 1:
                 return empty
             partition = self._backend.partition(self._topic, 0)
             with self._backend.leader_of(partition).reader.open(partition)[1] as snapshot:
-                for number, (image, view) in enumerate(zip(topic.partitions, views, strict=False)):
-                    finder = KeyFinder(snapshot, image.log_id, self._topic, number, _offsets_of(view))
-                    if image.replicas == store and finder.is_complete and not finder.has_entries(search):
-                        empty.add(number)
+                empty.update(self._without_entries(snapshot, topic, views, search))
         return empty
+
+    def _without_entries(
+        self, snapshot: Reader, topic: TopicImage, views: Sequence[ReplicaState], search: KeySearch
+    ) -> Iterator[int]:
+        """Yield the partitions in the store of partition 0 whose complete index has no entry for a search."""
+        store = topic.partitions[0].replicas
+        for number, (image, view) in enumerate(zip(topic.partitions, views, strict=False)):
+            finder = KeyFinder(snapshot, image.log_id, self._topic, number, _offsets_of(view))
+            if image.replicas == store and finder.is_complete and not finder.has_entries(search):
+                yield number
 
     def search(
         self, topic_id: str, number: int, end_offset: int, read: Callable[[KeyFinder], ResultT]

@@ -149,21 +149,28 @@ class TopicTypes:
             firsts = consumer.beginning_offsets(self._partitions)
             self._ends = self._ends or consumer.end_offsets(self._partitions)
             for tp, end in self._ends.items():
-                last: dict[str, _Finding] = {}
-                reached_ms = self._reached_ms.pop(tp, maxsize)
-                for run in _runs(consumer, tp, max(firsts[tp], end - count), end - self._searched):
-                    reached_ms = min(reached_ms, run[0].timestamp)
-                    for name, finding in _findings_in(run):
-                        last[name] = finding
-                        is_date = finding.state.kind in DATES and name not in known
-                        if is_date and (order := _order_in(_cell_types(run[0]), name)):
-                            self._orders.setdefault(name, set()).add(order)
-                for name, finding in last.items():
-                    self._findings.setdefault(name, {}).setdefault(tp, finding)
-                if end - count > firsts[tp]:
-                    self._reached_ms[tp] = reached_ms
+                self._search_partition(consumer, tp, range(firsts[tp], end), count, known)
         self._searched = count
         self._has_older_records = bool(self._reached_ms)
+
+    def _search_partition(
+        self, consumer: Consumer, tp: TopicPartition, offsets: range, count: int, known: set[str]
+    ) -> None:
+        """Extend the search to the last `count` of a partition's `offsets`. Ignore the date orders of `known`."""
+        start = max(offsets.start, offsets.stop - count)
+        last: dict[str, _Finding] = {}
+        reached_ms = self._reached_ms.pop(tp, maxsize)
+        for run in _runs(consumer, tp, start, offsets.stop - self._searched):
+            reached_ms = min(reached_ms, run[0].timestamp)
+            for name, finding in _findings_in(run):
+                last[name] = finding
+                is_date = finding.state.kind in DATES and name not in known
+                if is_date and (order := _order_in(_cell_types(run[0]), name)):
+                    self._orders.setdefault(name, set()).add(order)
+        for name, finding in last.items():
+            self._findings.setdefault(name, {}).setdefault(tp, finding)
+        if start > offsets.start:
+            self._reached_ms[tp] = reached_ms
 
     @cached_property
     def _oldest_types(self) -> list[ColumnTypes]:

@@ -189,14 +189,18 @@ class TopicReading:
         topic_id, views = self.fix_start()
         for number in index.partitions_without(topic_id, views, search):
             unread.pop(number, None)
-        for number, offsets in list(unread.items()):
+
+        def pages_of(number: int) -> Iterator[Columns]:
+            for page, rest in index.pages(topic_id, number, unread[number], search, self._last):
+                unread[number] = rest
+                yield page
+                if tails is not None and len(tails[number]) == self._last:
+                    break
+            del unread[number]
+
+        for number in list(unread):
             with suppress(*indexed_keys.UNUSABLE):
-                for page, rest in index.pages(topic_id, number, offsets, search, self._last):
-                    unread[number] = rest
-                    yield page
-                    if tails is not None and len(tails[number]) == self._last:
-                        break
-                del unread[number]
+                yield from pages_of(number)
 
     def _all(self, follower: LogFollower) -> Iterator[Columns]:
         has_fixed_end = self._start is not None or self._until is not None
