@@ -21,6 +21,7 @@ TOMBSTONES_MAX = 5
 """There is one a day. It normally stays for two cleanings, but the stopped readers hold it for three more."""
 RESTORE_WARNING = "sink-topic-restored"
 HELD_JOBS_WARNING = r"a process died while it held \d+ jobs?"
+LOST_BATCH_WARNING = "a batch failed and will be processed again: .* no longer a group member"
 
 
 def require_none(problems):
@@ -176,6 +177,8 @@ class Trial:
 
     def pause_past_session(self, name):
         """Pause a process of the join until the other one has done its work."""
+        # If the pause falls within a batch, the process cannot commit that batch afterwards.
+        self.expected_warnings.append(f"^{name}: .*{LOST_BATCH_WARNING}")
         process = self.fleet.running[name].process
         process.send_signal(signal.SIGSTOP)
         self.await_responses()
