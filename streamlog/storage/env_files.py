@@ -120,7 +120,10 @@ def _open_when_free(
             return opener(locks)
         except StorageError as error:
             # On Windows, the mutexes are missing if their last user closes the store at this moment.
-            if error.facts.get("errno") != (errno.ENOENT if platform.IS_WINDOWS else errno.EAGAIN):
+            is_busy = error.facts.get("errno") == (errno.ENOENT if platform.IS_WINDOWS else errno.EAGAIN)
+            # There, a reader also maps only the file's present size, which a commit can exceed during the call.
+            has_grown = isinstance(error.__cause__, lmdb.MapResizedError)
+            if not (is_busy or has_grown):
                 raise
         ThreadWaiter().wait(1)
     return opener(locks)
