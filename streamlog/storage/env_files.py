@@ -121,7 +121,7 @@ def _open_when_free(
         except StorageError as error:
             # On Windows, the mutexes are missing if their last user closes the store at this moment.
             is_busy = error.facts.get("errno") == (errno.ENOENT if platform.IS_WINDOWS else errno.EAGAIN)
-            # There, a reader also maps only the file's present size, which a commit can exceed during the call.
+            # On Windows, a reader maps only the file's present size. A commit during the call can exceed it.
             has_grown = isinstance(error.__cause__, lmdb.MapResizedError)
             if not (is_busy or has_grown):
                 raise

@@ -1,4 +1,4 @@
-"""Which threads count as leaked. `test_fixtures.py` has the reports."""
+"""Test the detection of leaked threads. The reports are tested in `test_fixtures.py`."""
 
 import sys
 import threading

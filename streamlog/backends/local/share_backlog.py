@@ -189,7 +189,7 @@ class Backlog:
 
 
 def _marker_ms(batches: Iterator[tuple[int, memoryview]]) -> int | None:
-    """Return the time of the marker that ends the transaction of the first of some stored batches, if it has one."""
+    """Return the time at which the first batch's transaction ended, or None if there is no such marker."""
     headers = (parse_header(value, BATCH_START) for _, value in batches)
     own = next(headers, None)
     if own is not None and own.is_transactional:

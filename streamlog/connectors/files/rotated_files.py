@@ -117,7 +117,7 @@ class RotatedFiles:
         candidates = self._with_rotated_names(listing, logs, by_name)
         sinces = {name: _since(logs, numbers, candidates.get(name, ())) for name, numbers in by_name.items()}
         if STARTED_FIELD not in logs.position:
-            # A log passes its `since` to its link once that leads elsewhere, so it must exclude the link's old files.
+            # When a link moves, it inherits the target's `since`. That time must exclude the link's old files.
             for link, target in listing.targets.items():
                 sinces[target] = max(sinces.get(target, 0), sinces[link])
             logs.position[STARTED_FIELD] = self._now_ns + 10**6  # the clock's value is rounded down
