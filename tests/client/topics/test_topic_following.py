@@ -311,6 +311,42 @@ def test_asyncio_follower_loses_no_record_to_a_cancellation(turns, tmp_path):
     asyncio.run(asyncio.wait_for(main(), 120))
 
 
+def test_throwing_into_an_asyncio_follower_ends_it(tmp_path):
+    async def main():
+        async with aio.open(tmp_path) as cluster:
+            topic = await declare(cluster)
+            records = await topic.read(last=0, follow=True)
+            await topic.write(0, key="a")
+            assert (await anext(records)).value == 0
+            await time_out(records)
+            assert cluster._consumers
+            with pytest.raises(KeyError, match="thrown"):
+                await records.athrow(KeyError("thrown"))
+            assert not cluster._consumers
+            assert await anext(records, None) is None
+
+    asyncio.run(asyncio.wait_for(main(), 120))
+
+
+def test_on_error_can_close_an_asyncio_follower(tmp_path):
+    async def main():
+        async def stop(*_):
+            await records.aclose()
+
+        async with aio.open(tmp_path) as cluster:
+            topic = await declare(cluster)
+            records = await topic.read(last=0, follow=True, on_error=stop)
+            await topic.write(0, key="a")
+            assert (await anext(records)).value == 0
+            async with cluster.producer() as producer:
+                await producer.send("t", b"not a number", b"a")
+            await topic.write(1, key="a")
+            assert [record.value async for record in records] == []
+            assert not cluster._consumers
+
+    asyncio.run(asyncio.wait_for(main(), 120))
+
+
 @pytest.mark.parametrize("has_unread_record", [False, True])
 def test_dropping_an_asyncio_follower_closes_its_consumer(has_unread_record, tmp_path):
     async def main():
