@@ -227,11 +227,14 @@ class LocalShareGroups:
         _, backlogs = self._backlogs(group_id, None)
         ranges = self._ranges(group_id, backlogs)
         count = 0
-        for backlog in backlogs.values():
+        for backlog, log in zip(backlogs.values(), ranges, strict=True):
             figures = backlog.figures()
+            waiting = backlog.spans["waiting"]
             # A job that only waits for its dead letter has already failed, and stays.
-            dead = sum(len(span) for span in backlog.spans["waiting"] if span.cause)
-            count += figures.waiting + figures.delayed - dead
+            dead = sum(len(span) for span in waiting if span.cause)
+            # The jobs from the start of an open transaction on are past the end of the range, and stay too.
+            hidden = sum(span.end - max(span.first, log.end) for span in waiting if span.end > log.end)
+            count += figures.waiting + figures.delayed - dead - hidden
         call(self._brokers, group_id, events.SkipJobs(ranges))
         return count
 

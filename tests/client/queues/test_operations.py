@@ -13,6 +13,7 @@ from streamlog.errors import ConfigError, GroupIdNotFoundError
 from streamlog.testing import drain, read_records
 from tests.support.backend_kinds import KINDS, cluster_of_kind, skip_without_kafka_queues
 from tests.support.named_warnings import warnings_as_errors
+from tests.support.open_transactions import OtherTransaction
 
 
 @dataclass
@@ -83,6 +84,21 @@ def test_invalid_purge_discards_nothing(cluster):
     with pytest.raises(GroupIdNotFoundError):
         cluster.share_group("wrok").purge()
     assert jobs.purge() == 1
+
+
+@pytest.mark.parametrize("commits", [False, True])
+@pytest.mark.parametrize("kind", ["owner", "guest"])
+def test_purge_does_not_count_the_jobs_that_an_open_transaction_hides(kind, commits, tmp_path):
+    with cluster_of_kind(kind, tmp_path) as cluster, OtherTransaction(cluster) as other:
+        tasks = cluster.declare_topic("tasks", key=str, value=int, partitions=2)
+        jobs = cluster.share_group("work", [tasks])
+        tasks.write(1, key="ann")
+        other.send(tasks, 2, "ann")
+        tasks.write(3, key="ann")
+        assert jobs.purge() == 1
+        assert jobs.purge() == 0
+        other.end(commits)
+        assert sorted(values_run_by(jobs)) == ([2, 3] if commits else [3])
 
 
 def test_asyncio(monkeypatch):
