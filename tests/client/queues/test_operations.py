@@ -228,6 +228,17 @@ def test_failed_job_of_a_moved_topic_stays_listed_and_the_remedy_works(kind, way
         assert (old.purge(jobs=job.name), old.status().failed) == (1, 0)
 
 
+def test_failed_job_is_retried_once_the_queue_is_declared_with_all_its_topics(cluster):
+    mails, payouts = fail_mail_and_payout(cluster)
+    with warnings_as_errors("obsolete-dead-letter"):
+        assert cluster.share_group("work", [mails]).retry_failed() == 1
+    jobs = cluster.share_group("work", [mails, payouts])
+    with warnings_as_errors():
+        assert jobs.retry_failed() == 1
+    assert set(values_run_by(jobs)) == {"welcome", 1}
+    assert jobs.status().failed == 0
+
+
 def test_workers_of_one_queue_may_each_declare_some_of_its_topics(cluster):
     mails, payouts = fail_mail_and_payout(cluster)
     paying = cluster.share_group("work", [payouts])
