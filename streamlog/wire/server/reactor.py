@@ -106,7 +106,7 @@ class Reactor:
 
     def later(self, delay_ms: int, call: Callable[[], None]) -> Timer:
         """Schedule a call after a delay of at least `delay_ms`, and return a timer that can cancel it."""
-        timer = Timer(-(-self._clock.monotonic_us() // 1_000) + delay_ms, call)
+        timer = Timer(-(-self._clock.monotonic_ns() // 1_000_000) + delay_ms, call)
         self._timer_sequence += 1
         heappush(self._timers, (timer.due_ms, self._timer_sequence, timer))
         return timer

@@ -55,6 +55,18 @@ def test_timers_fire_in_order_and_can_be_cancelled() -> None:
     assert seen == ["first", "second"]
 
 
+def test_timer_counts_a_fraction_of_a_microsecond() -> None:
+    class LateClock(ManualClock):
+        def monotonic_ns(self) -> int:
+            return super().monotonic_ns() + 1
+
+    clock = LateClock()
+    reactor = Reactor(ThreadedRuntime(clock), lambda: False)
+    timer = reactor.later(2, lambda: None)
+    reactor.close()
+    assert timer.due_ms == clock.monotonic_ms() + 3
+
+
 def test_timers_never_fire_early(reactor: Reactor) -> None:
     early, done = [], threading.Event()
 
