@@ -286,6 +286,9 @@ class ReaderBackend(ReadOnlyBackend, Protocol):
     def owner_incarnation(self) -> str | None:
         """Return the live owner's incarnation, "" if it is unknown, or None if there is no owner."""
 
+    def wait_for_high_watermarks(self, partitions: Iterable[tuple[str, int]]) -> None:
+        """Wait until the stored high watermarks of some partitions include the records that are now committed."""
+
 
 class SharedBackend(WritableBackend, Protocol):
     """A backend of the kind "shared", which forwards its calls to this process's guest."""

@@ -290,7 +290,8 @@ def _ends(cluster: Cluster, arguments: argparse.Namespace) -> dict[TopicPartitio
     if end is None:
         return {}
     partitions = _partitions(cluster, arguments)
-    with cluster.consumer(isolation_level=arguments.isolation_level) as lookup:
+    with cluster.consumer(stop_at_end=True, isolation_level=arguments.isolation_level) as lookup:
+        lookup.assign(partitions)  # this waits until the owner has stored the current ends
         ends: dict[TopicPartition, int] = lookup.end_offsets(partitions)
         if end.kind == "offset":
             return {tp: min(end.number, ends[tp]) for tp in ends}

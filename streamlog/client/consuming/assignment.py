@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from streamlog import pitfalls
 from streamlog.broker.coordinators.read_history import Start, history_of
 from streamlog.client.handles import TopicList, listed, name_of
+from streamlog.client.stored_ends import wait_for_stored_ends
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import (
     ConfigError,
@@ -104,6 +105,8 @@ class Assignment:
             )
         with engine.cluster.together():
             self._check_exist(wanted)
+            if engine.config.stop_at_end:
+                wait_for_stored_ends(engine.cluster, (tp for tp in wanted if tp not in engine.assigned))
             engine.commits.maybe_auto_commit(force=True)
             self.is_manual = bool(wanted)
             for tp in list(engine.assigned):

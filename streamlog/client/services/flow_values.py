@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from streamlog.client.cluster_core import backend_of, component_of
+from streamlog.client.stored_ends import wait_for_stored_ends
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 
 if TYPE_CHECKING:
@@ -70,6 +71,7 @@ class _Copy:
 def _updated(cluster: ClusterClients, copy: _Copy | None) -> _Copy:
     """Add the new records to a copy, or return a new one if the log does not simply continue it."""
     backend = backend_of(cluster)
+    wait_for_stored_ends(backend, [(FLOW_TOPIC, 0)])
     with backend.together():
         topic_id = backend.topic(FLOW_TOPIC).topic_id
         partition = cluster.topic(FLOW_TOPIC)[0]

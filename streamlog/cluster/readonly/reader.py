@@ -25,7 +25,7 @@ Not implemented: reading a cluster whose brokers' stores were copied separately.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, TypeVar, cast
@@ -49,6 +49,7 @@ from streamlog.cluster.readonly.partitions import (
 from streamlog.cluster.readonly.stores import Stores, load_image, open_stores, visible_commit
 from streamlog.config import ClusterConfig, TopicConfig
 from streamlog.core.cluster.cluster_image import ClusterImage, PartitionImage, TopicImage
+from streamlog.core.replica.leadership import effective_min_isr
 from streamlog.core.replica.replica import ReplicaState
 from streamlog.errors import (
     ClosedError,
@@ -513,10 +514,38 @@ class ClusterReader:
         if all(view.high_watermark == view.log_end_offset for view in views):
             return known.setdefault(name, (image.topic_id, views))
         # A high watermark can advance without a commit, so these views are not kept.
-        return image.topic_id, self._settled_views(name, [view.log_end_offset for view in views])
+        ends = {number: view.log_end_offset for number, view in enumerate(views)}
+        return image.topic_id, self._settled_views(name, ends)
 
-    def _settled_views(self, name: str, ends: list[int]) -> list[ReplicaState]:
-        """Return the offsets of a topic's partitions, once their high watermarks have reached `ends`.
+    def wait_for_high_watermarks(self, partitions: Iterable[tuple[str, int]]) -> None:
+        """Wait until the stored high watermarks of some partitions include the records that are now committed."""
+        # All ends are determined first, so that the waits for a busy topic's partitions do not add up.
+        ends: dict[str, dict[int, int]] = {}
+        for name, number in partitions:
+            with suppress(NotLeaderOrFollowerError):  # the topic has just been deleted
+                if (end := self._unsaved_high_watermark(name, number)) is not None:
+                    ends.setdefault(name, {})[number] = end
+        for name, topic_ends in ends.items():
+            with suppress(NotLeaderOrFollowerError):
+                self._settled_views(name, topic_ends)
+
+    def _unsaved_high_watermark(self, name: str, number: int) -> int | None:
+        """Return the offset that a partition's stored high watermark is about to reach, or None if it will stay.
+
+        That is the end of the records that the whole ISR has. Later ones may remain uncommitted for a long time.
+        """
+        view = settled_view_of(self.partition(name, number))
+        if view.high_watermark == view.log_end_offset:
+            return None
+        image = self.topic(name).partition(number)
+        isr_min = effective_min_isr(self.topic_config(name).min_insync_replicas, len(image.replicas))
+        if image.leader < 0 or len(image.isr) < isr_min:
+            return None
+        ends = self.replica_end_offsets(name, number)
+        return min(ends.get(broker_id, 0) for broker_id in image.isr)
+
+    def _settled_views(self, name: str, ends: Mapping[int, int]) -> list[ReplicaState]:
+        """Return the offsets of some partitions of a topic, once their high watermarks have reached `ends`.
 
         The owner stores high watermarks with a delay. A read-only cluster therefore waits for a limited
         time, as long as the owner is alive. If the high watermarks cannot be expected to reach `ends`,
@@ -527,8 +556,8 @@ class ClusterReader:
         deadline_ms = clock.monotonic_ms() + interval_ms + WATERMARK_GRACE_MS
         while True:
             can_advance = self.directory.read_only and self.owner_incarnation() is not None
-            views = [settled_view_of(self.partition(name, number)) for number in range(len(ends))]
-            is_behind = any(view.high_watermark < end for view, end in zip(views, ends, strict=True))
+            views = [settled_view_of(self.partition(name, number)) for number in ends]
+            is_behind = any(view.high_watermark < end for view, end in zip(views, ends.values(), strict=True))
             if not (is_behind and can_advance and clock.monotonic_ms() < deadline_ms):
                 return views
             self.runtime.waiter().wait(POLL_MS_MAX)
