@@ -333,12 +333,18 @@ def _assigned_consumer(
     _note_held_back(written, ends, arguments, terminal)
     start = arguments.start or Start("earliest")
     if start.kind == "last":
-        for tp, end in {**ends, **to}.items():
+        for tp, end in {**ends, **_stop_offsets(consumer), **to}.items():
             consumer.seek(tp, _nth_last(cluster, arguments, tp, begins[tp], end, start.number))
     else:
         _seek(consumer, start, begins, ends, terminal)
     total = sum(max(0, end - consumer.position(tp)) for tp, end in {**ends, **to}.items())
     return consumer, None if arguments.follow else total
+
+
+def _stop_offsets(consumer: Any) -> dict[TopicPartition, int]:
+    """Return the offsets at which `stop_at_end` stops a consumer. A busy topic has grown since they were fixed."""
+    assigned = engine_of(consumer).assigned
+    return {tp: own.end_offset for tp, own in assigned.items() if own.end_offset is not None}
 
 
 def _nth_last(

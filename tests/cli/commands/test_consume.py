@@ -89,6 +89,19 @@ def test_negative_from_skips_transaction_markers(cli: Any, store: str) -> None:
     assert cli("consume", "logs", "--from", "-5").out == b"1\n2\n3\n4\n"
 
 
+def test_last_records_are_printed_while_the_topic_grows(filled: Any, store: str, monkeypatch: Any) -> None:
+    beginning_offsets = streamlog.Consumer.beginning_offsets
+    with streamlog.open(store) as owner:
+
+        def write_first(consumer: Any, partitions: Any) -> Any:
+            for _ in range(5):
+                owner.topic("logs").write(b"later")
+            return beginning_offsets(consumer, partitions)
+
+        monkeypatch.setattr(streamlog.Consumer, "beginning_offsets", write_first)
+        assert filled("consume", "logs", "--from", "-3").out == b"7\n8\n9\n"
+
+
 def test_full_format_is_human_readable(filled: Any) -> None:
     line = filled("consume", "logs", "--format", "full", "--max", "1").text
     assert line.startswith("logs-0@0  2023-11-1") and line.endswith("  key=k0  0\n")
