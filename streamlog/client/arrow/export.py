@@ -363,7 +363,8 @@ class TopicView:
             return self._arrow.concat_tables(
                 [self._schema.empty_table(), block], promote_options="permissive"
             )
-        except self._arrow.ArrowInvalid:  # only the parser rounds large integers
+        except (self._arrow.ArrowInvalid, self._arrow.ArrowTypeError):
+            # Only the parser rounds large integers. Before pyarrow 21, only the parser can reorder fields too.
             field = self._schema.field("value")
             values = self._parsed(part.values or [], self._arrow.schema([field]))
             return block.set_column(len(RECORD_COLUMNS), field, values)

@@ -21,6 +21,18 @@ def send(cluster: Cluster, *values: bytes | None, topic: str = "single", **optio
         producer.send_columns(topic, list(values), **options)
 
 
+@pytest.mark.parametrize("in_batches", [False, True])
+def test_partitions_can_have_their_fields_in_different_orders(cluster: Cluster, in_batches: bool) -> None:
+    topic = cluster.create_topic("t", partitions=2)
+    send(cluster, b'{"a":1,"b":{"c":2,"d":3}}', topic="t", partition=0)
+    send(cluster, b'{"b":{"d":6,"c":5},"a":4}', topic="t", partition=1)
+    table = topic.arrow_batches().read_all() if in_batches else topic.to_arrow()
+    assert table.sort_by("a").select(["a", "b"]).to_pylist() == [
+        {"a": 1, "b": {"c": 2, "d": 3}},
+        {"a": 4, "b": {"c": 5, "d": 6}},
+    ]
+
+
 def test_the_fields_of_the_values_are_columns(cluster: Cluster, single: Topic) -> None:
     send(
         cluster,
