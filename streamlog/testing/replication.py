@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, cast
 from streamlog.backends.local.kinds import is_broker_cluster, shared_directory_of
 from streamlog.client.services.internals import backend_of, is_reader, runtime_of
 from streamlog.cluster.replica_logs import Copying, copies_in_progress
-from streamlog.errors import ClosedError, InvalidRequestError, StreamlogTimeoutError
+from streamlog.errors import ClosedError, StreamlogTimeoutError
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -25,8 +25,8 @@ def unreplicated(cluster: Cluster, topics: Iterable[str]) -> list[Copying]:
     backend = backend_of(cluster)
     if is_broker_cluster(backend):
         return copies_in_progress(backend, topics)
-    # The owner may be unreachable, stopped, or of a release that lacks this call. Reading still works then.
-    with suppress(ClosedError, StreamlogTimeoutError, InvalidRequestError):
+    # The owner may be unreachable or stopped. Reading still works then.
+    with suppress(ClosedError, StreamlogTimeoutError):
         if (shared := shared_directory_of(cluster)) is not None and shared.has_replicas:
             found: list[Copying] = shared.connect().call(
                 "copies_in_progress", list(topics), returns=list[Copying], timeout_ms=OWNER_WAIT_MS

@@ -207,16 +207,6 @@ class Simulation:
         """Create a broker's lock. Releasing it runs `checks`. Part of the runtime interface."""
         return SimulatedLock(self, is_turn_lock=True)
 
-    def is_abandoned(self, lock: TurnLock) -> bool:
-        """Return whether a thread exited while holding `lock`, which never happens in a simulation.
-
-        streamlog does not call this method. It remains for programs written against earlier releases.
-
-        Args:
-            lock: A lock created by `turn_lock`.
-        """
-        return False
-
     def waiter(self) -> Waiter:
         """Create a latch whose timeouts use virtual time. Part of the runtime interface."""
         return SimulatedWaiter(self)

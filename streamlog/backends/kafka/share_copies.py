@@ -2,8 +2,8 @@
 
 A copy is written to the job's partition. It has the headers of `resent_copies`, so that other groups skip it,
 and before them `__streamlog.attempts`: the number of attempts so far, followed by "?" if the job may have
-killed a worker. If the job has had uncounted retries, the attempts are padded to nine digits, which is all that
-0.3.0 reads, and the number of those retries follows them.
+killed a worker. If the job has had uncounted retries, the attempts are padded to nine digits, and the number of
+those retries follows them.
 
 Delayed copies wait in a schedule of their own, because `stop_at_end` waits for them but not for the group's
 scheduled jobs.

@@ -28,8 +28,6 @@ _NO_RENEWAL: Final = "librdkafka cannot renew a lock; increase record_lock_durat
 class KafkaShareMembership:
     """Implements `ShareMembership`."""
 
-    delays_returns = True
-
     def __init__(
         self, pool: SharePool, is_worker: bool, is_empty: Callable[[], bool] | None, leave: Callable[[], None]
     ) -> None:

@@ -11,7 +11,7 @@ from streamlog.backends.local.reader_admin import StoredAdmin
 from streamlog.client.cluster.brokers import BrokerHandle, Brokers
 from streamlog.client.services.topic_options import checked_assignment
 from streamlog.cluster.dynamic_config import checked_changes, effective
-from streamlog.errors import InvalidRequestError, UnsupportedOperationError
+from streamlog.errors import UnsupportedOperationError
 from streamlog.storage.cleaner_report import CleanerReport
 from streamlog.storage.ownership import read_owner
 
@@ -57,10 +57,7 @@ class GuestAdmin(StoredAdmin):
     def holds(self, topics: list[str]) -> dict[str, list[Hold]]:
         from streamlog.core.table_holds import Hold
 
-        try:
-            holds: dict[str, list[Hold]] = self._backend.call("holds", topics, returns=dict[str, list[Hold]])
-        except InvalidRequestError:
-            return {}  # the owner runs an earlier release, whose cleaner waits for no reader
+        holds: dict[str, list[Hold]] = self._backend.call("holds", topics, returns=dict[str, list[Hold]])
         return holds
 
     def compact(self, topic: str) -> CleanerReport:

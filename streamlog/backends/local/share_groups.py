@@ -22,7 +22,6 @@ from streamlog.config.share_config import ShareGroupConfig
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.core.share import share_events as events
 from streamlog.core.share.share_state import ShareMember, ShareSettings
-from streamlog.errors import InvalidRequestError, UnsupportedOperationError
 from streamlog.record import TopicPartition
 from streamlog.storage.guests import read_guest
 from streamlog.storage.ownership import read_owner
@@ -35,12 +34,6 @@ if TYPE_CHECKING:
     from streamlog.config.share_config import ShareConsumerConfig
 
 _UNUSED: Final = events.ShareGroupView(ShareSettings(), 0, {}, {})
-
-
-def _old_owner_error(problem: str) -> UnsupportedOperationError:
-    return UnsupportedOperationError(
-        f"{problem} while a process with streamlog 0.3.0 or earlier owns this directory; upgrade that process"
-    )
 
 
 class LocalShareGroups:
@@ -173,8 +166,6 @@ class LocalShareGroups:
         self, view: events.ShareGroupView, backlogs: dict[TopicPartition, Backlog]
     ) -> Iterator[EnqueuedJob]:
         held = [(span, tp) for tp, backlog in backlogs.items() for span in backlog.spans["running"]]
-        if not all(span.acquired_ms for span, _ in held):
-            raise _old_owner_error("the running jobs cannot be listed, because their start times are unknown")
         pid_of = cache(self._pid_of)
         for span, tp in sorted(held, key=lambda pair: pair[0].acquired_ms):
             member = view.members.get(span.member_id, ShareMember(()))
@@ -211,10 +202,7 @@ class LocalShareGroups:
             offsets.setdefault(TopicPartition(topic, partition), []).append(offset)
         ranges = self._ranges(group_id, offsets)
         event = events.DiscardJobs([(log, offsets[log.partition]) for log in ranges])
-        try:
-            discarded: events.Discarded = call(self._brokers, group_id, event)
-        except InvalidRequestError as error:
-            raise _old_owner_error("no job was discarded, because waiting jobs cannot be chosen") from error
+        discarded: events.Discarded = call(self._brokers, group_id, event)
         return discarded
 
     @retried

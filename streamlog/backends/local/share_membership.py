@@ -14,7 +14,7 @@ from streamlog import pitfalls
 from streamlog.backends.local.share_logs import UNAVAILABLE, ShareLogs
 from streamlog.broker.requests.api import ShareRequest
 from streamlog.client.groups.resent_copies import record_for
-from streamlog.client.queues.backend import Delivery, undelayed_return_error
+from streamlog.client.queues.backend import Delivery
 from streamlog.client.queues.engine import place_of
 from streamlog.client.queues.job import Job
 from streamlog.cluster.share_groups import call
@@ -65,7 +65,6 @@ class LocalShareMembership:
     ) -> None:
         self.group_config = group_config
         self.at_end = False
-        self.delays_returns = False
         self.retries_first = False
         """Whether to get all released jobs before new ones, instead of both in turns."""
         self._cluster = cluster
@@ -209,11 +208,6 @@ class LocalShareMembership:
             self._cluster, self._group_id, request, self._config.default_api_timeout_ms
         )
         self._unanswered = None
-        self.delays_returns = reply.delays_returns
-        if not reply.delays_returns and any(
-            given.outcome == RETURN and given.delay_ms for given in request.acknowledgements
-        ):
-            delivery.error = undelayed_return_error()  # an older process has just become the owner
         self._finished_ends = reply.finished_ends
         self._finished_until_ms = self._cluster.runtime.clock.monotonic_ms() + FINISHED_AGE_MS_MAX
         if reply.options != self._options:

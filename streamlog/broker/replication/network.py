@@ -20,7 +20,7 @@ from streamlog.config.durations import Duration, in_unit_of
 from streamlog.errors import ConfigError, NetworkError
 
 if TYPE_CHECKING:
-    from streamlog.runtime import RandomSource, Waiter
+    from streamlog.runtime import RandomSource
 
 METADATA: Final = "metadata"
 DELAY_MS_MAX: Final = 3_600_000
@@ -220,26 +220,6 @@ class Network:
             return True
         link = frozenset((a, b))
         return not self.is_cut(a, b) and link not in self._delays and link not in self._drops
-
-    def carry(self, source: Node, target: Node, waiter: Waiter) -> bool:
-        """Simulate sending one message, blocking for the link's delay.
-
-        streamlog does not call this method. It remains for programs written against earlier releases.
-
-        Args:
-            source: The sending node.
-            target: The receiving node.
-            waiter: The object on which to wait for the delay.
-
-        Returns:
-            True if the message arrived, or False if it was lost.
-        """
-        if self.is_perfect:
-            return True
-        delay_ms = self.delay_ms(source, target)
-        if delay_ms:
-            waiter.wait(delay_ms)
-        return not self.loses(source, target)
 
     def delay_ms(self, source: Node, target: Node) -> int:
         """Return the current delay of a link.

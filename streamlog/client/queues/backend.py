@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Protocol, TypeAlias
 import msgspec
 
 from streamlog.core.share.share_state import Span as Span
-from streamlog.errors import UnsupportedOperationError
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
@@ -75,10 +74,6 @@ class ShareMembership(Protocol):
     @property
     def at_end(self) -> bool:
         """Whether `stop_at_end` is set, and the group has finished all records that existed at the first fetch."""
-
-    @property
-    def delays_returns(self) -> bool:
-        """Whether a RETURN keeps its delay, as of the last exchange."""
 
     def exchange(self, outcomes: list[Outcome], records_max: int, *, renews: bool = False) -> Delivery:
         """Store outcomes, and acquire up to `records_max` jobs that are available now.
@@ -161,10 +156,3 @@ class ShareGroups(Protocol):
         self, group_id: str, topics: tuple[str, ...], config: ShareConsumerConfig, *, is_worker: bool
     ) -> ShareMembership:
         """Create a member. The locks of a worker are renewed by a thread."""
-
-
-def undelayed_return_error() -> UnsupportedOperationError:
-    return UnsupportedOperationError(
-        "Retry(counts=False) cannot keep its delay, because the process that owns this directory runs streamlog "
-        "0.2.0 or earlier; upgrade that process, or omit counts=False. The job stays in the queue"
-    )

@@ -88,7 +88,7 @@ class QueuedJob(msgspec.Struct, Generic[K_co, V_co], frozen=True):
         headers: Its headers.
         attempts: The number of attempts that it has used, including a running one.
         uncounted_retries: The number of times that its handler has raised `Retry(counts=False)`, or `None` if
-            the owner of the directory was too old to count them.
+            the job was stored without that count.
         is_scheduled: Whether it is a scheduled job, and `name` is its ID.
         due: The time at which a delayed job is due, or at which a waiting scheduled job was, in UTC.
         started: The time at which a running job was delivered to its consumer, in UTC.

@@ -80,7 +80,7 @@ class JobDecoder:
             attempts=span.deliveries,
             uncounted_retries=span.uncounted_retries if span.released_ms else 0,
             due=datetime_of(1000 * span.due_ms) if state == "delayed" else None,
-            started=datetime_of(1000 * span.acquired_ms) if state == "running" else None,
+            started=datetime_of(1000 * span.acquired_ms) if state == "running" and span.acquired_ms else None,
             pid=job.pid,
             client=job.client,
             **self._fields(with_occurrence(without_copy_headers(stored))),

@@ -19,7 +19,6 @@ from streamlog.client.declarations.declared_reading import other_member
 from streamlog.client.groups.error_policy import uses_attempt
 from streamlog.client.groups.handling import GroupRun
 from streamlog.client.groups.worker import SLICE_MS, Run, check_finished, complete, current_worker
-from streamlog.client.queues.backend import undelayed_return_error
 from streamlog.client.queues.engine import HOLD_US, ShareEngine, describe_job, place_of
 from streamlog.client.queues.job_metrics import JobMetrics
 from streamlog.client.queues.share_consumer import WAIT_MS, share_engine_of
@@ -231,8 +230,6 @@ class QueueWorker:
         delay_ms = self._run.retry_delay_ms(error, job.delivery_count, uncounted_retries)
         if delay_ms is None or (uses_attempt(error) and self._is_at_limit(job)):
             return await self._give_up(job, error)
-        if not uses_attempt(error) and not self._engine.membership.delays_returns:
-            return RETURN, 0, None, undelayed_return_error()
         self._run.log_retry(describe_job(job), error, delay_ms)
         if not uses_attempt(error):
             return RETURN, max(1, delay_ms), None, None  # with a delay, it waits its turn like any retry

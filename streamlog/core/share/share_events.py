@@ -120,8 +120,6 @@ class ShareFetchReply(msgspec.Struct, frozen=True, array_like=True):
 
     The list is filled only if an in-process member has acknowledged records and acquired none.
     """
-    delays_returns: bool = False
-    """Whether the coordinator applies the delay of a RETURN. That of 0.2.0 ignores it, and omits this field."""
 
 
 class ShareGroupHeartbeat(msgspec.Struct, frozen=True):
@@ -230,13 +228,6 @@ class SharePartitionView(msgspec.Struct, frozen=True):
     """The wall-clock time at which the first released record is due."""
     spans: tuple[Span, ...] = ()
     """The unfinished records below `next_offset`, if they were requested."""
-    due_since_ms: int | None = None
-    """The earliest wall-clock time at which a released record became due, if that has passed.
-
-    Only guests of 0.3.0 read this field and the next, to compute a queue's status.
-    """
-    returned_offset: int | None = None
-    """The first waiting record that has no such time, because no attempt has failed."""
 
 
 class ShareGroupView(msgspec.Struct, frozen=True):

@@ -140,9 +140,7 @@ def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchRe
     if request.member is None:
         request = replace(request, sequence=1 + max([0, *_sequences(draft, member_id)]))
     elif known is not None and request.sequence <= known.sequence:
-        return events.ShareFetchReply(
-            _acquired(draft, request), known.rejected, draft.settings.options, delays_returns=True
-        )
+        return events.ShareFetchReply(_acquired(draft, request), known.rejected, draft.settings.options)
     by_partition: dict[TopicPartition, list[events.Acknowledgement]] = {}
     for given in request.acknowledgements:
         by_partition.setdefault(given.partition, []).append(given)
@@ -155,9 +153,7 @@ def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchRe
         draft.release_member(request)
         if request.member is not None:
             draft.set_member(member_id, None)
-        return events.ShareFetchReply(
-            [], rejected, draft.settings.options, losses=losses, delays_returns=True
-        )
+        return events.ShareFetchReply([], rejected, draft.settings.options, losses=losses)
     if request.renews:
         draft.change_held(
             lambda span: draft.renewed(span, request.has_grace) if span.member_id == member_id else span
@@ -186,7 +182,6 @@ def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchRe
         draft.missed,
         losses,
         finished_ends,
-        delays_returns=True,
     )
 
 
@@ -342,11 +337,6 @@ def _describe(draft: ShareDraft, event: events.DescribeShareGroup) -> events.Sha
         start = min(
             [span.first for spans in partition.unfinished for span in spans], default=partition.next_offset
         )
-        due = {
-            span.first: max(span.due_ms, span.released_ms)
-            for span in partition.waiting
-            if span.due_ms <= draft.wall_ms
-        }
         partitions[tp] = events.SharePartitionView(
             partition.topic_id,
             start,
@@ -357,8 +347,6 @@ def _describe(draft: ShareDraft, event: events.DescribeShareGroup) -> events.Sha
             partition.dead,
             partition.waiting[0].due_ms if partition.waiting else None,
             sum(partition.unfinished, ()) if event.with_spans else (),
-            min(filter(None, due.values()), default=None),
-            min([first for first, since_ms in due.items() if not since_ms], default=None),
         )
     return events.ShareGroupView(draft.settings, draft.epoch, draft.members, partitions)
 

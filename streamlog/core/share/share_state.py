@@ -41,9 +41,9 @@ class Span(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
     released_ms: int = 0
     """The wall-clock time at which the last delivery failed, or 0."""
     uncounted_retries: int | None = None
-    """The number of retries that have used no attempt. It is None until an owner after 0.3.0 delivers the records."""
+    """The number of retries that have used no attempt. None in a span that was stored without this field."""
     acquired_ms: int = 0
-    """The wall-clock time at which the holder got the records. An owner of 0.3.0 leaves it at 0."""
+    """The wall-clock time at which the holder got the records. 0 in a span that was stored without it."""
 
     def __len__(self) -> int:
         return self.end - self.first

@@ -9,7 +9,6 @@ import pytest
 
 from streamlog.broker.replication.network import METADATA, Network, down
 from streamlog.errors import ConfigError
-from streamlog.testing import Simulation
 
 
 def network(brokers: int = 3, seed: int = 1) -> Network:
@@ -51,36 +50,21 @@ def test_broker_in_no_group_keeps_all_its_links() -> None:
 
 
 def test_delay_slows_only_its_link_and_loses_no_messages() -> None:
-    simulation = Simulation()
     made = network()
     made.delay(0, 1, ms=50)
     assert not made.is_prompt(1, 0) and made.is_prompt(0, 2) and not made.is_cut(0, 1)
-    assert made.carry(0, 1, simulation.waiter()) and simulation.now_ms == 50
-    assert made.carry(0, 2, simulation.waiter()) and simulation.now_ms == 50
+    assert (made.delay_ms(0, 1), made.delay_ms(0, 2)) == (50, 0) and not made.loses(0, 1)
     made.delay(0, 1, ms=0)
     assert made.is_perfect
 
 
 def test_drop_loses_the_given_fraction_of_messages() -> None:
-    made, waiter = network(), Simulation().waiter()
+    made = network()
     made.drop(0, 1, 0.25)
-    arrived = sum(made.carry(0, 1, waiter) for _ in range(2000))
+    arrived = sum(not made.loses(0, 1) for _ in range(2000))
     assert 1400 < arrived < 1600 and made.messages_lost == 2000 - arrived
     made.drop(0, 1)
-    assert made.is_cut(0, 1) and not made.carry(1, 0, waiter)
-
-
-def test_message_in_flight_is_lost_to_a_new_partition() -> None:
-    simulation = Simulation()
-    made = network()
-    made.delay(0, 1, ms=50)
-
-    def cut() -> None:
-        simulation.sleep(0.02)
-        made.partition({0}, {1})
-
-    simulation.spawn(cut)
-    assert not made.carry(0, 1, simulation.waiter())
+    assert made.is_cut(0, 1) and made.loses(1, 0)
 
 
 def test_listeners_are_notified_of_changes() -> None:

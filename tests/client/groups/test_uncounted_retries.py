@@ -5,13 +5,11 @@ import re
 from datetime import datetime, timedelta, timezone
 
 import pytest
-from msgspec.structs import replace
 
 import streamlog
 from streamlog import Retry
-from streamlog.backends.local import share_membership
 from streamlog.client.services.internals import runtime_of
-from streamlog.errors import ConfigError, UnsupportedOperationError
+from streamlog.errors import ConfigError
 from streamlog.testing import Simulation, read_records
 from tests.client.groups.runners import opened, run, send
 from tests.support.backend_kinds import KINDS, cluster_of_kind, skip_without_kafka_queues
@@ -57,25 +55,6 @@ def test_record_keeps_its_attempt(way):
         [letter] = read_records(cluster, "dead")
         assert len(calls) == len(COUNTS)
         assert ("__connect.errors.attempts", b"2") in letter.headers
-
-
-@pytest.mark.parametrize("calls_before", [0, 1], ids=["from the start", "during the job"])
-def test_owner_that_ignores_the_delay_ends_the_run(cluster, monkeypatch, calls_before):
-    calls = []
-    call = share_membership.call
-    monkeypatch.setattr(
-        share_membership,
-        "call",
-        lambda *given: replace(call(*given), delays_returns=len(calls) < calls_before),
-    )
-    monkeypatch.setattr("streamlog.client.queues.worker.QueueWorker.keep_locks", bool)
-    tasks = cluster.declare_topic("tasks", value=int, partitions=2)
-    tasks.write(1)
-    jobs = cluster.share_group("work", [tasks])
-    with pytest.raises(UnsupportedOperationError, match="omit counts=False"):
-        jobs.run(failing(calls), stop_at_end=True)
-    jobs.run(calls.append, stop_at_end=True)
-    assert [job.delivery_count for job in calls] == [1, 1]
 
 
 def delays_in(caplog):

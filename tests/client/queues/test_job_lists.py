@@ -5,14 +5,10 @@ import os
 from datetime import datetime, timedelta, timezone
 
 import pytest
-from msgspec.structs import astuple, replace
 
 import streamlog
 from streamlog import Reject, Retry
 from streamlog.backends.local import share_backlog
-from streamlog.backends.local.share_groups import LocalShareGroups
-from streamlog.cluster.sharing import frames
-from streamlog.core.share.share_state import Span
 from streamlog.errors import ConfigError, GroupIdNotFoundError, UnsupportedOperationError
 from streamlog.testing import Simulation, drain
 from tests.support.backend_kinds import cluster_of_kind, skip_without_kafka_queues
@@ -176,35 +172,6 @@ def test_kafka_rejects_what_it_cannot_know_or_do(tmp_path):
         assert jobs.status().failed == 1
         assert jobs.purge(jobs=["reminder", "tasks-1@0"]) == 2
         assert jobs.status().failed == 0
-
-
-def test_owner_without_the_request_discards_nothing(tmp_path, monkeypatch):
-    monkeypatch.delitem(frames._EVENTS, "DiscardJobs")
-    with cluster_of_kind("guest", tmp_path) as cluster:
-        jobs = fill(cluster)
-        with pytest.raises(UnsupportedOperationError, match="upgrade that process"):
-            jobs.purge(jobs=ALL)
-        assert names(jobs) == ALL
-
-
-def test_facts_that_an_older_owner_omits_are_not_invented(cluster, monkeypatch):
-    describe = LocalShareGroups.describe
-
-    def as_of_older_owner(*arguments, **options):
-        view = describe(*arguments, **options)
-        partitions = {
-            tp: replace(own, spans=tuple(Span(*astuple(span)[:-2]) for span in own.spans))
-            for tp, own in view.partitions.items()
-        }
-        return replace(view, partitions=partitions)
-
-    jobs = fill(cluster)
-    monkeypatch.setattr(LocalShareGroups, "describe", as_of_older_owner)
-    with jobs.consumer() as consumer:
-        consumer.poll(60, 1)
-        with pytest.raises(UnsupportedOperationError, match="upgrade that process"):
-            list(jobs.jobs("running"))
-        assert [job.uncounted_retries for job in jobs.jobs("delayed")] == [None, 0]
 
 
 @pytest.mark.parametrize("topic", ["dead", "connect-resent-dead"])
