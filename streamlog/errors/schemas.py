@@ -46,8 +46,17 @@ def is_denied(error: SchemaRegistryError) -> bool:
 def is_fault_of_record(error: BaseException) -> bool:
     """Return whether an error policy may skip the record that was being processed when `error` was raised.
 
-    A failure of the registry, a missing extra or unreadable state affects valid records, so it must stop the processing.
+    A failure of the registry, a missing extra, unreadable state or a mistake in the program affects valid records, so
+    it must stop the processing.
     """
-    return not isinstance(error, SchemaRegistryError) and not (
+    return not (isinstance(error, SchemaRegistryError) or is_mistake(error)) and not (
         isinstance(error, StreamlogError) and ("extra" in error.facts or "is_state" in error.facts)
     )
+
+
+def is_mistake(error: BaseException) -> bool:
+    """Return whether an error was raised with `is_mistake=True`, because the program is wrong for any such record.
+
+    It ends a run without a retry. The record is not committed, and a job does not use an attempt.
+    """
+    return isinstance(error, StreamlogError) and "is_mistake" in error.facts

@@ -20,7 +20,7 @@ from streamlog.client.handles import (
 )
 from streamlog.config.durations import AWARE_DATETIME, duration_ms, http_date_ms, parse_duration, timestamp_ms
 from streamlog.core.cluster.topic_changes import validate_topic_name
-from streamlog.errors.schemas import is_fault_of_record
+from streamlog.errors.schemas import is_fault_of_record, is_mistake
 from streamlog.errors.wording import invalid_argument
 from streamlog.record import Record
 
@@ -165,6 +165,8 @@ class ErrorPolicy:
             failing_ms: The time since the first attempt failed.
             requested_ms: The delay that the receiver has requested.
         """
+        if is_mistake(error):
+            return None
         chosen_ms = _chosen_delay_ms(error, wall_ms)
         is_too_late = 0 <= self._retry_timeout_ms <= failing_ms + (chosen_ms or requested_ms)
         is_retriable = isinstance(error, Retry) or (not isinstance(error, Reject) and self._may_retry(error))
@@ -178,7 +180,8 @@ class ErrorPolicy:
 
     def stops(self, error: Exception) -> bool:
         """Return whether giving up on a record ends the run. Otherwise it is skipped or becomes a dead letter."""
-        return (self.on_error == "raise" and self.dead_letters is None) or not self._may_skip(error)
+        raises = self.on_error == "raise" and self.dead_letters is None
+        return raises or is_mistake(error) or not self._may_skip(error)
 
 
 def uses_attempt(error: Exception) -> bool:
