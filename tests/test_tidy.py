@@ -20,7 +20,7 @@ pytestmark = pytest.mark.usefixtures("without_gc")  # It would traverse the synt
 ROOT = Path(__file__).resolve().parent.parent
 FUNCTION_LINES_MAX = 70
 CIRCLE_MODULES_MAX = 35
-"""The most modules outside `streams/` that may import each other in a circle, counting imports for types."""
+"""The most modules that may import each other in a circle, counting imports for types."""
 
 # For each module, the files or folders (ending in "/") that may import it, and the reason for the limit.
 IMPORT_ONLY_IN = {
@@ -377,8 +377,7 @@ def test_circles_through_types_are_small() -> None:
         file.relative_to(ROOT / "streamlog").as_posix(): file.read_text(encoding="utf-8") for file in FILES
     }
     for circle in circles(graph_with_types(sources)):
-        if not all(module.startswith("streamlog.streams.") for module in circle):
-            assert len(circle) <= CIRCLE_MODULES_MAX, f"name a base class or a protocol in one of {circle}"
+        assert len(circle) <= CIRCLE_MODULES_MAX, f"name a base class or a protocol in one of {circle}"
 
 
 def test_circles_through_types_are_detected() -> None:

@@ -11,7 +11,7 @@ from streamlog.client.topics.topic import committed_reader
 
 if TYPE_CHECKING:
     from streamlog.client.report import Report
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 _CAUSES: Final = ("failed and were skipped", "were late", "had no key")
 
@@ -23,7 +23,7 @@ class SetupCounts(msgspec.Struct, frozen=True):
     faults: Sequence[int] = (0, 0, 0)
 
 
-def setup_counts_of(program: Program) -> SetupCounts:
+def setup_counts_of(program: RunnableProgram) -> SetupCounts:
     """Return the counts of an application that has committed all of its input.
 
     Its report cannot be used, because that is updated only after the commit has become visible.

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.queues.share_group import ShareGroup
     from streamlog.client.report import Report
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 LOG_BYTES_SHOWN: Final = 400
 AT_LEAST_ONCE: Final = "set exactly_once=False to apply it to them too"
@@ -115,7 +115,7 @@ class Pipeline(ABC):
 class Applications(Pipeline):
     """Streams applications, which may read each other's output."""
 
-    def __init__(self, programs: Sequence[Program], topic: str | None) -> None:
+    def __init__(self, programs: Sequence[RunnableProgram], topic: str | None) -> None:
         self._originals = programs
         self._acks = ACKS
         self._written = {name for program in programs for name in program.outputs}
@@ -154,7 +154,7 @@ class Applications(Pipeline):
         )
 
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
-        self._programs: list[Program] = []
+        self._programs: list[RunnableProgram] = []
         for program in self._originals:
             state_dir = None if program.options.state_dir is None else str(directory / "state")
             # A backlog needs read_committed; see `Driver`.
@@ -193,13 +193,13 @@ def transactional_note(acks: str) -> str:
     return f"acks={acks} applies only to the input, because the outputs are transactional and need acks=all"
 
 
-def holding_notes(program: Program) -> Iterator[str]:
+def holding_notes(program: RunnableProgram) -> Iterator[str]:
     """Yield a note if an application delays results on purpose."""
     if any(node.holds_results or node.ticks for node in program.topology.nodes):
         yield "the time for which windows, joins or timers hold results back is not included"
 
 
-def stages_of(program: Program) -> Iterator[Stage]:
+def stages_of(program: RunnableProgram) -> Iterator[Stage]:
     """Yield the stages of an application that has started."""
     outputs = {repr(topic): topic for topic in program.outputs}
     all_sinks = {node.detail for node in program.topology.nodes if node.kind == "to"}

@@ -18,11 +18,12 @@ from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.errors.wording import invalid_argument
 from streamlog.runtime import is_main_thread
 from streamlog.streams.hooks import Hooks
-from streamlog.streams.program import Options, Program
+from streamlog.streams.program import Options
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.declared import with_declared
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.topology import StoreSpec
+from streamlog.streams.running.runnable import RunnableProgram
 from streamlog.streams.steps.source import source
 from streamlog.streams.stream import Stream
 from streamlog.streams.table import Table
@@ -148,7 +149,7 @@ class Streams(SuggestsNames):
             input_delay_ms=0 if input_delay is None else duration_ms(input_delay, "input_delay"),
             skip_idle_partitions=skip_idle_partitions,
         )
-        self.program = Program(name, _opened(cluster), options, self._hooks)
+        self.program = RunnableProgram(name, _opened(cluster), options, self._hooks)
         """The application's definition, for internal use."""
         # After `create_task(cluster.run(app))`, a store can be read before that task has started.
         self.program.run.is_started = isinstance(cluster, AsyncCluster)

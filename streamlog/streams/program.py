@@ -1,15 +1,15 @@
 """`Program`: the definition of an application.
 
-    Streams, Stream, Table --add steps--> Program --is run by--> Engine
+    Program              the steps, the options and the cluster
+    ProgramBuilder       also creates the streams and tables that add steps (`builder.py`)
+    RunnableProgram      also has the state of its run (`running/runnable.py`)
 
-`Streams` is the public interface. The rest of the package works with the program. What SQL changes about it is
-in `hooks`, and what changes when it runs is in `running.run_state`.
+Each class extends the one above it, and a module names the first that it needs. `Streams`, the public interface,
+holds a `RunnableProgram`. SQL changes how a program runs through its `hooks`.
 """
 
 from __future__ import annotations
 
-from contextlib import contextmanager
-from copy import copy
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
@@ -22,34 +22,25 @@ from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.services.internals import runtime_of
 from streamlog.errors import ConfigError
 from streamlog.runtime import Runtime, ThreadedRuntime
-from streamlog.streams.grouped import Grouped
 from streamlog.streams.rows.declared import with_declared
-from streamlog.streams.rows.expressions import ColumnFunction, Expression
+from streamlog.streams.rows.expressions import Expression
 from streamlog.streams.rows.formats import Format, computed_keys, format_of, key_argument, uses_registry
+from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import Node, SourceNode, StoreSpec, Topology, changelog_topic
 from streamlog.streams.rows.typedefs import (
-    AnyStream,
-    AnyTable,
     ComputeColumn,
     OnError,
-    StreamOrTable,
-    Value,
 )
-from streamlog.streams.running.run_state import RunState
-from streamlog.streams.stream import Stream
-from streamlog.streams.table import Table
 
 if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
-    from collections.abc import Callable, Collection, Iterator
+    from collections.abc import Callable, Collection
+
+    from typing_extensions import Self
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.hooks import Hooks
     from streamlog.streams.rows.schema_formats import SchemaFormat
     from streamlog.streams.rows.windows import Windows
-    from streamlog.streams.running.main_loop import ThreadedRun
-    from streamlog.streams.steps.aggregates import Aggregates
-    from streamlog.streams.steps.joins.global_table import GlobalTable
     from streamlog.values.descriptions import Description, Encoding
     from streamlog.values.output_types import OutputTypes
 
@@ -88,7 +79,8 @@ class Program:
         self.options = options
         self.hooks = hooks
         self._schema_cluster: Cluster | None = None
-        self.run = RunState()
+        self.substitute: Self | None = None
+        """The copy that is running in the program's place; see `RunnableProgram.substituted`."""
         self.runtime: Runtime = ThreadedRuntime() if cluster is None else runtime_of(cluster)
         self._opening = self.runtime.lock()
         self.topology = Topology()
@@ -115,9 +107,6 @@ class Program:
         self.table_inputs: set[str] = set()
         self.table_stores: dict[str, str] = {}
         self.id_headers: dict[str, set[str]] = {}
-        self.global_tables: list[GlobalTable] = []
-        self.aggregates: dict[str, Aggregates] = {}
-        """The aggregates of each store that holds any."""
         self.results: dict[str, ComputeColumn] = {}
         """The function that converts a store's states to results, if the two differ."""
         self.schema_formats: list[SchemaFormat] = []
@@ -133,6 +122,11 @@ class Program:
                     path = self._directory
                     self._cluster = connect_or_join(path) if path else open_private(lambda: connect(MEMORY))
         return self._cluster
+
+    @property
+    def is_running(self) -> bool:
+        """Whether an engine is running the steps. Only a `RunnableProgram` can have one."""
+        return False
 
     @property
     def subject(self) -> str:
@@ -188,7 +182,7 @@ class Program:
 
     def check_not_running(self, step: str) -> None:
         """Raise ConfigError if it is too late to add a step."""
-        if self.run.engine is not None:
+        if self.is_running:
             raise ConfigError(
                 f"cannot add {step}: application {self.name!r} is already running; define all steps "
                 "before run()",
@@ -196,32 +190,6 @@ class Program:
                 value=step,
                 allowed="before run()",
             )
-
-    def stream(
-        self, node: Node, key_format: Format, value_format: Format | None, is_moved: bool = False
-    ) -> AnyStream:
-        """Wrap a node's output in a `Stream`."""
-        return Stream(self, node, key_format, value_format, is_moved)
-
-    def table(
-        self,
-        node: Node,
-        key_format: Format,
-        value_format: Format | None,
-        windows: Windows | None = None,
-        results: ComputeColumn | None = None,
-    ) -> AnyTable:
-        """Wrap the output of a node that emits table updates in a `Table`."""
-        key_format.compare()
-        self.table_nodes[node] = windows
-        return Table(self, node, key_format, value_format, windows, results)
-
-    def grouped(
-        self, of: StreamOrTable, key: ColumnFunction | None, key_format: Format
-    ) -> Grouped[Value, Value]:
-        """Group a stream or table by `key`, or by the record key if that is None."""
-        key_format.compare()
-        return Grouped(of, key, key_format)
 
     def format(self, given: object, option: str, topic: str | None = None) -> Format:
         """Return the format that an argument selects, or raise ConfigError. `topic` is the input that it reads."""
@@ -270,38 +238,12 @@ class Program:
         format.is_default = given is None
         return format
 
+    def key_numbers(self, step: str) -> KeyNumbers:
+        """Return a new watcher for the keys that a step computes."""
+        return KeyNumbers(f"{self.subject}, {step}", self.hooks.checks_keys)
+
     # -- stores ----------------------------------------------------------------------------------------------
 
     def log_topic(self, spec: StoreSpec) -> str:
         """Return the topic from which a store is restored."""
         return spec.source_topic or changelog_topic(self.name, spec.name)
-
-    # -- running ---------------------------------------------------------------------------------------------
-
-    @contextmanager
-    def substituted(self, cluster: Cluster, options: Options) -> Iterator[Program]:
-        """Yield a program that runs the same steps on another cluster, without using this one's state.
-
-        The two share their topology, so only one may run at a time. Steps may hold views of this program's
-        stores, so those read the copy's stores until the block ends. Likewise, formats use its schema registry.
-        """
-        other = copy(self)
-        other._cluster = cluster
-        other.runtime = runtime_of(cluster)
-        other.options = options
-        other.run = RunState(is_started=True)
-        try:
-            self._set_substitute(other)
-            yield other
-        finally:
-            self._set_substitute(None)
-
-    def _set_substitute(self, other: Program | None) -> None:
-        self.run.substitute = other
-        self.use_schemas_of(None if other is None else other.cluster)
-
-    def background_run(self, stop_at_end: bool, loop: AbstractEventLoop) -> ThreadedRun:
-        """Prepare a run for `streamlog.aio`, which cannot import this package. Async steps run on `loop`."""
-        from streamlog.streams.running.background import BackgroundRun
-
-        return BackgroundRun(self, stop_at_end, loop)

@@ -25,7 +25,6 @@ from streamlog.streams.rows.declared import declared_key_converter, key_encoding
 from streamlog.streams.rows.expressions import ColumnFunction, Selector, col, of_key_and_value
 from streamlog.streams.rows.formats import Format, uses_registry, written_keys
 from streamlog.streams.rows.inspection import may_change_arguments
-from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.key_quotes import KeyQuotes
 from streamlog.streams.rows.topology import ALL, EACH, VALUES, Node, Operate, looks_at
 from streamlog.streams.steps.concurrent_calls import ConcurrentCalls, check_concurrency
@@ -42,8 +41,8 @@ from streamlog.streams.steps.result_types import output_types, result_type
 from streamlog.values.descriptions import TABLE, Description
 
 if TYPE_CHECKING:
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.grouped import Grouped
-    from streamlog.streams.program import Program
     from streamlog.streams.steps.joins.global_table import GlobalTable
     from streamlog.streams.steps.processor import Batch
     from streamlog.streams.table import Table
@@ -63,7 +62,12 @@ class Stream(SuggestsNames, Generic[K, V]):
     """
 
     def __init__(
-        self, program: Program, node: Node, key_format: Format, value_format: Format | None, is_moved: bool
+        self,
+        program: ProgramBuilder,
+        node: Node,
+        key_format: Format,
+        value_format: Format | None,
+        is_moved: bool,
     ) -> None:
         self.kind = "stream"
         self.program = program
@@ -222,7 +226,7 @@ class Stream(SuggestsNames, Generic[K, V]):
             A stream of the same values with the new keys.
         """
 
-        numbers = KeyNumbers("rekey", self.program)
+        numbers = self.program.key_numbers("rekey")
 
         def change(rows: RowBatch, results: list[Any]) -> RowBatch:
             if with_key and stream.key_format.base.is_compared:

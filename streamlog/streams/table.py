@@ -25,8 +25,8 @@ from streamlog.streams.steps.result_types import result_type
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.grouped import Grouped
-    from streamlog.streams.program import Program
     from streamlog.streams.rows.windows import Windows
     from streamlog.streams.stream import Stream
     from streamlog.streams.tasks.task import Task
@@ -41,7 +41,7 @@ class Table(SuggestsNames, Generic[K, V]):
 
     def __init__(
         self,
-        program: Program,
+        program: ProgramBuilder,
         node: Node,
         key_format: Format,
         value_format: Format | None,

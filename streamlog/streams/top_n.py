@@ -16,15 +16,7 @@ from streamlog.streams.rows.formats import Bytes, Format, written_keys
 from streamlog.streams.rows.sort_order import SortColumn, SortOrder
 from streamlog.streams.rows.text_order import check_text_order
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node
-from streamlog.streams.rows.typedefs import (
-    AggregateState,
-    AnyStream,
-    AnyTable,
-    ComputeColumn,
-    Partial,
-    StreamOrTable,
-    Value,
-)
+from streamlog.streams.rows.typedefs import AggregateState, ComputeColumn, Partial, Value
 from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.steps.aggregates import Aggregate
 from streamlog.streams.steps.distinct import distinct
@@ -32,6 +24,7 @@ from streamlog.streams.steps.key_by import GroupingRule, encoded_keys, regrouped
 from streamlog.streams.steps.keyed_state import Lifetime
 from streamlog.streams.steps.materialize import kept_as
 from streamlog.streams.steps.top_n import Ranking, results_of, top
+from streamlog.streams.steps.typedefs import AnyStream, AnyTable, StreamOrTable
 from streamlog.streams.tasks.store import WINDOW_MARK, split_key
 
 TOP_KEY: Final = b"top"

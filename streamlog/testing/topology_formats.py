@@ -19,8 +19,8 @@ from streamlog.values.keys import written_key
 
 if TYPE_CHECKING:
     from streamlog.record import Record
-    from streamlog.streams.program import Program
     from streamlog.streams.rows.topology import Node
+    from streamlog.streams.running.runnable import RunnableProgram
 
 _WINDOWED: Final = re.compile(rb"(.*)(@-?\d+(?:--?\d+)?)", re.DOTALL)
 
@@ -28,7 +28,7 @@ _WINDOWED: Final = re.compile(rb"(.*)(@-?\d+(?:--?\d+)?)", re.DOTALL)
 class TopicFormats:
     """The formats of an application's inputs and outputs."""
 
-    def __init__(self, program: Program) -> None:
+    def __init__(self, program: RunnableProgram) -> None:
         self._program = program
         self.inputs, self._input_keys = input_formats(program), input_key_formats(program)
         self._source_keys = {node.key_format for node in program.topology.nodes if node.topic}

@@ -17,12 +17,12 @@ from streamlog.streams.running.topics import input_topics
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
-    from streamlog.streams.program import Program
     from streamlog.streams.rows.topology import Node
+    from streamlog.streams.running.runnable import RunnableProgram
     from streamlog.streams.tasks.task import Task
 
 
-def declared_partitions(program: Program) -> dict[str, int]:
+def declared_partitions(program: RunnableProgram) -> dict[str, int]:
     """Return the partition counts of an application's topics. Raise ConfigError if an input does not exist."""
     topics = [*input_topics(program), *program.outputs]
     if program.has_unopened_directory:
@@ -46,7 +46,7 @@ def _counts(cluster: Cluster, topics: Iterable[str]) -> dict[str, int]:
 class HiddenPartitions:
     """Warns if a test succeeds only because its inputs have one partition each."""
 
-    def __init__(self, program: Program, chosen: Mapping[str, int]) -> None:
+    def __init__(self, program: RunnableProgram, chosen: Mapping[str, int]) -> None:
         """Check the joins. `chosen` has the counts that the test has stated. The engine must not exist yet."""
         self._program = program
         self._counts: dict[str, int] = {}

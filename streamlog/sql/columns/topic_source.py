@@ -73,7 +73,7 @@ from streamlog.streams.rows.event_time import TimeRule, check_unit
 from streamlog.streams.rows.expressions import col
 from streamlog.streams.rows.formats import Format, format_of
 from streamlog.streams.rows.topology import SourceNode
-from streamlog.streams.rows.typedefs import AnyStream
+from streamlog.streams.steps.typedefs import AnyStream
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

@@ -16,10 +16,10 @@ from streamlog.streams.deployment.upgrade import upgrade
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
 
 
-def accept(program: Program, deployment: Deployment, name: str, was: str | None) -> None:
+def accept(program: ProgramBuilder, deployment: Deployment, name: str, was: str | None) -> None:
     """Resolve the findings about a store or topic. The application must not be running."""
     cluster, parts, facts = program.cluster, deployment.parts, deployment.facts
     about = [finding for finding in deployment.plan().findings if finding.name == name]

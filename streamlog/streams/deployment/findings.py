@@ -2,17 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from enum import Enum
 from shlex import quote
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
-
-from streamlog.errors import TopologyChangedError
-
-if TYPE_CHECKING:
-    from streamlog.streams.program import Program
 
 REBUILD: Final = "rebuild"
 PUBLISH: Final = "publish"
@@ -47,10 +41,6 @@ class Kind(str, Enum):
     OWNER = "topic of another application"
 
 
-_OF_STORES: Final = (
-    *(Kind.CHANGED, Kind.RENAMED, Kind.OVER_TABLE, Kind.STALE),
-    *(Kind.DELETED, Kind.UNFINISHED, Kind.SHARED, Kind.UNDELETED),
-)
 _EFFECTS: Final = {
     Kind.CHANGED: "keep the state as it is",
     Kind.RENAMED: "start it empty",
@@ -143,10 +133,3 @@ class Plan(msgspec.Struct, frozen=True):
             for finding in self.findings
         ]
         return "\n".join([f"application {self.application!r} {verdict}{':' if lines else ''}", *lines])
-
-
-def refusal(program: Program, findings: Iterable[Finding]) -> TopologyChangedError:
-    """Return the error for the findings that keep a program from running."""
-    refused = tuple(finding for finding in findings if not finding.is_safe)
-    store = next((finding.name for finding in refused if finding.kind in _OF_STORES), None)
-    return TopologyChangedError(program.hooks.explain_refusal(Plan(program.name, refused)), store=store)

@@ -20,19 +20,19 @@ from streamlog.streams.deployment.comparison import Facts, known_manifest, rebui
 from streamlog.streams.deployment.upgrade import TIME_KEY, Entries, newest_changes, read_changelog, rearranged
 from streamlog.streams.rows.batch import running_max
 from streamlog.streams.rows.event_time import format_time
+from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.rows.topology import SourceNode, changelog_topic, reached
 from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.steps.sessions import session
 from streamlog.streams.tasks.large_values import FRAGMENT_BYTES_MAX, LargeValues
 from streamlog.streams.tasks.progress import decode_progress
-from streamlog.streams.tasks.store import ChangelogRecords
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.deployment.manifest import Manifest, StorePart
     from streamlog.streams.deployment.parts import Parts
-    from streamlog.streams.program import Program
 
 SAMPLED_RECORDS: Final = 10_000
 _WINDOW_START: Final = re.compile(rb"@(\d+)(?:-\d+)?\Z")
@@ -56,7 +56,7 @@ def window_start(key: bytes) -> int | None:
 
 
 def find_cutoffs(
-    program: Program,
+    program: ProgramBuilder,
     parts: Parts,
     manifest: Manifest,
     stores: Iterable[str],
@@ -68,7 +68,7 @@ def find_cutoffs(
 
 
 def _find_cutoff(
-    program: Program, parts: Parts, manifest: Manifest, store: str, change: StoreChange | None
+    program: ProgramBuilder, parts: Parts, manifest: Manifest, store: str, change: StoreChange | None
 ) -> Cutoff | None:
     windows = program.topology.stores[store][0].windows
     was = store if change is None else change.was
@@ -130,7 +130,7 @@ def _describe_misfit(before: StorePart, store: StorePart) -> str:
     return effect
 
 
-def announce_misfit(program: Program, parts: Parts, facts: Facts, stores: Iterable[str]) -> str | None:
+def announce_misfit(program: ProgramBuilder, parts: Parts, facts: Facts, stores: Iterable[str]) -> str | None:
     """Describe in advance how a rebuild of some stores would keep old windows that do not fit them, if it would."""
     manifest, changes = known_manifest(parts, facts), rebuild_changes(parts, facts)
     shortened = {
@@ -154,7 +154,7 @@ def announce_misfit(program: Program, parts: Parts, facts: Facts, stores: Iterab
 
 
 def _last_deleted_times(
-    program: Program, manifest: Manifest, store: str, names: Iterable[str], grace_ms: int
+    program: ProgramBuilder, manifest: Manifest, store: str, names: Iterable[str], grace_ms: int
 ) -> Iterator[int]:
     """Estimate the highest deleted event time in each partition whose loss the user has accepted.
 
@@ -201,7 +201,7 @@ def _highest_time_before(times: list[int], grace_ms: int) -> int:
 
 
 def keep_old_windows(
-    program: Program,
+    program: ProgramBuilder,
     store: str,
     change: StoreChange | None,
     cutoff: Cutoff,

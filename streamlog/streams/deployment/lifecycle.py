@@ -17,7 +17,7 @@ from streamlog.streams.deployment.comparison import (
     next_manifest,
     store_changes,
 )
-from streamlog.streams.deployment.findings import FULL_RESET, PUBLISH, REBUILD, Finding, Kind, Plan, refusal
+from streamlog.streams.deployment.findings import FULL_RESET, PUBLISH, REBUILD, Finding, Kind, Plan
 from streamlog.streams.deployment.incomplete_windows import announce_misfit
 from streamlog.streams.deployment.manifest import (
     GROWN,
@@ -33,6 +33,7 @@ from streamlog.streams.deployment.outdated_outputs import (
     note_unknown_groups,
 )
 from streamlog.streams.deployment.parts import Parts, parts_of
+from streamlog.streams.deployment.refusal import refusal
 from streamlog.streams.deployment.replay_limits import (
     Obstacle,
     find_obstacle,
@@ -48,7 +49,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.rows.topology import Subtopology
 
 _WARNINGS: Final = {
@@ -62,7 +63,7 @@ _WARNINGS: Final = {
 class Deployment:
     """One program and what the cluster holds for it, as of the creation of this object."""
 
-    def __init__(self, program: Program, cluster: Cluster, plans: list[Subtopology]) -> None:
+    def __init__(self, program: ProgramBuilder, cluster: Cluster, plans: list[Subtopology]) -> None:
         self._program = program
         self._cluster = cluster
         self._name = program.name

@@ -20,14 +20,14 @@ from streamlog.values.keys import text_of
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
 
 _OMITTING: Final = ("filter", "map", "join", "left_join", "outer_join", HAVING)
 """The kinds of table steps that omit the changes of rows without a result."""
 _CHANGING_KEYS: Final = ("union", "process", "convert_keys", "as_declared")
 
 
-def note_outdated(program: Program, cluster: Cluster, stores: Iterable[str]) -> None:
+def note_outdated(program: ProgramBuilder, cluster: Cluster, stores: Iterable[str]) -> None:
     """Record that the outputs after some stores may have rows that the current steps would not have written."""
     nodes = {program.topology.stores[name][1] for name in stores}
     topics = [
@@ -38,7 +38,7 @@ def note_outdated(program: Program, cluster: Cluster, stores: Iterable[str]) -> 
     write_recorded(cluster, program.name, {OUTDATED + topic: "true" for topic in topics})
 
 
-def note_unknown_groups(program: Program, cluster: Cluster) -> None:
+def note_unknown_groups(program: ProgramBuilder, cluster: Cluster) -> None:
     """Record that the state of a query with HAVING may no longer show which groups are in its output."""
     if not any(node.kind == HAVING for node in program.topology.nodes):
         return
@@ -47,13 +47,13 @@ def note_unknown_groups(program: Program, cluster: Cluster) -> None:
         note_outdated(program, cluster, program.topology.stores)
 
 
-def note_published(program: Program, topics: Iterable[str]) -> None:
+def note_published(program: ProgramBuilder, topics: Iterable[str]) -> None:
     """Record that some outputs agree with the current steps."""
     entries = stored_entries(program.cluster, program.name).keys() & {OUTDATED + topic for topic in topics}
     write_recorded(program.cluster, program.name, dict.fromkeys(sorted(entries)))
 
 
-def delete_stale_rows(program: Program, cluster: Cluster) -> None:
+def delete_stale_rows(program: ProgramBuilder, cluster: Cluster) -> None:
     """Make the steps before each outdated output delete its stale rows during the next run."""
     sinks = _table_sinks(program)
     entries = stored_entries(cluster, program.name) if sinks else {}
@@ -73,7 +73,7 @@ def delete_stale_rows(program: Program, cluster: Cluster) -> None:
         )
 
 
-def _table_sinks(program: Program) -> dict[str, Node]:
+def _table_sinks(program: ProgramBuilder) -> dict[str, Node]:
     """Return the only sink of each output that holds a table, if a step before it can omit a deletion."""
     found = {}
     for topic in program.outputs:
@@ -95,7 +95,7 @@ def _omits_changes(step: Node) -> bool:
     return step.is_table and step.store is None and step.kind in _OMITTING
 
 
-def _has_other_writer(program: Program, cluster: Cluster, sink: Node) -> bool:
+def _has_other_writer(program: ProgramBuilder, cluster: Cluster, sink: Node) -> bool:
     """Return whether another application writes a table to the same topic. Its rows would be taken for stale."""
     # The topics are searched first, because an application on Kafka may not be allowed to list groups.
     suffix = stores_topic("")

@@ -23,7 +23,7 @@ from streamlog.streams.steps.sessions import session
 from streamlog.streams.tasks.store_signatures import meanings_of
 
 if TYPE_CHECKING:
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
 
 
 class Parts(NamedTuple):
@@ -75,7 +75,7 @@ class Parts(NamedTuple):
         return bool(self.stores or self.moves)
 
 
-def parts_of(program: Program, plans: list[Subtopology]) -> Parts:
+def parts_of(program: ProgramBuilder, plans: list[Subtopology]) -> Parts:
     """Describe a program whose topology has been planned."""
     topology, signatures = program.topology, meanings_of(program)
     logged = {name: topology.stores[name] for name in signatures}
@@ -167,7 +167,7 @@ def _steps_before(node: Node, is_included: Callable[[Node], bool]) -> list[Node]
     return list(steps)
 
 
-def _code(program: Program, steps: list[Node]) -> dict[str, str]:
+def _code(program: ProgramBuilder, steps: list[Node]) -> dict[str, str]:
     """Return the digest of each function of some steps, under a name that other aggregates do not affect."""
     digests = {}
     counts: Counter[str] = Counter()
@@ -181,7 +181,7 @@ def _code(program: Program, steps: list[Node]) -> dict[str, str]:
     return digests
 
 
-def _query_code(program: Program, store: str, signature: str) -> dict[str, str]:
+def _query_code(program: ProgramBuilder, store: str, signature: str) -> dict[str, str]:
     """Return the digest of each user-defined function that a query's store, or the rows of its groups, depend on."""
     return {
         name: digest
@@ -199,7 +199,7 @@ def tables_written_by(sink: Node) -> list[str]:
     return names if sink.kind == "to" and len(names) == len(origins) else []
 
 
-def _outputs(program: Program, stores: Collection[str]) -> dict[str, OutputPart]:
+def _outputs(program: ProgramBuilder, stores: Collection[str]) -> dict[str, OutputPart]:
     outputs: dict[str, list[OutputPart]] = {}
     for sink in (node for node in program.topology.nodes if node.kind == "to" and not program.hooks.is_sql):
         if tables := [name for name in tables_written_by(sink) if name in stores]:

@@ -34,8 +34,8 @@ from streamlog.values.keys import text_of
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.deployment.manifest import Manifest
-    from streamlog.streams.program import Program
     from streamlog.streams.tasks.task import Task
 
 
@@ -46,7 +46,7 @@ class Publication:
         sinks: The sinks that are corrected.
     """
 
-    def __init__(self, program: Program, stores: Collection[str], is_wanted: bool) -> None:
+    def __init__(self, program: ProgramBuilder, stores: Collection[str], is_wanted: bool) -> None:
         """Choose the sinks after some stores. If publishing is wanted, name those that cannot be corrected."""
         self._program, topology, is_sql = program, program.topology, program.hooks.is_sql
         later = reached(

@@ -26,13 +26,13 @@ from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.watermarks import clock_key
 
 if TYPE_CHECKING:
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.deployment.changes import StoreChange
     from streamlog.streams.deployment.incomplete_windows import Cutoff
     from streamlog.streams.deployment.parts import Parts
-    from streamlog.streams.program import Program
 
 
-def last_valid_ms(program: Program, store: str | None = None) -> int:
+def last_valid_ms(program: ProgramBuilder, store: str | None = None) -> int:
     """Return the latest event time that the `max_ahead` of a program's sources allows now.
 
     The stream time of a `store` can be ahead of that by its grace period, if that has grown.
@@ -44,7 +44,9 @@ def last_valid_ms(program: Program, store: str | None = None) -> int:
     return runtime_of(program.cluster).clock.wall_ms() + max(limits) + grace_ms if limits else UNLIMITED
 
 
-def corrected_times(program: Program, replay: Program) -> dict[TopicPartition, OffsetAndMetadata]:
+def corrected_times(
+    program: ProgramBuilder, replay: ProgramBuilder
+) -> dict[TopicPartition, OffsetAndMetadata]:
     """Return commits in which each time that `max_ahead` rules out is replaced by the one that a replay has reached."""
     if (last_ms := last_valid_ms(replay)) == UNLIMITED:
         return {}
@@ -75,7 +77,7 @@ def corrected_times(program: Program, replay: Program) -> dict[TopicPartition, O
 
 
 def keep_closed(
-    program: Program,
+    program: ProgramBuilder,
     parts: Parts,
     name: str,
     change: StoreChange | None,

@@ -29,8 +29,8 @@ from streamlog.streams.rows.topology import (
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.deployment.parts import Parts
-    from streamlog.streams.program import Program
 
 
 class Obstacle(NamedTuple):
@@ -67,7 +67,7 @@ def rebuilt_together(parts: Parts, store: str) -> list[str]:
 
 
 def find_obstacle(
-    program: Program, cluster: Cluster, parts: Parts, facts: Facts, nodes: set[Node]
+    program: ProgramBuilder, cluster: Cluster, parts: Parts, facts: Facts, nodes: set[Node]
 ) -> Obstacle | None:
     """Return the first obstacle to running some steps again."""
     for node in program.topology.nodes:
@@ -78,7 +78,7 @@ def find_obstacle(
 
 
 def missing_input(
-    program: Program, cluster: Cluster, parts: Parts, facts: Facts, nodes: set[Node]
+    program: ProgramBuilder, cluster: Cluster, parts: Parts, facts: Facts, nodes: set[Node]
 ) -> Obstacle | None:
     """Return the first input of some steps that has lost records which they have processed."""
     inputs = known_manifest(parts, facts).inputs
@@ -106,7 +106,7 @@ def missing_input(
     return None
 
 
-def warn_of_compacted_streams(program: Program, cluster: Cluster, facts: Facts) -> None:
+def warn_of_compacted_streams(program: ProgramBuilder, cluster: Cluster, facts: Facts) -> None:
     """Warn if compaction has removed records of a stream since the application last ran."""
     nodes = program.topology.nodes
     manifest = facts.recorded.manifest
@@ -127,7 +127,7 @@ def warn_of_compacted_streams(program: Program, cluster: Cluster, facts: Facts) 
                 )
 
 
-def has_lost_rows(program: Program, store: str) -> bool:
+def has_lost_rows(program: ProgramBuilder, store: str) -> bool:
     """Return whether compaction may have removed a row of a query's table in favor of a record that is unread."""
     cluster = program.cluster
     (topic,) = topics_of(upstream_of([program.topology.stores[store][1]]))
@@ -154,7 +154,7 @@ def _has_holes(cluster: Cluster, topic: str) -> bool:
     return count_records(cluster, topic, {}) < offsets
 
 
-def _query_needs_history(program: Program, source: Node, nodes: set[Node]) -> bool:
+def _query_needs_history(program: ProgramBuilder, source: Node, nodes: set[Node]) -> bool:
     """Return whether some steps of a query read an input as a stream, or look its rows up as of a record's time."""
     if source.topic in program.table_inputs:  # it has no other source, and no state
         return False

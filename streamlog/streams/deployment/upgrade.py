@@ -36,6 +36,7 @@ from streamlog.streams.deployment.manifest import (
     read_recorded,
 )
 from streamlog.streams.deployment.survey import count_records, read_committed
+from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.rows.topology import changelog_topic, stores_topic
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows
 from streamlog.streams.steps.aggregates.members import rearranged_members
@@ -44,15 +45,15 @@ from streamlog.streams.tasks.key_window_store import ENTRY_MARK
 from streamlog.streams.tasks.large_values import FRAGMENT_BYTES_MAX, LargeValues
 from streamlog.streams.tasks.progress import SavedTime, decode_progress
 from streamlog.streams.tasks.restoration import await_end
-from streamlog.streams.tasks.store import MEMBER_MARK, ChangelogRecords, split_key, windowed_key
+from streamlog.streams.tasks.store import MEMBER_MARK, split_key, windowed_key
 from streamlog.streams.tasks.watermarks import clock_key
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.producer import Producer
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.deployment.changes import StoreChange
     from streamlog.streams.deployment.parts import Parts
-    from streamlog.streams.program import Program
     from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
 
 TIMEOUT_MS: Final = 900_000
@@ -66,7 +67,11 @@ Entries = dict[bytes, tuple[bytes | None, int]]
 
 
 def upgrade(
-    program: Program, cluster: Cluster, parts: Parts, changes: Mapping[str, StoreChange], manifest: Manifest
+    program: ProgramBuilder,
+    cluster: Cluster,
+    parts: Parts,
+    changes: Mapping[str, StoreChange],
+    manifest: Manifest,
 ) -> None:
     """Apply changes to stores, and record a manifest that has their new definitions."""
     wait_ms = RETRY_MS
@@ -107,7 +112,11 @@ def upgrading(
 
 
 def _upgrade(
-    program: Program, cluster: Cluster, parts: Parts, changes: Mapping[str, StoreChange], manifest: Manifest
+    program: ProgramBuilder,
+    cluster: Cluster,
+    parts: Parts,
+    changes: Mapping[str, StoreChange],
+    manifest: Manifest,
 ) -> None:
     application = program.name
     renamed = [change.was for name, change in changes.items() if change.was != name]
@@ -148,7 +157,7 @@ def _upgrade(
 
 
 def stream_times(
-    program: Program,
+    program: ProgramBuilder,
     cluster: Cluster,
     parts: Parts,
     name: str,
@@ -167,12 +176,12 @@ def stream_times(
     return times if shift_ms else {}
 
 
-def has_final_results(program: Program, name: str) -> bool:
+def has_final_results(program: ProgramBuilder, name: str) -> bool:
     node = program.topology.stores[name][1]
     return any(other.kind == "final" and node in other.parents for other in program.topology.nodes)
 
 
-def time_shift_ms(program: Program, name: str, change: StoreChange) -> int:
+def time_shift_ms(program: ProgramBuilder, name: str, change: StoreChange) -> int:
     """Return how far a store's stream time must move because its grace period has changed."""
     windows = program.topology.stores[name][0].windows
     if windows is None or not change.grace_ms or isinstance(windows, FinalWindows):
@@ -183,7 +192,7 @@ def time_shift_ms(program: Program, name: str, change: StoreChange) -> int:
 
 
 def put_times(
-    program: Program,
+    program: ProgramBuilder,
     cluster: Cluster,
     parts: Parts,
     name: str,
@@ -219,7 +228,9 @@ def newest_changes(cluster: Cluster, application: str, store: str) -> dict[int, 
     return newest
 
 
-def evicted_starts(program: Program, cluster: Cluster, name: str, was: str, kept_ms: int) -> dict[int, int]:
+def evicted_starts(
+    program: ProgramBuilder, cluster: Cluster, name: str, was: str, kept_ms: int
+) -> dict[int, int]:
     """Return the last window start that each partition has evicted under a shorter retention, `kept_ms`."""
     windows = program.topology.stores[name][0].windows
     starts = read_evictions(cluster, program.name).get(was, {})
@@ -232,7 +243,7 @@ def evicted_starts(program: Program, cluster: Cluster, name: str, was: str, kept
 
 
 def _changelog_records(
-    program: Program,
+    program: ProgramBuilder,
     cluster: Cluster,
     name: str,
     change: StoreChange,
@@ -285,7 +296,7 @@ def read_changelog(cluster: Cluster, topic: str) -> dict[int, tuple[Entries, Lar
     return partitions
 
 
-def rearranged(program: Program, name: str, entries: Entries, rearrange: Rearrangement) -> Entries:
+def rearranged(program: ProgramBuilder, name: str, entries: Entries, rearrange: Rearrangement) -> Entries:
     """Convert the entries of an aggregation. Those that are no longer needed get the value None."""
     spec, _ = program.topology.stores[name]
     format = spec.format.exact

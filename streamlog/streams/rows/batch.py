@@ -30,7 +30,7 @@ from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
     from streamlog.record import Headers
-    from streamlog.streams.tasks.store import ChangelogRecords
+    from streamlog.streams.rows.records import ChangelogRecords
 
 T = TypeVar("T")
 Later: TypeAlias = T | Callable[[], T]

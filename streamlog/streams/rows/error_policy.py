@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.tasks.task import OutputRecords
+    from streamlog.streams.rows.records import OutputRecords
 
 CLOCK_SKEW_MS: Final = 300_000
 """A stream time that is further ahead of the wall clock comes from a wrong clock."""

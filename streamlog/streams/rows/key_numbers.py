@@ -8,7 +8,7 @@ from datetime import date, datetime, time
 from decimal import Decimal, InvalidOperation
 from enum import Enum
 from numbers import Number
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 from streamlog import pitfalls
@@ -17,18 +17,14 @@ from streamlog.values.foreign_types import python_scalar
 from streamlog.values.keys import value_of, written_key
 from streamlog.values.spellings import NumberSpellings, omitted_default
 
-if TYPE_CHECKING:
-    from streamlog.streams.program import Program
-
 
 class KeyNumbers:
     """Watches the keys that one step computes in all its tasks, until it has found a conflict."""
 
-    def __init__(self, step: str, program: Program | None) -> None:
-        """SQL passes no `program` when it watches its own expressions."""
-        self._subject = f"expression {step}" if program is None else f"{program.subject}, {step}"
-        self._remedy = "CAST them to a DECIMAL with a scale" if program is None else None
-        self._spellings = NumberSpellings(types_in) if program is None or program.hooks.checks_keys else None
+    def __init__(self, subject: str, is_enabled: bool = True, remedy: str | None = None) -> None:
+        """`subject` names the step in warnings, and `remedy` replaces the advice for mixed numbers."""
+        self._subject, self._remedy = subject, remedy
+        self._spellings = NumberSpellings(types_in) if is_enabled else None
         self._stored: list[Any] = []
         self.example: Any = None
         """A computed key, whose fields are compared with those of the stored keys in `_unchecked`."""

@@ -34,7 +34,7 @@ class KeyQuotes:
     """The decision of one step in one task. `format` is that of its keys, or of the table that it looks them up in."""
 
     def __init__(self, program: Program, format: Format) -> None:
-        self._program, self._format = program.run.substitute or program, format
+        self._program, self._format = program.substitute or program, format
         self._is_text: bool | None = None if format.reads_text and program.hooks.checks_keys else False
 
     def applied(self, keys: list[Any]) -> list[Any]:

@@ -28,7 +28,7 @@ from streamlog.streams.rows.batch import has_none
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.tasks.task import OutputRecords
+    from streamlog.streams.rows.records import OutputRecords
 
 AHEAD_MS_DEFAULT: Final = "3600000"
 BATCH_OVERHEAD_BYTES: Final = 100

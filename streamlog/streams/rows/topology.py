@@ -26,7 +26,6 @@ from zlib import crc32
 import msgspec
 
 from streamlog.errors import ConfigError
-from streamlog.streams.rows.typedefs import AnyStore
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -36,6 +35,7 @@ if TYPE_CHECKING:
     from streamlog.streams.rows.windows import Windows
     from streamlog.streams.tasks.disk import DiskRegion
     from streamlog.streams.tasks.task import Task
+    from streamlog.streams.tasks.typedefs import AnyStore
 
 VALUES: Final = "values"
 """Requirement: the decoded values."""

@@ -11,11 +11,6 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 if TYPE_CHECKING:
     from streamlog.record import Record
-    from streamlog.streams.stream import Stream
-    from streamlog.streams.table import Table
-    from streamlog.streams.tasks.join_buffer import JoinBuffer
-    from streamlog.streams.tasks.key_window_store import KeyWindowStore
-    from streamlog.streams.tasks.store import Store
 
 Value: TypeAlias = Any
 """A user's value: a decoded record key or value, a row of a table, or the result of a user's function."""
@@ -34,15 +29,3 @@ ComputeColumn: TypeAlias = Callable[[list[Value]], list[Value]]
 
 OnError: TypeAlias = "str | Callable[[Record, Exception], object]"
 """An error policy: `"raise"`, `"skip"`, or a function that takes the failed record and the exception."""
-
-AnyStream: TypeAlias = "Stream[Value, Value]"
-"""A stream with keys and values of any type."""
-
-AnyTable: TypeAlias = "Table[Value, Value]"
-"""A table with keys and values of any type."""
-
-StreamOrTable: TypeAlias = "AnyStream | AnyTable"
-"""The input of a step that accepts both a stream and a table."""
-
-AnyStore: TypeAlias = "Store | KeyWindowStore | JoinBuffer"
-"""A state store of any kind, for one partition."""

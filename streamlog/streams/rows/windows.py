@@ -40,6 +40,8 @@ class Windows:
     keep_ms: int
     """The time after its start for which a window can be read from the store."""
     calendar: Calendar | None = None
+    merges = False
+    """Whether a record can merge two windows into one, as it does with sessions."""
 
     def end_ms(self, start_ms: int) -> int:
         """Return the end of the window with this start."""

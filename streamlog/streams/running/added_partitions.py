@@ -24,8 +24,9 @@ from streamlog.client.services.internals import backend_of, runtime_of
 from streamlog.columns import FIELDS
 from streamlog.errors import ProducerFencedError
 from streamlog.record import OffsetAndMetadata, TopicPartition
-from streamlog.streams.deployment.findings import Finding, Kind, refusal
+from streamlog.streams.deployment.findings import Finding, Kind
 from streamlog.streams.deployment.manifest import MANIFEST, Manifest
+from streamlog.streams.deployment.refusal import refusal
 from streamlog.streams.deployment.survey import count_records, read_committed
 from streamlog.streams.deployment.upgrade import upgrading
 from streamlog.streams.rows.topology import (
@@ -54,7 +55,7 @@ from streamlog.streams.tasks.store import MEMBER_MARK, WINDOW_MARK, Store
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 CHECKED_OFFSETS: Final = 1_000
 """The number of the last processed records whose keys are checked in each partition."""
@@ -73,7 +74,7 @@ class GrownInput(NamedTuple):
     tables: list[StoreSpec]
 
 
-def preview_kept_state(program: Program, cluster: Cluster) -> None:
+def preview_kept_state(program: RunnableProgram, cluster: Cluster) -> None:
     """Insert the repartition steps that the next run will have, without changing the cluster."""
     decisions = restore_input_moves(program, cluster)
     if inputs := _grown_inputs(program, cluster, decisions):
@@ -81,7 +82,7 @@ def preview_kept_state(program: Program, cluster: Cluster) -> None:
         apply_input_moves(program, decisions)
 
 
-def keep_state(program: Program, cluster: Cluster) -> None:
+def keep_state(program: RunnableProgram, cluster: Cluster) -> None:
     """Repartition the inputs that have gained partitions from now on.
 
     Raises:
@@ -112,7 +113,7 @@ def _proposals(inputs: list[GrownInput]) -> dict[str, str]:
     return proposals
 
 
-def _grown_inputs(program: Program, cluster: Cluster, decisions: Decisions) -> list[GrownInput]:
+def _grown_inputs(program: RunnableProgram, cluster: Cluster, decisions: Decisions) -> list[GrownInput]:
     """Return the grown inputs that reach a store directly, or none unless all of their state can be kept."""
     known = msgspec.json.decode(decisions.values.get(MANIFEST, "{}"), type=Manifest).inputs
     topology, existing = program.topology, set(cluster.topics)
@@ -164,7 +165,7 @@ def _processed_keys(
 
 
 def _stored_keys(
-    program: Program, cluster: Cluster, stores: Iterable[StoreSpec]
+    program: RunnableProgram, cluster: Cluster, stores: Iterable[StoreSpec]
 ) -> Iterator[tuple[int, list[bytes]]]:
     """Yield the record keys in the changelogs of some stores, which outlast the input."""
     for spec in stores:
@@ -177,7 +178,7 @@ def _stored_keys(
                 yield part.partition, list(filter(None, keys))
 
 
-def _hand_over(program: Program, cluster: Cluster, inputs: list[GrownInput]) -> None:
+def _hand_over(program: RunnableProgram, cluster: Cluster, inputs: list[GrownInput]) -> None:
     """Give the inserted steps the progress of their inputs, and the tables a changelog. This is idempotent."""
     name, topics = program.name, DerivedTopics(cluster, program.topology.inputs)
     with upgrading(cluster, name) as (producer, offsets):

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from streamlog.runtime import Task
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 JOIN_CHECKS: Final = 500
 CHECK_MS: Final = 2
@@ -29,7 +29,7 @@ CHECK_MS: Final = 2
 
 
 @contextmanager
-def reporting_failure(program: Program) -> Iterator[None]:
+def reporting_failure(program: RunnableProgram) -> Iterator[None]:
     """Log an exception that ends the application, and make its stores raise."""
     try:
         yield
@@ -45,7 +45,7 @@ def reporting_failure(program: Program) -> Iterator[None]:
 class BackgroundRun(ThreadedRun):
     """A run that reports its failure. If `loop` is given, async steps run on that event loop."""
 
-    def __init__(self, program: Program, stop_at_end: bool, loop: AbstractEventLoop | None) -> None:
+    def __init__(self, program: RunnableProgram, stop_at_end: bool, loop: AbstractEventLoop | None) -> None:
         super().__init__(program, stop_at_end)
         self._loop = loop
         program.run.is_started = True
@@ -59,7 +59,7 @@ class BackgroundRun(ThreadedRun):
 class ContextRun:
     """The run that belongs to one `with app` or `async with app` block, and its thread."""
 
-    def __init__(self, program: Program, loop: AbstractEventLoop | None = None) -> None:
+    def __init__(self, program: RunnableProgram, loop: AbstractEventLoop | None = None) -> None:
         if program.run.engine is not None and program.run.engine.is_running:
             raise already_running(program)
         self._program = program

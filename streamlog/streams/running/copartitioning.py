@@ -45,8 +45,8 @@ from streamlog.streams.running.topics import partition_counts
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
-    from streamlog.streams.program import Program
-    from streamlog.streams.tasks.task import OutputRecords
+    from streamlog.streams.rows.records import OutputRecords
+    from streamlog.streams.running.runnable import RunnableProgram
 
 INPUTS: Final = "inputs:"
 PARTITIONER: Final = "partitioner:"
@@ -71,14 +71,14 @@ class InputDecision(msgspec.Struct, frozen=True):
     at_ms: int
 
 
-def restore_input_moves(program: Program, cluster: Cluster) -> Decisions:
+def restore_input_moves(program: RunnableProgram, cluster: Cluster) -> Decisions:
     """Insert the repartition steps that earlier runs decided on, and return all recorded decisions."""
     decisions = Decisions(program, cluster)
     apply_input_moves(program, decisions)
     return decisions
 
 
-def apply_input_moves(program: Program, decisions: Decisions) -> None:
+def apply_input_moves(program: RunnableProgram, decisions: Decisions) -> None:
     """Insert the repartition steps that some decisions name."""
     partitions: dict[str, int] = {}
     for key, value in decisions.values.items():
@@ -90,7 +90,7 @@ def apply_input_moves(program: Program, decisions: Decisions) -> None:
 class Copartitioning:
     """The partitioning of one running application. Creating it may insert steps into the topology."""
 
-    def __init__(self, program: Program, cluster: Cluster) -> None:
+    def __init__(self, program: RunnableProgram, cluster: Cluster) -> None:
         self._program, self._cluster = program, cluster
         self._samples: dict[str, list[Columns]] = {}
         self._next_offsets: dict[TopicPartition, int] = {}

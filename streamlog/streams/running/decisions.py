@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 RECORDS_MAX: Final = 2**31 - 1
 
@@ -25,7 +25,7 @@ RECORDS_MAX: Final = 2**31 - 1
 class Decisions:
     """One process's view of the decisions. Keys contain a colon, so that they differ from store names."""
 
-    def __init__(self, program: Program, cluster: Cluster) -> None:
+    def __init__(self, program: RunnableProgram, cluster: Cluster) -> None:
         self._program, self._cluster = program, cluster
         self._next_offset = 0
         self.values: dict[str, str] = {}

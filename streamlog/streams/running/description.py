@@ -21,7 +21,7 @@ from streamlog.streams.rows.topology import (
 from streamlog.streams.tasks.store_signatures import unused
 
 if TYPE_CHECKING:
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 WIDTH, HEIGHT, GAP_X, GAP_Y = 260, 44, 40, 34
 
@@ -35,7 +35,7 @@ class Description(str):
         return self.svg
 
 
-def describe(program: Program) -> Description:
+def describe(program: RunnableProgram) -> Description:
     """Describe a program's steps, with their stores and topics."""
     nodes = program.topology.nodes
     children = children_of(nodes)
@@ -63,7 +63,7 @@ def describe(program: Program) -> Description:
     return description
 
 
-def text_of(program: Program, node: Node) -> str:
+def text_of(program: RunnableProgram, node: Node) -> str:
     """Describe a node and the topics that it uses, in one line."""
     if isinstance(node, RepartitionNode):
         return f"== repartition through {repartition_topic(program.name, node.name)} =="
@@ -108,7 +108,7 @@ def _line(above: tuple[int, int], below: tuple[int, int], taken: set[tuple[int, 
     )
 
 
-def _diagram(program: Program, nodes: list[Node]) -> str:
+def _diagram(program: RunnableProgram, nodes: list[Node]) -> str:
     """Draw the graph, with each node in the row given by its distance from the sources."""
     level: dict[Node, int] = {}
     for node in nodes:

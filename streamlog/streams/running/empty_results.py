@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from streamlog import pitfalls
 from streamlog.config.durations import format_duration
@@ -26,9 +26,11 @@ def explain_empty_results(subject: str, tasks: Collection[Task], is_rebuild: boo
     contexts: dict[Node, LookupContext] = {}
     waiting: dict[Node, list[Task]] = {}
     for task in tasks:
-        contexts.update(task.lookup_contexts)
-        for node, sample in task.lookups.items():
-            if not task.lookup_contexts[node].lacks_versions:  # that warning has named the cause
+        for node, sample in task.samples.items():
+            context = contexts[node] = cast("LookupContext", task.contexts[node])
+            if (
+                isinstance(sample, LookupSample) and not context.lacks_versions
+            ):  # that warning named the cause
                 samples.setdefault(node, []).append(sample)
         for node in task.plan.nodes:
             if node.holds_results and task.first_ms is not None and not is_rebuild:

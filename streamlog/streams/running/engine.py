@@ -36,6 +36,7 @@ from streamlog.streams.deployment.code_digests import digest_of
 from streamlog.streams.deployment.manifest import note_eviction, read_evictions
 from streamlog.streams.rows.async_calls import AsyncRunner
 from streamlog.streams.rows.error_policy import Faults
+from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.time_analysis import Timing
 from streamlog.streams.rows.topology import EVERY, Subtopology
 from streamlog.streams.running.batch_size import BatchSize
@@ -65,14 +66,14 @@ from streamlog.streams.tasks.progress import TimeProgress
 from streamlog.streams.tasks.purge import TopicPurger
 from streamlog.streams.tasks.resent_records import ResentRecords
 from streamlog.streams.tasks.restoration import restore
-from streamlog.streams.tasks.task import OutputRecords, Task, written
+from streamlog.streams.tasks.task import Task, written
 from streamlog.streams.tasks.task_time import IdleTimeouts
 from streamlog.streams.tasks.watermarks import DEFAULT_IDLE_MS
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 POLL_SECONDS: Final = 0.25
 READ_RECORDS_MIN: Final = 10_000
@@ -122,7 +123,7 @@ class Engine:
 
     def __init__(
         self,
-        program: Program,
+        program: RunnableProgram,
         cluster: Cluster,
         until: Mapping[TopicPartition, int] | None = None,
         copartitioning: Copartitioning | None = None,

@@ -10,12 +10,12 @@ from streamlog.streams.rows.topology import RepartitionNode, Subtopology, stores
 from streamlog.streams.running.topics import input_topics
 
 if TYPE_CHECKING:
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 DETAIL_CHARS_MAX: Final = 200
 
 
-def publish_flow(program: Program, plans: list[Subtopology]) -> None:
+def publish_flow(program: RunnableProgram, plans: list[Subtopology]) -> None:
     """Store the description of an application that is starting."""
     nodes = program.topology.nodes
     stores = program.topology.stores
@@ -53,7 +53,7 @@ def publish_flow(program: Program, plans: list[Subtopology]) -> None:
     publish(program.cluster, component)
 
 
-def publish_error(program: Program, error: str | None) -> None:
+def publish_error(program: RunnableProgram, error: str | None) -> None:
     """Store why an application refuses to run or keeps retrying. Its next start clears this."""
     if program.hooks.publishes_errors:
         publish(

@@ -15,7 +15,7 @@ from streamlog.streams.rows.topology import Node, children_of, reached
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 _PASSING: Final = ("stream", "filter", "peek", "merge", "split", "branch", "move", "convert_keys")
 _KEEPING_KEYS: Final = (*_PASSING, "map", "flat_map", "batches")
@@ -28,7 +28,7 @@ _TEXT_TYPES: Final = (*DATES, "time")
 class InputChecks:
     """The checks of one run."""
 
-    def __init__(self, program: Program) -> None:
+    def __init__(self, program: RunnableProgram) -> None:
         self._subject, topology = program.subject, program.topology
         self._children = children_of(topology.nodes)
         self._sources = [node for node in topology.nodes if node.topic is not None]

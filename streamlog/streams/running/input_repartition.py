@@ -17,7 +17,7 @@ from streamlog.streams.steps.repartition import repartition_node
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 TABLE: Final = "table"
 """The kind of the node that `app.table` adds after its source."""
@@ -40,7 +40,7 @@ def input_move_names(topology: Topology) -> dict[Node, str]:
     return names
 
 
-def set_input_moves(program: Program, partitions: Mapping[str, int]) -> None:
+def set_input_moves(program: RunnableProgram, partitions: Mapping[str, int]) -> None:
     """Repartition exactly the given inputs.
 
     Args:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.columns import Columns
-    from streamlog.streams.tasks.task import OutputRecords
+    from streamlog.streams.rows.records import OutputRecords
 
 CRC32: Final = "crc32"
 MURMUR2: Final = "murmur2"

@@ -14,15 +14,15 @@ from streamlog.streams.tasks.task import Task
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
     from streamlog.streams.rows.error_policy import Faults
     from streamlog.streams.rows.time_analysis import Timing
     from streamlog.streams.running.reader import InputReader
+    from streamlog.streams.running.runnable import RunnableProgram
     from streamlog.streams.tasks.resent_records import ResentRecords
 
 
 def lookup_contexts(
-    program: Program, cluster: Cluster, timing: Timing, reader: InputReader, resent: ResentRecords
+    program: RunnableProgram, cluster: Cluster, timing: Timing, reader: InputReader, resent: ResentRecords
 ) -> dict[Node, LookupContext]:
     """Create the context of each stream-table join."""
 
@@ -41,7 +41,7 @@ def lookup_contexts(
 
 
 def assign_lookups(
-    contexts: Collection[LookupContext], program: Program, cluster: Cluster, reader: InputReader
+    contexts: Collection[LookupContext], program: RunnableProgram, cluster: Cluster, reader: InputReader
 ) -> None:
     """Notify the joins of a rebalance."""
     if not contexts:

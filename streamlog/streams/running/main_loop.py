@@ -25,7 +25,7 @@ from streamlog.streams.running.run_state import close_engine, open_engine
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 
 _RETRIED_ERRORS: Final = (CommitFailedError, RebalanceInProgressError, TransactionAbortableError)
@@ -34,7 +34,7 @@ JOIN_PAUSE_MS: Final = 2
 
 
 @contextmanager
-def opened(program: Program) -> Iterator[Engine]:
+def opened(program: RunnableProgram) -> Iterator[Engine]:
     """Open the application's engine for a caller that drives it batch by batch."""
     try:
         yield open_engine(program)
@@ -42,12 +42,12 @@ def opened(program: Program) -> Iterator[Engine]:
         close_engine(program)
 
 
-def already_running(program: Program) -> IllegalStateError:
+def already_running(program: RunnableProgram) -> IllegalStateError:
     """Build the error for an attempt to start an application twice."""
     return IllegalStateError(f"application {program.name!r} is already running; call app.stop() first")
 
 
-def run(program: Program, stop_at_end: bool) -> None:
+def run(program: RunnableProgram, stop_at_end: bool) -> None:
     """Run the application in this thread."""
     if not stop_at_end:
         _check_no_loop(program)
@@ -120,7 +120,7 @@ def release_results(engine: Engine) -> None:
 class ThreadedRun:
     """A run in a thread that the caller provides. It can be stopped at any time, even before it starts."""
 
-    def __init__(self, program: Program, stop_at_end: bool) -> None:
+    def __init__(self, program: RunnableProgram, stop_at_end: bool) -> None:
         self._program, self._stop_at_end = program, stop_at_end
         self._is_stopped = False
 
@@ -136,7 +136,7 @@ class ThreadedRun:
         self._program.run.stop(is_deliberate=False)
 
 
-def _check_no_loop(program: Program) -> None:
+def _check_no_loop(program: RunnableProgram) -> None:
     """Reject an endless run inside an event loop. A finite one is allowed, because notebooks have a loop."""
     asyncio = sys.modules.get("asyncio")
     if asyncio is not None and asyncio._get_running_loop() is not None:

@@ -12,10 +12,10 @@ from streamlog.streams.running.topics import input_topics, partition_counts
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 
-def plan_topology(program: Program, cluster: Cluster) -> list[Subtopology]:
+def plan_topology(program: RunnableProgram, cluster: Cluster) -> list[Subtopology]:
     """Plan the topology for the current partition counts. Raise if it has no input, or if one is missing."""
     if not program.topology.inputs:
         raise ConfigError(
@@ -36,7 +36,9 @@ def plan_topology(program: Program, cluster: Cluster) -> list[Subtopology]:
     return program.topology.plan(program.name, partition_counts(program, cluster))
 
 
-def deployment_of(program: Program, cluster: Cluster, plans: list[Subtopology] | None = None) -> Deployment:
+def deployment_of(
+    program: RunnableProgram, cluster: Cluster, plans: list[Subtopology] | None = None
+) -> Deployment:
     """Survey the cluster without changing it. A running program passes its `plans`."""
     if plans is None:
         preview_kept_state(program, cluster)
@@ -44,7 +46,7 @@ def deployment_of(program: Program, cluster: Cluster, plans: list[Subtopology] |
     return Deployment(program, cluster, plans)
 
 
-def checked_deployment(program: Program, cluster: Cluster) -> Deployment:
+def checked_deployment(program: RunnableProgram, cluster: Cluster) -> Deployment:
     """Return the deployment of a program that is about to run, or raise TopologyChangedError."""
     keep_state(program, cluster)
     deployment = deployment_of(program, cluster, plan_topology(program, cluster))

@@ -26,8 +26,8 @@ from streamlog.streams.rows.topology import (
     handed_on,
     upstream_of,
 )
-from streamlog.streams.rows.typedefs import AnyStore
 from streamlog.streams.steps.partials import WindowPartials
+from streamlog.streams.tasks.typedefs import AnyStore
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns

@@ -30,9 +30,9 @@ from streamlog.streams.tasks.reorder_buffer import ReorderBuffer
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
-    from streamlog.streams.program import Program
     from streamlog.streams.rows.event_time import EventTimes, TimeRule
     from streamlog.streams.rows.time_analysis import Timing
+    from streamlog.streams.running.runnable import RunnableProgram
 
 FEW_RECORDS: Final = 100
 FEED_SECONDS: Final = 0.01
@@ -54,7 +54,7 @@ class InputReader:
 
     def __init__(
         self,
-        program: Program,
+        program: RunnableProgram,
         cluster: Cluster,
         timing: Timing,
         on_assigned: Assigned,

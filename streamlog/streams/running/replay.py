@@ -30,7 +30,7 @@ from streamlog.streams.tasks.progress import TimeProgress
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
     from streamlog.streams.tasks.task import Task
 
 REBUILD_SUFFIX: Final = "-__rebuild"
@@ -40,7 +40,7 @@ REBUILD_SUFFIX: Final = "-__rebuild"
 class PartialTopology(Topology):
     """The steps that lead to some stores, with the same partitioning as in the whole program."""
 
-    def __init__(self, program: Program, cluster: Cluster, lasts: list[Node]) -> None:
+    def __init__(self, program: RunnableProgram, cluster: Cluster, lasts: list[Node]) -> None:
         super().__init__()
         self._whole = program.topology
         before = upstream_of(lasts)
@@ -78,7 +78,7 @@ class PartialTopology(Topology):
         return plans
 
 
-def time_lags(replay: Program, backfills: Backfills, until: Mapping[TopicPartition, int]) -> TimeLags:
+def time_lags(replay: RunnableProgram, backfills: Backfills, until: Mapping[TopicPartition, int]) -> TimeLags:
     """Return the lags that make a replay up to some offsets accept the records of all backfills."""
     nodes = replay.topology.nodes
     topic_ids = {topic: replay.cluster.topic(topic).topic_id for topic in replay.topology.inputs}

@@ -40,8 +40,8 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.columns import Columns
-    from streamlog.streams.program import Program
     from streamlog.streams.rows.topology import StoreSpec
+    from streamlog.streams.running.runnable import RunnableProgram
     from streamlog.streams.tasks.store import Store
 
 MARKER_CHECK_MS: Final = 2
@@ -64,7 +64,7 @@ class Replica(LoggedStore):
 class Replicas:
     """The replicas of one store on one cluster. This class is not thread-safe."""
 
-    def __init__(self, program: Program, cluster: Cluster, spec: StoreSpec, is_global: bool) -> None:
+    def __init__(self, program: RunnableProgram, cluster: Cluster, spec: StoreSpec, is_global: bool) -> None:
         self.cluster = cluster
         self._program = program
         self._spec = spec

@@ -32,7 +32,7 @@ from streamlog.streams.deployment.acceptance import accept
 from streamlog.streams.deployment.backfills import Backfills
 from streamlog.streams.deployment.changelog_swap import finish_swap, swap_changelogs
 from streamlog.streams.deployment.comparison import known_manifest, rebuild_changes, retire, store_changes
-from streamlog.streams.deployment.findings import Kind, refusal
+from streamlog.streams.deployment.findings import Kind
 from streamlog.streams.deployment.incomplete_windows import Cutoff, find_cutoffs, keep_old_windows
 from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.deployment.manifest import (
@@ -50,6 +50,7 @@ from streamlog.streams.deployment.outdated_outputs import note_outdated, note_pu
 from streamlog.streams.deployment.parts import tables_written_by
 from streamlog.streams.deployment.publishing import Publication
 from streamlog.streams.deployment.rebuilt_times import corrected_times, keep_closed
+from streamlog.streams.deployment.refusal import refusal
 from streamlog.streams.deployment.replay_limits import find_obstacle, rebuilt_together
 from streamlog.streams.deployment.survey import count_records, other_owners, repartition_topics
 from streamlog.streams.deployment.upgrade import evicted_starts, time_shift_ms
@@ -88,17 +89,17 @@ from streamlog.streams.tasks.store_signatures import UNFINISHED, meanings_of, re
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.deployment.changes import StoreChange
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
     from streamlog.streams.tasks.task import Task
 
 
-def check_stopped(program: Program, action: str) -> None:
+def check_stopped(program: RunnableProgram, action: str) -> None:
     """Raise IllegalStateError if any process runs the application."""
     if program.run.engine is not None or program.cluster.consumer_group(program.name).members():
         raise IllegalStateError(f"application {program.name!r} is running; stop it before you {action}")
 
 
-def accept_finding(program: Program, name: str, was: str | None) -> None:
+def accept_finding(program: RunnableProgram, name: str, was: str | None) -> None:
     """Implement `app.accept`."""
     check_stopped(program, "accept a change")
     accept(program, deployment_of(program, program.cluster), name, was)
@@ -114,7 +115,7 @@ def check_include_late(store: str | None, include_late: object) -> None:
         raise ConfigError(message, option="include_late", value=include_late, allowed="only with a store")
 
 
-def warn_of_loss(program: Program) -> None:
+def warn_of_loss(program: RunnableProgram) -> None:
     """Warn if a full reset is about to delete results that cannot be computed again."""
     check_stopped(program, "reset it")
     with suppress(ConfigError, UnknownTopicOrPartitionError):  # a program that cannot run can still be reset
@@ -125,7 +126,7 @@ def warn_of_loss(program: Program) -> None:
 
 
 def reset(
-    program: Program, store: str | None, publish: bool = False, include_late: bool | None = None
+    program: RunnableProgram, store: str | None, publish: bool = False, include_late: bool | None = None
 ) -> None:
     """Implement `app.reset()` and `app.reset("store")`."""
     cluster = program.cluster
@@ -162,7 +163,7 @@ def reset(
     rebuild(program, [store], publish=publish, include_late=include_late)
 
 
-def has_unread_input(program: Program) -> bool:
+def has_unread_input(program: RunnableProgram) -> bool:
     """Return whether an input has records after the application's committed offsets."""
     cluster = program.cluster
     committed = cluster.consumer_group(program.name).offsets()
@@ -170,7 +171,7 @@ def has_unread_input(program: Program) -> bool:
     return any(count_records(cluster, topic, committed) for topic in topics)
 
 
-def process_unread_input(program: Program, recovers_late: bool) -> None:
+def process_unread_input(program: RunnableProgram, recovers_late: bool) -> None:
     """Run an application to the end of its input, because a rebuild stops at the committed offsets.
 
     If the rebuild will recover all late records, as `recovers_late` tells, they are not reported.
@@ -185,7 +186,7 @@ def process_unread_input(program: Program, recovers_late: bool) -> None:
         raise KeyboardInterrupt(f"{program.subject} was stopped before its rebuild")
 
 
-def _recovers_all(program: Program, stores: list[str], publish: bool) -> bool:
+def _recovers_all(program: RunnableProgram, stores: list[str], publish: bool) -> bool:
     """Return whether the rebuild of some stores corrects every store and output that a late record affects."""
     nodes = program.topology.nodes
     affected = reached([node for node in nodes if node.drops_late], children_of(nodes).__getitem__)
@@ -197,7 +198,7 @@ def _recovers_all(program: Program, stores: list[str], publish: bool) -> bool:
     return are_rebuilt and all(publish and set(tables_written_by(sink)) & set(stores) for sink in sinks)
 
 
-def _reset_all(program: Program, cluster: Cluster, grown: list[str]) -> None:
+def _reset_all(program: RunnableProgram, cluster: Cluster, grown: list[str]) -> None:
     """Delete everything but the knowledge of which inputs have gained partitions."""
     with suppress(ConfigError, UnknownTopicOrPartitionError):  # a program that cannot run can still be reset
         grown += deployment_of(program, cluster).grown_inputs()
@@ -205,7 +206,7 @@ def _reset_all(program: Program, cluster: Cluster, grown: list[str]) -> None:
     write_recorded(cluster, program.name, dict.fromkeys(grown, "true"))
 
 
-def delete_recorded(program: Program, cluster: Cluster) -> None:
+def delete_recorded(program: RunnableProgram, cluster: Cluster) -> None:
     """Delete an application's offsets, internal topics and local files, including those of earlier versions."""
     manifest = read_recorded(cluster, program.name).manifest
     stores = {*recorded(cluster, program.name), *meanings_of(program)}
@@ -218,7 +219,7 @@ def delete_recorded(program: Program, cluster: Cluster) -> None:
 
 
 def rebuild(
-    program: Program,
+    program: RunnableProgram,
     stores: Sequence[str],
     *,
     publish: bool = False,
@@ -307,7 +308,7 @@ def _continued_graces(
     }
 
 
-def _replaying(program: Program, part: PartialTopology) -> Program:
+def _replaying(program: RunnableProgram, part: PartialTopology) -> RunnableProgram:
     """Return a program that runs some steps under another name, without outputs or dead letters."""
     again = copy(program)
     again.name = program.name + REBUILD_SUFFIX
@@ -320,8 +321,8 @@ def _replaying(program: Program, part: PartialTopology) -> Program:
 
 
 def _replay(
-    program: Program,
-    again: Program,
+    program: RunnableProgram,
+    again: RunnableProgram,
     until: Mapping[TopicPartition, int],
     copartitioning: Copartitioning,
     backfills: Backfills,
@@ -344,7 +345,7 @@ def _replay(
     return engine
 
 
-def _prepare_rebuild(program: Program, cluster: Cluster) -> Deployment:
+def _prepare_rebuild(program: RunnableProgram, cluster: Cluster) -> Deployment:
     """Return the deployment with its offsets restored. Raise for the findings that a rebuild cannot resolve."""
     keep_state(program, cluster)
     deployment = deployment_of(program, cluster)
@@ -356,7 +357,7 @@ def _prepare_rebuild(program: Program, cluster: Cluster) -> Deployment:
 
 
 def _check_input(
-    program: Program, deployment: Deployment, subject: str, stores: Sequence[str], lasts: list[Node]
+    program: RunnableProgram, deployment: Deployment, subject: str, stores: Sequence[str], lasts: list[Node]
 ) -> None:
     """Raise TopologyChangedError if the steps that lead to some nodes would not give the same results again."""
     parts = deployment.parts
@@ -371,7 +372,7 @@ def _check_input(
 
 
 def _evictions(
-    program: Program,
+    program: RunnableProgram,
     names: list[str],
     engine: Engine,
     cutoffs: Mapping[str, Cutoff],
@@ -390,7 +391,7 @@ def _evictions(
     return entries
 
 
-def has_replayable_input(program: Program) -> bool:
+def has_replayable_input(program: RunnableProgram) -> bool:
     """Return whether the inputs still have any record that the application has processed."""
     cluster = program.cluster
     return any(
@@ -400,13 +401,13 @@ def has_replayable_input(program: Program) -> bool:
     )
 
 
-def _check_unchanged(program: Program, committed: Mapping[TopicPartition, int]) -> None:
+def _check_unchanged(program: RunnableProgram, committed: Mapping[TopicPartition, int]) -> None:
     check_stopped(program, "reset it")
     if program.cluster.consumer_group(program.name).offsets() != committed:
         raise IllegalStateError(f"application {program.name!r} ran during the rebuild; repeat the rebuild")
 
 
-def _check_lookups(program: Program, engine: Engine, manifest: Manifest, names: list[str]) -> None:
+def _check_lookups(program: RunnableProgram, engine: Engine, manifest: Manifest, names: list[str]) -> None:
     """Raise TopologyChangedError if the results of a join in which no record found a row would replace others."""
     cluster = program.cluster
     changelogs = {changelog_topic(program.name, name): program.topology.stores[name][1] for name in names}
@@ -433,7 +434,7 @@ def _check_lookups(program: Program, engine: Engine, manifest: Manifest, names: 
 
 
 def _rebuilt_with_new_inputs(
-    program: Program, deployment: Deployment, manifest: Manifest, first_names: Iterable[str]
+    program: RunnableProgram, deployment: Deployment, manifest: Manifest, first_names: Iterable[str]
 ) -> tuple[list[str], set[str]]:
     """Return the stores to rebuild, and the new inputs that they join with records that were read before.
 
@@ -485,7 +486,7 @@ def _opened_by(opens: Mapping[Node, Callable[[Task], Operate]]) -> Iterator[None
 
 
 @contextmanager
-def _keeping_longer(program: Program, extra_ms: Mapping[str, int]) -> Iterator[None]:
+def _keeping_longer(program: RunnableProgram, extra_ms: Mapping[str, int]) -> Iterator[None]:
     """Extend the retention of stores, so that they keep the windows whose results are still to be emitted."""
     specs = {program.topology.stores[name][0]: ms for name, ms in extra_ms.items() if ms > 0}
     extended = {spec.windows: ms for spec, ms in specs.items() if spec.windows is not None}
@@ -499,7 +500,7 @@ def _keeping_longer(program: Program, extra_ms: Mapping[str, int]) -> Iterator[N
 
 
 def _pending_repartitioned(
-    program: Program,
+    program: RunnableProgram,
     cluster: Cluster,
     part: PartialTopology,
     lasts: list[Node],
@@ -537,7 +538,9 @@ def _pending_repartitioned(
     return passed
 
 
-def _delete(program: Program, cluster: Cluster, stores: Iterable[str], moves: Iterable[str] = ()) -> None:
+def _delete(
+    program: RunnableProgram, cluster: Cluster, stores: Iterable[str], moves: Iterable[str] = ()
+) -> None:
     """Delete an application's offsets, then the internal topics that only it uses, and its disk stores."""
     group = cluster.consumer_group(program.name)
     topics = {

@@ -12,7 +12,7 @@ from streamlog.streams.running.flow import publish_error
 if TYPE_CHECKING:
     from streamlog.errors import StreamlogError
     from streamlog.runtime.clock import Clock
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 STALLED_MS: Final = 1_000
 """An application that has been failing for this long shows the error in its status."""
@@ -21,7 +21,7 @@ STALLED_MS: Final = 1_000
 class Retries:
     """The retried errors of one run. `error` is the one that it is retrying now, if any."""
 
-    def __init__(self, program: Program, clock: Clock) -> None:
+    def __init__(self, program: RunnableProgram, clock: Clock) -> None:
         self._program, self._clock = program, clock
         self._log = LimitedLog("streamlog.streams", program.subject, clock)
         self._since_ms = 0

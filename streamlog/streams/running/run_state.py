@@ -15,12 +15,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
     from streamlog.streams.running.engine import Engine
     from streamlog.streams.running.profiler import Profile
+    from streamlog.streams.running.runnable import RunnableProgram
     from streamlog.streams.tasks.disk_files import Disks
 
-_running: Final[WeakKeyDictionary[object, dict[str, Program]]] = WeakKeyDictionary()
+_running: Final[WeakKeyDictionary[object, dict[str, RunnableProgram]]] = WeakKeyDictionary()
 """The applications that are running in this process, by cluster and name."""
 
 forks.in_child(_running.clear)  # a child inherits no running threads
@@ -38,7 +38,6 @@ class RunState(Struct):
         profile: The measurements of the current or most recent run.
         is_started: Whether a run has begun or may be about to. A store that has no changelog yet is empty then.
         failure: The exception that ended the most recent run, if that ran in the background.
-        substitute: The copy that is running in the program's place; see `Program.substituted`.
     """
 
     engine: Engine | None = None
@@ -49,7 +48,6 @@ class RunState(Struct):
     profile: Profile | None = None
     is_started: bool = False
     failure: BaseException | None = None
-    substitute: Program | None = None
 
     def note_logs(self, cluster: Cluster, topics: Iterable[str]) -> None:
         """Record the versions of the topics from which a new engine restores its stores."""
@@ -74,7 +72,7 @@ class RunState(Struct):
             engine.stop()
 
 
-def open_engine(program: Program) -> Engine:
+def open_engine(program: RunnableProgram) -> Engine:
     """Return the engine, first creating it on the application's own cluster if there is none."""
     from streamlog.streams.running.flow import publish_error, publish_flow
 
@@ -93,7 +91,7 @@ def open_engine(program: Program) -> Engine:
     return engine
 
 
-def create_engine(program: Program, cluster: Cluster) -> Engine:
+def create_engine(program: RunnableProgram, cluster: Cluster) -> Engine:
     """Create an engine on the given cluster, and make it the application's engine."""
     from streamlog.streams.running.engine import Engine
 
@@ -110,7 +108,7 @@ def create_engine(program: Program, cluster: Cluster) -> Engine:
     return engine
 
 
-def close_engine(program: Program) -> None:
+def close_engine(program: RunnableProgram) -> None:
     """Close the engine, if there is one. Its stores remain readable."""
     engine, program.run.engine = program.run.engine, None
     if engine is not None:
@@ -120,7 +118,7 @@ def close_engine(program: Program) -> None:
             give_back(program, engine.cluster)
 
 
-def try_claim(program: Program, cluster: Cluster) -> Program:
+def try_claim(program: RunnableProgram, cluster: Cluster) -> RunnableProgram:
     """Reserve the application's name if it is free, and return the application that has it.
 
     Two applications with the same name would take over each other's partitions and transactions.
@@ -128,7 +126,7 @@ def try_claim(program: Program, cluster: Cluster) -> Program:
     return _running.setdefault(backend_of(cluster), {}).setdefault(program.name, program)
 
 
-def name_in_use(program: Program) -> IllegalStateError:
+def name_in_use(program: RunnableProgram) -> IllegalStateError:
     """Build the error for two applications with the same name in one process."""
     return IllegalStateError(
         f"another application called {program.name!r} runs in this process; give each a unique name. To "
@@ -136,12 +134,12 @@ def name_in_use(program: Program) -> IllegalStateError:
     )
 
 
-def claimant(name: str, cluster: Cluster) -> Program | None:
+def claimant(name: str, cluster: Cluster) -> RunnableProgram | None:
     """Return the application that has reserved a name in this process, if any."""
     return _running.get(backend_of(cluster), {}).get(name)
 
 
-def give_back(program: Program, cluster: Cluster) -> None:
+def give_back(program: RunnableProgram, cluster: Cluster) -> None:
     """Release the name that `try_claim` reserved."""
     names = _running.get(backend_of(cluster), {})
     if names.get(program.name) is program:

@@ -28,10 +28,10 @@ from streamlog.streams.tasks.watermarks import PartitionState, Upstream, Waterma
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
     from streamlog.streams.rows.time_analysis import Timing
     from streamlog.streams.rows.topology import Subtopology
     from streamlog.streams.running.reader import InputReader
+    from streamlog.streams.running.runnable import RunnableProgram
     from streamlog.streams.tasks.task import Task
     from streamlog.streams.tasks.task_time import IdleTimeouts
 
@@ -45,7 +45,9 @@ class Scheduler:
         is_shared: Whether this process's progress matters to other processes or applications.
     """
 
-    def __init__(self, timing: Timing, reader: InputReader, program: Program, cluster: Cluster) -> None:
+    def __init__(
+        self, timing: Timing, reader: InputReader, program: RunnableProgram, cluster: Cluster
+    ) -> None:
         self._timing = timing
         self._reader = reader
         self._cluster = cluster

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
     from streamlog.streams.rows.topology import StoreSpec
+    from streamlog.streams.running.runnable import RunnableProgram
     from streamlog.streams.tasks.store import Store
     from streamlog.streams.tasks.task import Task
 
@@ -56,7 +56,7 @@ _NO_UPDATE: Final = _Update(None, [])
 class StoreReader:
     """Thread-safe read access to all partitions of one store."""
 
-    def __init__(self, program: Program, spec: StoreSpec, is_global: bool) -> None:
+    def __init__(self, program: RunnableProgram, spec: StoreSpec, is_global: bool) -> None:
         self._program, self._spec, self._is_global = program, spec, is_global
         self._lock = program.runtime.lock()
         self._owned = _NO_UPDATE
@@ -72,7 +72,7 @@ class StoreReader:
         the engine's tasks in the meantime, because their stores may have been cleared.
         """
         program, run = self._program, self._program.run
-        if (substitute := run.substitute) is not None:
+        if (substitute := program.substitute) is not None:
             return self._reader_of(substitute).read(query)
         if (running := run.engine) is not None and running.process_id != os.getpid():
             raise StoreForkedError(
@@ -101,7 +101,7 @@ class StoreReader:
                 if run.last_engine is engine and (engine is None or engine.readable is tasks):
                     return result
 
-    def _reader_of(self, substitute: Program) -> StoreReader:
+    def _reader_of(self, substitute: RunnableProgram) -> StoreReader:
         reader = self._substitute
         if reader is None or reader._program is not substitute:
             reader = self._substitute = StoreReader(substitute, self._spec, self._is_global)

@@ -13,10 +13,10 @@ from streamlog.streams.steps.joins.lookup_node import LookupNode
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 
-def check_tables(program: Program, cluster: Cluster) -> None:
+def check_tables(program: RunnableProgram, cluster: Cluster) -> None:
     """Check the options of the topics that a program reads as tables."""
     existing = set(cluster.topics)
     for topic in sorted(_kept_tables(program) & existing):
@@ -30,7 +30,7 @@ def check_tables(program: Program, cluster: Cluster) -> None:
             pitfalls.warn("versions-not-kept", f"{program.subject}, table {topic!r}", message, count=0)
 
 
-def _kept_tables(program: Program) -> set[str]:
+def _kept_tables(program: RunnableProgram) -> set[str]:
     """Return the inputs whose latest rows a program keeps in a store, or a query in its result."""
     tables = [
         node
@@ -44,7 +44,7 @@ def _kept_tables(program: Program) -> set[str]:
     }
 
 
-def _versioned_tables(program: Program) -> set[str]:
+def _versioned_tables(program: RunnableProgram) -> set[str]:
     """Return the topics of `app.table(..., versioned=True)` that a join looks up."""
     joins = [node for node in program.topology.nodes if isinstance(node, LookupNode) and node.is_versioned]
     looked_up = {step for join in joins for step in join.table_steps}

@@ -34,7 +34,7 @@ from streamlog.values.output_types import common_types
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 OUTPUT: Final = {**EVENT_TIME, "cleanup.policy": "delete", "retention.ms": "-1"}
 REPARTITION: Final = {**OUTPUT, "retention.bytes": "-1"}
@@ -43,12 +43,12 @@ WINDOWED_CHANGELOG: Final = {**REPARTITION, "cleanup.policy": "compact,delete"}
 """The "delete" policy allows the application to delete the records of expired windows."""
 
 
-def input_topics(program: Program) -> list[str]:
+def input_topics(program: RunnableProgram) -> list[str]:
     """Return the topics that an application reads, other than its internal topics."""
     return list(dict.fromkeys([*program.topology.inputs, *(table.topic for table in program.global_tables)]))
 
 
-def input_formats(program: Program) -> dict[str, Format]:
+def input_formats(program: RunnableProgram) -> dict[str, Format]:
     """Return the format in which to write test values to each input topic."""
     formats = {
         node.topic: written_format() if node.format is None or node.format.name == "bytes" else node.format
@@ -58,7 +58,7 @@ def input_formats(program: Program) -> dict[str, Format]:
     return formats | {table.topic: table.spec.format for table in program.global_tables}
 
 
-def input_key_formats(program: Program) -> dict[str, Format]:
+def input_key_formats(program: RunnableProgram) -> dict[str, Format]:
     """Return the format in which to write test keys to each input topic for which one is known."""
     inputs = [(node.topic, node.key_format) for node in program.topology.nodes]
     inputs += [(table.topic, table.spec.key_format) for table in program.global_tables]
@@ -73,7 +73,7 @@ def all_partitions(cluster: Cluster, topics: Iterable[str]) -> list[TopicPartiti
     return [partition.topic_partition for topic in topics for partition in cluster.topic(topic)]
 
 
-def partition_counts(program: Program, cluster: Cluster) -> dict[str, int]:
+def partition_counts(program: RunnableProgram, cluster: Cluster) -> dict[str, int]:
     """Return the partition count of each input, and of each repartition topic that has one already.
 
     A repartition topic that does not exist yet has that of the changelog after it, as after a store was renamed.
@@ -97,7 +97,7 @@ def partition_counts(program: Program, cluster: Cluster) -> dict[str, int]:
     return counts
 
 
-def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) -> None:
+def make_topics(program: RunnableProgram, cluster: Cluster, plans: list[Subtopology]) -> None:
     """Create the missing topics, and check the settings of the internal ones.
 
     Raises:
@@ -154,7 +154,7 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
         store_output_types(cluster, topic, program.name, common_types(types))
 
 
-def widen_repartition(program: Program, cluster: Cluster, topic: str) -> bool:
+def widen_repartition(program: RunnableProgram, cluster: Cluster, topic: str) -> bool:
     """Let a repartition topic take what any input or output may hold. Return whether that has raised its limit."""
     if topic not in [repartition_topic(program.name, name) for name in program.topology.move_names]:
         return False
@@ -163,7 +163,7 @@ def widen_repartition(program: Program, cluster: Cluster, topic: str) -> bool:
 
 
 def make_computed_outputs(
-    program: Program, cluster: Cluster, plans: list[Subtopology], names: set[str]
+    program: RunnableProgram, cluster: Cluster, plans: list[Subtopology], names: set[str]
 ) -> None:
     """Create the missing topics among those that `to(function)` has chosen."""
     if missing := sorted(names.difference(cluster.topics)):
@@ -172,7 +172,9 @@ def make_computed_outputs(
             topics.create(topic, max(plan.partitions for plan in plans), OUTPUT)
 
 
-def _internal_topics(program: Program, plans: list[Subtopology]) -> dict[str, tuple[int, dict[str, str]]]:
+def _internal_topics(
+    program: RunnableProgram, plans: list[Subtopology]
+) -> dict[str, tuple[int, dict[str, str]]]:
     """Return the partition count and the options of each repartition topic and changelog."""
     topics = {}
     for plan in plans:

@@ -28,9 +28,9 @@ from streamlog.values.times import timestamp_of
 from streamlog.values.zones import to_utc
 
 if TYPE_CHECKING:
-    from streamlog.streams.program import Program
     from streamlog.streams.rows.topology import StoreSpec
     from streamlog.streams.rows.windows import Windows
+    from streamlog.streams.running.runnable import RunnableProgram
 
 _MISSING: Final = object()
 
@@ -59,7 +59,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         ```
     """
 
-    def __init__(self, program: Program, spec: StoreSpec, is_global: bool = False) -> None:
+    def __init__(self, program: RunnableProgram, spec: StoreSpec, is_global: bool = False) -> None:
         self._program = program
         self._spec = spec
         self._results = program.results.get(spec.name, handed_on)

@@ -7,7 +7,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from streamlog.streams.rows.arguments import described
-from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.key_quotes import KeyQuotes
 from streamlog.streams.rows.topology import (
     EACH,
@@ -19,7 +18,6 @@ from streamlog.streams.rows.topology import (
     StoreSpec,
     looks_at,
 )
-from streamlog.streams.rows.typedefs import AnyTable, StreamOrTable
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows, Windows
 from streamlog.streams.steps.aggregates.result_shapes import key_shape, result_encoding
 from streamlog.streams.steps.global_aggregate import AggregationSpec, GlobalAggregate, needs_each
@@ -28,9 +26,10 @@ from streamlog.streams.steps.local_aggregate import LocalAggregate, LocalTableAg
 from streamlog.streams.steps.partials import receive_partials, send_partials
 from streamlog.streams.steps.result_types import reduced_type, result_type
 from streamlog.streams.steps.sessions import KeyWindows
+from streamlog.streams.steps.typedefs import AnyTable, StreamOrTable
 
 if TYPE_CHECKING:
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.rows.expressions import ColumnFunction
     from streamlog.streams.rows.formats import Format
     from streamlog.streams.steps.aggregates import Aggregates
@@ -61,7 +60,7 @@ def add_aggregation(
     """
     program = of.program
     format = aggregates.store_format(program.format("json", "value"))
-    numbers = of.key_format.numbers if key is None else KeyNumbers(f"the aggregation {name!r}", program)
+    numbers = of.key_format.numbers if key is None else program.key_numbers(f"the aggregation {name!r}")
     if key is not None:
         key_format.numbers = numbers
         key_format.key_shape = partial(key_shape, key, of.value_format)
@@ -110,7 +109,7 @@ def add_aggregation(
     return program.table(last, key_format, aggregates.state_format, windows, aggregates.results)
 
 
-def close_together(program: Program, aggregate: Node) -> None:
+def close_together(program: ProgramBuilder, aggregate: Node) -> None:
     """Make all tasks of a windowed aggregation close their windows at the same watermark.
 
     Without repartitioning, each task follows the time of its own partition. A step that combines the final

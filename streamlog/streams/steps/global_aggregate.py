@@ -19,15 +19,15 @@ from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Tagged, written
 from streamlog.streams.rows.key_numbers import KeyNumbers
+from streamlog.streams.rows.records import ChangelogRecords, OutputRecords
 from streamlog.streams.rows.topology import EACH, OLDS, Node, RepartitionNode, StoreSpec
 from streamlog.streams.rows.typedefs import AggregateState
 from streamlog.streams.rows.windows import CalendarWindows, TimeWindows, Windows
 from streamlog.streams.steps.aggregates import Aggregates
 from streamlog.streams.steps.aggregates.members import Members
 from streamlog.streams.steps.partials import Read, RowPartial, WindowPartials, part_of
-from streamlog.streams.tasks.store import ChangelogRecords, stored_keys, times_of, windowed_key
+from streamlog.streams.tasks.store import stored_keys, times_of, windowed_key
 from streamlog.streams.tasks.stream_time import StreamTime
-from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task

@@ -18,14 +18,15 @@ from streamlog.streams.rows.batch import RowBatch, has_none, types_in
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Bytes, Format, json_column, written_keys
 from streamlog.streams.rows.key_numbers import KeyNumbers
+from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate, RepartitionNode
-from streamlog.streams.rows.typedefs import StreamOrTable, Value
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.evaluation import computed
+from streamlog.streams.steps.typedefs import StreamOrTable
 from streamlog.streams.tasks.store import WINDOW_MARK
-from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.tasks.task import Task
 
 _pack = msgspec.msgpack.Encoder().encode
@@ -35,7 +36,7 @@ _unpack = msgspec.msgpack.Decoder(tuple[bytes | None, bytes | None, bool]).decod
 class KeyedInput(NamedTuple):
     """The input of a step that works on groups of rows."""
 
-    program: Program
+    program: ProgramBuilder
     node: Node
     format: Format
     """The exact format in which the rows are repartitioned and stored."""
@@ -73,7 +74,7 @@ def regrouped(
         with_keys: Whether the rows of a stream are paired with their keys, and keep their original bytes.
     """
     program, is_table, exact = of.program, of.kind == "table", format.exact
-    grouping = grouping._replace(numbers=KeyNumbers("group_by", program))
+    grouping = grouping._replace(numbers=program.key_numbers("group_by"))
 
     def open(task: Task) -> Operate:
         def of_stream(rows: RowBatch) -> RowBatch:

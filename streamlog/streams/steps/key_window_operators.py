@@ -33,7 +33,7 @@ Update = tuple[bytes, Span, AggregateState, AggregateState, int, int]
 def aggregate_by_key(spec: AggregationSpec, task: Task, node: Node, emits_each: bool) -> AggregateByKey:
     """Return the operator for an aggregation over session or sliding windows."""
     assert isinstance(spec.windows, KeyWindows)
-    return (AggregateSliding if spec.windows.overlap else AggregateSessions)(spec, task, node, emits_each)
+    return (AggregateSessions if spec.windows.merges else AggregateSliding)(spec, task, node, emits_each)
 
 
 class AggregateByKey:
@@ -357,7 +357,7 @@ class ClosingByKey:
             return
         self._restore_count, self._open, self._closing, self._last_end_ms = store.restore_count, {}, [], -1
         oldest_ms = store.now_ms - windows.grace_ms - windows.size_ms  # an open window has no earlier entries
-        first_ms = oldest_ms if windows.overlap else 0
+        first_ms = 0 if windows.merges else oldest_ms
         states = {}
         for key in store.indexed_keys():
             if kept := store.committed_between(key, oldest_ms - 1, UNLIMITED):

@@ -8,8 +8,8 @@ from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.formats import UNNAMED
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
-from streamlog.streams.rows.typedefs import AnyStream, AnyTable
 from streamlog.streams.steps.repartition import settled
+from streamlog.streams.steps.typedefs import AnyStream, AnyTable
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task

@@ -9,13 +9,13 @@ from streamlog.client import serde
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.write_check import WriteCheck
 from streamlog.errors import InvalidTimestampError, SerializationError
+from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.topology import VALUES, upstream_of
 from streamlog.streams.steps.evaluation import filled, kept
-from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
     from streamlog.record import Headers
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.rows.batch import RowBatch
     from streamlog.streams.rows.topology import Node
     from streamlog.streams.tasks.task import Task
@@ -25,7 +25,7 @@ class OutputCheck:
     """The checks of one topic of a sink. A batch is checked as a whole, and row by row only if that fails."""
 
     def __init__(
-        self, program: Program, topic: str | Handle, *, checks_keys: bool, checks_values: bool
+        self, program: ProgramBuilder, topic: str | Handle, *, checks_keys: bool, checks_values: bool
     ) -> None:
         self.topic = str(name_of(topic))
         formats = formats_of(topic)
@@ -126,7 +126,7 @@ class OutputCheck:
 
 
 def output_checks(
-    program: Program, target: object, checks_keys: bool, checks_values: bool
+    program: ProgramBuilder, target: object, checks_keys: bool, checks_values: bool
 ) -> Callable[[Any], OutputCheck]:
     """Return the function that gives the checks of each topic of a sink. `target` is the argument of `to`."""
     known: dict[str, OutputCheck] = {}

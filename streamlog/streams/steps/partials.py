@@ -24,11 +24,11 @@ import msgspec
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import Bytes
 from streamlog.streams.rows.group_reduce import number_keys
+from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.topology import Operate
 from streamlog.streams.rows.typedefs import Partial
 from streamlog.streams.steps.aggregates import partial_codec
 from streamlog.streams.steps.aggregates.composite import Aggregates, Columns
-from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
     from streamlog.streams.steps.aggregates.rearrangement import Rearrangement

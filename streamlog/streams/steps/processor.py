@@ -29,14 +29,15 @@ from streamlog.streams.rows.expressions import ColumnFunction, col
 from streamlog.streams.rows.formats import Format, computed_keys
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.topology import EACH, EVERY, PROCESS, VALUES, Node, Operate, StoreSpec
-from streamlog.streams.rows.typedefs import AnyStream, Value
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.repartition import settled
 from streamlog.streams.steps.state import State, apply_calls
+from streamlog.streams.steps.typedefs import AnyStream
 from streamlog.streams.tasks.watermarks import clock_key
 from streamlog.values.keys import written_key
 
 if TYPE_CHECKING:
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.tasks.intake import RecordLocations
     from streamlog.streams.tasks.progress import TimeProgress
     from streamlog.streams.tasks.task import Task
@@ -78,7 +79,7 @@ def _rows(outputs: Sequence[Output]) -> RowBatch | None:
     return RowBatch(keys, values, None, timestamps, order, headers=headers if any(headers) else None)
 
 
-def _state_spec(program: Program, name: str) -> StoreSpec:
+def _state_spec(program: ProgramBuilder, name: str) -> StoreSpec:
     """Declare the store of a function's state."""
     program.results[name] = _values_of_entries
     return StoreSpec(name, program.format("json", "value").exact, program.format("str", "key"))
@@ -246,7 +247,7 @@ class Timer:
 
 
 def every(
-    program: Program, interval: object, store: str | None, time: str, function: Callable[..., Value]
+    program: ProgramBuilder, interval: object, store: str | None, time: str, function: Callable[..., Value]
 ) -> AnyStream:
     """Add `@app.every("10s", store="last-seen")` to the topology."""
     every_ms = duration_ms(interval, "every", least_ms=1)

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import written_format
+from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.topology import THEN, VALUES, Node, Operate, RepartitionNode
-from streamlog.streams.rows.typedefs import AnyStream
 from streamlog.streams.steps.source import decoded, format_for
-from streamlog.streams.tasks.task import OutputRecords
+from streamlog.streams.steps.typedefs import AnyStream
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.rows.formats import Format
     from streamlog.streams.rows.topology import Node
-    from streamlog.streams.rows.typedefs import AnyStream, StreamOrTable
     from streamlog.streams.steps.aggregates.composite import Aggregates
+    from streamlog.streams.steps.typedefs import AnyStream, StreamOrTable
 
 _KEEP_VALUES: Final = ("filter", "peek", "rekey", "split", "branch", "final")
 _KEEP_TYPE: Final = ("reduce", "min_", "max_", "first", "last")

@@ -10,11 +10,11 @@ from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import Selector
 from streamlog.streams.rows.formats import Format, key_converter, written_format
+from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.schema_formats import SchemaFormat
 from streamlog.streams.rows.topology import Node
 from streamlog.streams.steps.output_check import OutputCheck
 from streamlog.streams.steps.sink import converted, sink_node
-from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
     from streamlog.streams.steps.sink import CheckOf, ConvertKey

@@ -41,9 +41,6 @@ class KeyWindows(Windows):
     The methods are used by the engine. Their argument `kept` is a run of one key's entries, in time order.
     """
 
-    overlap = False
-    """Whether windows overlap, so that a record can be too late for one and in time for another."""
-
     def __repr__(self) -> str:
         grace = f", grace={format_duration(self.grace_ms)}" if self.grace_ms else ""
         return f"{type(self).__name__}({format_duration(self.size_ms)}{grace})"
@@ -62,14 +59,14 @@ class KeyWindows(Windows):
 
     def found(self, kept: list[Entry], aggregates: Aggregates) -> dict[Span, AggregateState]:
         """Return the state of each window, by its start and end."""
-        first_ms = getattr(kept, "complete_ms", 0) if self.overlap else 0
+        first_ms = 0 if self.merges else getattr(kept, "complete_ms", 0)
         return {
             span: state for span, (state, _) in self.starting(kept, aggregates, first_ms, UNLIMITED).items()
         }
 
-    def last_ms(self, one: Entry) -> int:
+    def last_ms(self, entry: Entry) -> int:
         """Return the highest timestamp of the records in an entry."""
-        return int(one[-2])
+        return int(entry[-2])
 
 
 class session(KeyWindows):
@@ -85,6 +82,8 @@ class session(KeyWindows):
     Raises:
         ConfigError: A duration is invalid, or was given in both forms.
     """
+
+    merges = True
 
     def __init__(
         self,
@@ -143,8 +142,6 @@ class sliding(KeyWindows):
     Raises:
         ConfigError: A duration is invalid, or was given in both forms.
     """
-
-    overlap = True
 
     def __init__(
         self,

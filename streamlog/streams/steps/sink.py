@@ -10,10 +10,11 @@ from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.formats import Bytes, Format, written_format
+from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.topology import VALUES, Node, Operate
 from streamlog.streams.steps.evaluation import computed, filled, kept
 from streamlog.streams.steps.output_check import OutputCheck
-from streamlog.streams.tasks.task import OutputRecords, written
+from streamlog.streams.tasks.task import written
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task

@@ -23,7 +23,7 @@ from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.task_time import IdleCloseRule
 
 if TYPE_CHECKING:
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.rows.windows import Windows
     from streamlog.streams.steps.aggregates import Aggregates
     from streamlog.streams.tasks.task import Task
@@ -33,7 +33,7 @@ Closed = tuple[list[Any], list[Value], list[int]]
 
 
 def final(
-    program: Program, parent: Node, windows: Windows, idle_ms: int | None = None, at_end: bool = False
+    program: ProgramBuilder, parent: Node, windows: Windows, idle_ms: int | None = None, at_end: bool = False
 ) -> Node:
     """Add the step that follows a windowed aggregation and emits its closed windows.
 

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
-from streamlog.streams.rows.typedefs import AnyTable, Value
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.rows.windows import Windows, WindowValue
+from streamlog.streams.steps.typedefs import AnyTable
 from streamlog.streams.tasks.store import WINDOW_MARK
 
 if TYPE_CHECKING:

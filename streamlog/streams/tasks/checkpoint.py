@@ -35,8 +35,8 @@ from streamlog.errors import (
 )
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
+from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.tasks.large_values import LargeValues
-from streamlog.streams.tasks.store import ChangelogRecords
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

@@ -26,14 +26,14 @@ from streamlog.streams.tasks.disk import DiskRegion
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
+    from streamlog.streams.running.runnable import RunnableProgram
 
 REPLICAS: Final = "~replicas"
 """The suffix of the application name for the files of readers, which must not replace those of a stopped run."""
 _SUMMARY_KEY: Final = bytes(9)
 """This is in region 0, which no store has."""
 
-_stopped: Final[WeakKeyDictionary[StateStore, tuple[str, ref[Program]]]] = WeakKeyDictionary()
+_stopped: Final[WeakKeyDictionary[StateStore, tuple[str, ref[RunnableProgram]]]] = WeakKeyDictionary()
 """The files that this process keeps open after a run, each with the path of its application's first file."""
 
 forks.in_child(_stopped.clear)
@@ -102,7 +102,7 @@ class Disks:
         numbered = {name: (region.number, description) for name, (region, description) in stores.items()}
         self._store.write([(_SUMMARY_KEY, msgspec.msgpack.encode(_Summary(next(self._numbers), numbered)))])
 
-    def stop(self, program: Program) -> None:
+    def stop(self, program: RunnableProgram) -> None:
         """Let a later run in this process take the file. The stopped program then reads replicas of its stores."""
         if self._store is not None:
             _stopped[self._store] = self._path(0), ref(program)
@@ -137,7 +137,7 @@ class Disks:
         return os.path.abspath(os.path.join(parent, file_name(f"{self._application}~{number}")))
 
 
-def delete_unused_files(program: Program, cluster: Cluster) -> None:
+def delete_unused_files(program: RunnableProgram, cluster: Cluster) -> None:
     """Delete the disk stores of an application's stopped runs and readers."""
     with suppress(ConfigError, UnsupportedOperationError):  # the cluster has no local directory
         for name in (program.name, program.name + REPLICAS):

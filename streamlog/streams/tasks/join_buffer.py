@@ -33,9 +33,9 @@ import msgspec
 
 from streamlog.record import Headers
 from streamlog.streams.rows.formats import Bytes, Format
+from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.rows.typedefs import ComputeColumn, Value
 from streamlog.streams.tasks.deadlines import FOREVER
-from streamlog.streams.tasks.store import ChangelogRecords
 from streamlog.streams.tasks.stream_time import StreamTime
 
 if TYPE_CHECKING:

@@ -21,21 +21,21 @@ import re
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from streamlog.client.serde import Serde
 from streamlog.runtime import new_reentrant_lock
 from streamlog.streams.rows.formats import Bytes, Format
+from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.tasks.expiry import ExpiryIndex
-from streamlog.streams.tasks.store import ChangelogRecords, Store, StoreLayout
+from streamlog.streams.tasks.store import Store, StoreLayout
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
 
 if TYPE_CHECKING:
     from streamlog.streams.rows.topology import StoreSpec
-    from streamlog.streams.steps.sessions import KeyWindows
     from streamlog.streams.tasks.disk import DiskRegion
 
 ENTRY_MARK: Final = b"\xff\x00\xfe@"
@@ -64,11 +64,12 @@ class KeyWindowStore(StreamTime):
 
     def __init__(self, spec: StoreSpec, disk: DiskRegion | None = None) -> None:
         """Create an empty store. With `disk`, the states are kept there and only the index is in memory."""
-        windows = cast("KeyWindows", spec.windows)
+        windows = spec.windows
+        assert windows is not None
         super().__init__()
         self.name, self.disk = spec.name, disk
         self.entries = _CommittedEntries(self)
-        self._has_spans, self._keep_ms = not windows.overlap, windows.keep_ms
+        self._has_spans, self._keep_ms = windows.merges, windows.keep_ms
         self._states = Store(spec.name, _Boxed(spec.format.exact), None, disk)
         self._index: dict[bytes, list[Slot]] = {}
         self._expiry = ExpiryIndex(self._keep_ms)

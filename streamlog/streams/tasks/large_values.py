@@ -20,7 +20,8 @@ from struct import Struct
 from typing import Final
 
 from streamlog.streams.rows.formats import Bytes
-from streamlog.streams.tasks.store import ChangelogRecords, times_of
+from streamlog.streams.rows.records import ChangelogRecords
+from streamlog.streams.tasks.store import times_of
 
 PREFIX: Final = b"\xffstreamlog-fragment\0"
 FRAGMENT_BYTES_MAX: Final = 512 * 1024

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.streams.rows.batch import running_max
-from streamlog.streams.tasks.task import OutputRecords
+from streamlog.streams.rows.records import OutputRecords
 
 if TYPE_CHECKING:
     from streamlog.record import Headers

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.tasks.checkpoint import LoggedStore
 
 EVERY_MS: Final = 30_000
@@ -93,7 +93,7 @@ def _is_trimmed(fold: LoggedStore) -> bool:
 class AgeWatch:
     """A check that warns if retention may delete records that the application needs."""
 
-    def __init__(self, program: Program, cluster: Cluster) -> None:
+    def __init__(self, program: ProgramBuilder, cluster: Cluster) -> None:
         self._subject, self._cluster = program.subject, cluster
         self._tables = {spec.source_topic for spec, _ in program.topology.stores.values()}
         for topic in (table.topic for table in program.global_tables):

@@ -21,13 +21,14 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, compress, islice
 from operator import not_
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from streamlog.client.serde import INT64
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.formats import Bytes, Format, format_of
+from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.tasks.disk import DiskEntries, DiskFile
 from streamlog.streams.tasks.stream_time import StreamTime
@@ -41,16 +42,6 @@ MEMBER_MARK = b"\xff\x00\xfemember"
 
 SAMPLE_KEYS: Final = 100
 """The number of keys whose spelling a step checks."""
-
-
-class ChangelogRecords(NamedTuple):
-    """Changelog records, with one timestamp for all of them or one for each."""
-
-    keys: Bytes
-    values: Bytes
-    timestamps: int | list[int]
-    start_ms: int | None = None
-    """In a checkpoint, the window that all keys belong to. The keys then have no window suffix."""
 
 
 class StoreLayout(msgspec.Struct):

@@ -11,14 +11,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import groupby
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from streamlog._native import speedups
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.batch import RowBatch, joined
 from streamlog.streams.rows.copies import copied_rows
 from streamlog.streams.rows.error_policy import Faults
-from streamlog.streams.rows.formats import Bytes
+from streamlog.streams.rows.records import ChangelogRecords, OutputRecords
 from streamlog.streams.rows.topology import (
     Node,
     Operate,
@@ -28,49 +28,26 @@ from streamlog.streams.rows.topology import (
     Subtopology,
     handed_on,
 )
-from streamlog.streams.rows.typedefs import AnyStore
 from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.tasks.intake import BatchOrigin, TakenRecords
 from streamlog.streams.tasks.key_window_store import KeyWindowStore
 from streamlog.streams.tasks.ownership import Ownership
 from streamlog.streams.tasks.reorder_buffer import with_sort_times
 from streamlog.streams.tasks.resent_records import Bypasses, ResentRecords
-from streamlog.streams.tasks.store import ChangelogRecords, Store, joined_changes
+from streamlog.streams.tasks.store import Store, joined_changes
 from streamlog.streams.tasks.stream_time import StreamTime
 from streamlog.streams.tasks.task_time import TaskTime, TrackedTime
+from streamlog.streams.tasks.typedefs import AnyStore
 
 if TYPE_CHECKING:
-    from streamlog.record import Headers
     from streamlog.streams.rows.time_analysis import Timing
-    from streamlog.streams.steps.joins.as_of import LookupSample
-    from streamlog.streams.steps.joins.lookup_context import LookupContext
-    from streamlog.streams.steps.processor import Timer
     from streamlog.streams.tasks.checkpoint import LoggedStore
     from streamlog.streams.tasks.disk import DiskRegion
+    from streamlog.streams.tasks.progress import TimeProgress
 
 CHUNK_RECORDS: Final = 1_000
 SMALL_RECORDS: Final = 500
 """Changes with fewer records are concatenated, which is faster than sending each one."""
-
-
-class OutputRecords(NamedTuple):
-    """Records to write. Without a partition, the partitioner chooses one for each key."""
-
-    topic: str
-    keys: list[bytes | None]
-    values: Bytes
-    timestamps: int | list[int]
-    """One timestamp for all records, or one for each."""
-    partition: int | None = None
-    headers: Sequence[Headers] | None = None
-
-    def not_before(self, earliest_ms: int) -> OutputRecords:
-        """Return the records with each earlier timestamp replaced by this one."""
-        if isinstance(self.timestamps, int):
-            return self._replace(timestamps=max(self.timestamps, earliest_ms))
-        if min(self.timestamps) >= earliest_ms:
-            return self
-        return self._replace(timestamps=[max(time, earliest_ms) for time in self.timestamps])
 
 
 def written(
@@ -101,6 +78,20 @@ def new_store(spec: StoreSpec, open_disk: Callable[[], DiskRegion] | None) -> An
     return KeyWindowStore(spec, disk)
 
 
+class Schedule(Protocol):
+    """The schedule of a timer, which a task commits with its offsets. `steps.processor.Timer` implements it."""
+
+    key: str
+    due_ms: int | None
+    kept_ms: int | None
+    is_unsaved: bool
+
+    def is_due(self, wall_ms: int) -> bool: ...
+    def restore(self, inputs: Iterable[TimeProgress], wall_ms: int) -> None: ...
+    def resume(self, kept_ms: int | None) -> None: ...
+    def commit(self) -> None: ...
+
+
 class Task:
     """Runs the steps of one subtopology for one partition number.
 
@@ -114,8 +105,8 @@ class Task:
         stream_ms: The highest event time that has been read.
         committed_ms: The same before the current batch.
         first_ms: The lowest event time of the first batch, or -1 if the stores had a stream time before it.
-        lookups: A sample of the lookups of each join with a table.
-        lookup_contexts: The state that each such join shares with the other tasks of the process.
+        contexts: The state that a step shares with the other tasks of the process. The step chooses its type.
+        samples: The observations that a step keeps for the report at the end of the input, in a type of its own.
         next_results: For each step that holds results back, a function that returns when the next one is due.
         last_order: The position of the current batch's last record.
     """
@@ -130,13 +121,13 @@ class Task:
         timing: Timing,
         timed: Callable[[Task, Node, Operate], Operate],
         resent: ResentRecords,
-        lookup_contexts: Mapping[Node, LookupContext],
+        contexts: Mapping[Node, object],
     ) -> None:
         self.plan = plan
         self.partition = partition
         self.faults = faults
         self.globals = shared or {}
-        self.lookup_contexts = lookup_contexts
+        self.contexts = contexts
         self._open_disk = open_disk
         self._timing = timing
         self._resent = resent
@@ -150,12 +141,12 @@ class Task:
         self.stream_ms = self.committed_ms = -1
         self.first_ms: int | None = None
         self.last_order = 0
-        self.lookups: dict[Node, LookupSample] = {}
+        self.samples: dict[Node, object] = {}
         self.next_results: dict[Node, Callable[[], int | None]] = {}
         numbers = {node: number for number, node in enumerate(plan.nodes)}
         self._numbers = numbers
         self._at = 0
-        self.timers: list[Timer] = []
+        self.timers: list[Schedule] = []
         self._steps: list[tuple[Operate, list[int], bool]] = []
         for node in plan.nodes:
             is_source = node.topic is not None or (isinstance(node, RepartitionNode) and not node.is_inline)

@@ -13,8 +13,8 @@ from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
 from streamlog.streams.tasks.watermarks import Watermark, WatermarkInput, clock_key
 
 if TYPE_CHECKING:
+    from streamlog.streams.rows.records import OutputRecords
     from streamlog.streams.rows.topology import Subtopology
-    from streamlog.streams.tasks.task import OutputRecords
 
 
 class IdleTimeouts(NamedTuple):

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from streamlog.streams.tasks.task import OutputRecords
+from streamlog.streams.rows.records import OutputRecords
 from tests.support.backend_kinds import cluster_of_kind
 
 

@@ -21,10 +21,10 @@ import streamlog
 from streamlog import Streams, col, pitfalls
 from streamlog.client.services.internals import producers_of
 from streamlog.errors import TopicAuthorizationError
+from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.running.copartitioning import Copartitioning
 from streamlog.streams.running.main_loop import opened
 from streamlog.streams.tasks import checkpoint
-from streamlog.streams.tasks.task import OutputRecords
 from tests.streams.partitioned_joins import NUMBERS, PARTITIONS, Shop
 
 

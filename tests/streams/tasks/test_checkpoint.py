@@ -8,8 +8,9 @@ import pytest
 import streamlog
 from streamlog.errors import DiskFullError
 from streamlog.streams import Streams, tumbling
+from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.tasks import checkpoint
-from streamlog.streams.tasks.store import ChangelogRecords, Store
+from streamlog.streams.tasks.store import Store
 from streamlog.testing import Simulation
 
 

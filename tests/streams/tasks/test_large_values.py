@@ -6,8 +6,8 @@ import random
 
 import pytest
 
+from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.tasks.large_values import PREFIX, LargeValues
-from streamlog.streams.tasks.store import ChangelogRecords
 
 LIMIT = 2_000
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.tasks.output_buffer import SEND_RECORDS, combined
-from streamlog.streams.tasks.task import OutputRecords
 
 HEADERS = (("h", b"1"),)
 

@@ -29,9 +29,9 @@ from streamlog.sql.typedefs import Parameters
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
-from streamlog.streams.rows.typedefs import AnyStream, AnyTable, StreamOrTable
 from streamlog.streams.steps.joins.candidates import NewSearch
 from streamlog.streams.steps.joins.lookup_node import LookupRule
+from streamlog.streams.steps.typedefs import AnyStream, AnyTable, StreamOrTable
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task

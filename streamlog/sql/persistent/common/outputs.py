@@ -26,8 +26,8 @@ from streamlog.sql.typedefs import Parameters
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.copies import read_only
 from streamlog.streams.rows.topology import ALL, VALUES, Node, upstream_of
-from streamlog.streams.rows.typedefs import AnyStream
 from streamlog.streams.steps.sink import converted
+from streamlog.streams.steps.typedefs import AnyStream
 
 if TYPE_CHECKING:
     from streamlog.sql.formats.event_time import EventTime

@@ -140,7 +140,14 @@ class RowExpressions:
         numbers = {} if numbers is None else numbers
         computes = [
             self._part_of_key(
-                part, numbers.setdefault(position, KeyNumbers(written(part, self._parameters), None))
+                part,
+                numbers.setdefault(
+                    position,
+                    KeyNumbers(
+                        f"expression {written(part, self._parameters)}",
+                        remedy="CAST them to a DECIMAL with a scale",
+                    ),
+                ),
             )
             for position, part in enumerate(expressions)
         ]

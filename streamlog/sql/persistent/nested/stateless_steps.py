@@ -29,8 +29,8 @@ from streamlog.sql.typedefs import Column
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.topology import CLOCK, EACH, OLDS, VALUES, Node, Operate
-from streamlog.streams.rows.typedefs import AnyStream, AnyTable, StreamOrTable
 from streamlog.streams.steps.evaluation import computed
+from streamlog.streams.steps.typedefs import AnyStream, AnyTable, StreamOrTable
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task

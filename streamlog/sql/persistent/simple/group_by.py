@@ -26,8 +26,9 @@ from streamlog.sql.typedefs import Block, Column
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.copies import read_only
 from streamlog.streams.rows.expressions import ColumnFunction
-from streamlog.streams.rows.typedefs import AggregateState, AnyStream, AnyTable, StreamOrTable
+from streamlog.streams.rows.typedefs import AggregateState
 from streamlog.streams.steps.aggregation import add_aggregation
+from streamlog.streams.steps.typedefs import AnyStream, AnyTable, StreamOrTable
 from streamlog.streams.table import Table
 
 if TYPE_CHECKING:

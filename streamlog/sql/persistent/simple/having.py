@@ -12,7 +12,8 @@ from itertools import compress
 from streamlog.sql.conversions import collecting
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import EACH, HAVING, OLDS, VALUES, Node
-from streamlog.streams.rows.typedefs import AggregateState, AnyTable
+from streamlog.streams.rows.typedefs import AggregateState
+from streamlog.streams.steps.typedefs import AnyTable
 
 Condition = Callable[[list[bytes | None], list[AggregateState]], list[bool]]
 """Returns whether each group satisfies HAVING, given the record keys and the states."""

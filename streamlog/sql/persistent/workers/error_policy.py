@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.record import Record
     from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
-    from streamlog.streams.tasks.task import OutputRecords
+    from streamlog.streams.rows.records import OutputRecords
 
 OPTIONS: Final = ("on_error", "dead_letters")
 MESSAGE_CHARS_MAX: Final = 200

@@ -15,8 +15,9 @@ from streamlog.config.durations import format_duration
 from streamlog.errors import StreamlogError
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.topology import RepartitionNode, topics_of, upstream_of
-from streamlog.streams.rows.typedefs import AnyTable, Value
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.sessions import KeyWindows
+from streamlog.streams.steps.typedefs import AnyTable
 from streamlog.streams.tasks.store import WINDOW_MARK
 
 if TYPE_CHECKING:

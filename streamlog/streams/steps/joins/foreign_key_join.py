@@ -29,6 +29,7 @@ from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import UNNAMED, Bytes, Format
 from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.key_quotes import KeyQuotes
+from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.topology import (
     EACH,
     OLDS,
@@ -38,16 +39,16 @@ from streamlog.streams.rows.topology import (
     RepartitionNode,
     StoreSpec,
 )
-from streamlog.streams.rows.typedefs import AnyTable, Value
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.evaluation import all_computed, kept
 from streamlog.streams.steps.joins.as_of import AsOf
 from streamlog.streams.steps.joins.join_keys import KeyEncoder, guard
 from streamlog.streams.steps.joins.table_join import SIDES, ValueJoiner, checked_joiner
 from streamlog.streams.steps.materialize import materialized
-from streamlog.streams.tasks.task import OutputRecords
+from streamlog.streams.steps.typedefs import AnyTable
 
 if TYPE_CHECKING:
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.tasks.task import Task
 
 Output = list[tuple["bytes | None", Value, int, int]]
@@ -80,7 +81,7 @@ def join_foreign(
         f"{left.node.meaning}-{word}-{right.node.meaning}-on-{foreign_key}"
     )
 
-    numbers = KeyNumbers(word, program)
+    numbers = program.key_numbers(word)
 
     def spec(part: str) -> StoreSpec:
         return StoreSpec(f"{name}-{part}", program.format("msgpack", "value"), left.key_format)
@@ -140,7 +141,7 @@ class SubscriptionSender:
         is_left_join: bool,
         format: Format,
         numbers: KeyNumbers,
-        program: Program,
+        program: ProgramBuilder,
     ) -> None:
         assert node.store is not None
         self._task, self._node, self._foreign_key, self._is_left_join = task, node, foreign_key, is_left_join

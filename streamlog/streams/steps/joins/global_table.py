@@ -18,20 +18,19 @@ from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.formats import written_keys
-from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.key_quotes import KeyQuotes
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
-from streamlog.streams.rows.typedefs import AnyStream
 from streamlog.streams.steps.evaluation import computed
 from streamlog.streams.steps.joins.join_keys import KeyEncoder, SpellingCheck, in_format
 from streamlog.streams.steps.joins.table_join import SIDES, checked_joiner
+from streamlog.streams.steps.typedefs import AnyStream
 from streamlog.streams.tasks.restoration import take_rows
 from streamlog.streams.tasks.store import Store, stored_keys
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.rows.error_policy import Faults
     from streamlog.streams.tasks.task import Task
 
@@ -41,7 +40,7 @@ class GlobalTable:
 
     kind = "global table"
 
-    def __init__(self, program: Program, spec: StoreSpec) -> None:
+    def __init__(self, program: ProgramBuilder, spec: StoreSpec) -> None:
         assert spec.source_topic is not None
         self.program, self.spec, self.topic = program, spec, spec.source_topic
         spec.key_format.compare()
@@ -132,7 +131,7 @@ def join_global(
     if chosen is None:
         stream = in_format(stream, table.spec.key_format)
     format = None if value is None else program.format(value, "value")
-    numbers = KeyNumbers(word, program)
+    numbers = program.key_numbers(word)
 
     def open(task: Task) -> Operate:
         store, key_format = task.globals[table.topic], table.spec.key_format

@@ -21,12 +21,13 @@ from streamlog.errors import ConfigError, DeserializationError, SerializationErr
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import ComputedKeys, Format, key_converter, uses_registry, written_keys
 from streamlog.streams.rows.topology import ALL, Node, Operate, handed_on
-from streamlog.streams.rows.typedefs import StreamOrTable, Value
+from streamlog.streams.rows.typedefs import Value
+from streamlog.streams.steps.typedefs import StreamOrTable
 from streamlog.streams.tasks.store import SAMPLE_KEYS, stored_keys
 from streamlog.values.keys import spelling_of, written_key
 
 if TYPE_CHECKING:
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.tasks.task import Task
 
 T = TypeVar("T", bound=StreamOrTable)
@@ -204,7 +205,7 @@ def guarded(result: T, *sides: StreamOrTable) -> T:
     return result
 
 
-def guard_merge(node: Node, program: Program, formats: list[Format], result: Format) -> None:
+def guard_merge(node: Node, program: ProgramBuilder, formats: list[Format], result: Format) -> None:
     """Add a `SpellingCheck` for each pair of a merge's inputs. It applies if a later step compares the keys.
 
     The inputs may be meant to have no key in common, so it only warns, unless `result` would misread strings.
@@ -240,7 +241,7 @@ def guard_merge(node: Node, program: Program, formats: list[Format], result: For
     node.open = open
 
 
-def guard(node: Node, program: Program, formats: list[Format], has_windows: bool) -> None:
+def guard(node: Node, program: ProgramBuilder, formats: list[Format], has_windows: bool) -> None:
     """Add a `SpellingCheck` to the node of a join, whose parents are the two sides."""
     if has_windows or not program.hooks.checks_keys:
         return

@@ -9,7 +9,7 @@ from streamlog.streams.rows.topology import Node, RepartitionNode, SourceNode, t
 from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
 
 STORING: Final = ("table", "to_table", "kept")
 """The kinds of steps that store the latest value of each key, and pass their rows on."""
@@ -39,7 +39,7 @@ class LookupNode(Node):
     """A join whose parents are a stream and a materialized table."""
 
     rule: LookupRule
-    program: Program
+    program: ProgramBuilder
 
     @property
     def table_steps(self) -> set[Node]:

@@ -36,17 +36,18 @@ from streamlog.streams.rows.arguments import Buffering, described
 from streamlog.streams.rows.batch import RowBatch, has_none, joined
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
-from streamlog.streams.rows.typedefs import AnyStream, Value
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.joins.candidates import CandidateRule, NewSearch, join_candidates
 from streamlog.streams.steps.joins.searched_keys import SearchedKeys
 from streamlog.streams.steps.joins.table_join import SIDES, ValueJoiner, checked_condition, checked_joiner
 from streamlog.streams.steps.keyed_state import Lifetime
 from streamlog.streams.steps.repartition import settled
+from streamlog.streams.steps.typedefs import AnyStream
 from streamlog.streams.tasks.deadlines import FOREVER
 from streamlog.streams.tasks.join_buffer import BufferedRecord, JoinBuffer, UnmatchedRecord, timestamp_of
 
 if TYPE_CHECKING:
-    from streamlog.streams.program import Program
+    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.tasks.task import Task
 
 CHUNK_RECORDS: Final = 1_000
@@ -402,7 +403,7 @@ def _left_rows(batch: JoinBatch, pairs: JoinedPairs) -> RowBatch:
 
 
 def add_join(
-    program: Program,
+    program: ProgramBuilder,
     word: str,
     sides: Sequence[JoinSide],
     joiner: ValueJoiner,

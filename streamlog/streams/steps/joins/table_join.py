@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import compress, starmap
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 
@@ -31,15 +31,17 @@ from streamlog.streams.rows.copies import copied, is_read_only, read_only
 from streamlog.streams.rows.expressions import Expression
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
-from streamlog.streams.rows.typedefs import AnyStream, AnyTable, Value
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.evaluation import filled, kept
 from streamlog.streams.steps.joins.as_of import AsOf, LateLookups, LookupSample
 from streamlog.streams.steps.joins.lookup_node import DEFAULT_RULE, LookupNode, LookupRule
 from streamlog.streams.steps.joins.stale_lookups import StaleLookups
 from streamlog.streams.steps.materialize import materialized
 from streamlog.streams.steps.repartition import settled
+from streamlog.streams.steps.typedefs import AnyStream, AnyTable
 
 if TYPE_CHECKING:
+    from streamlog.streams.steps.joins.lookup_context import LookupContext
     from streamlog.streams.tasks.task import Task
 
 Joiner = Callable[[Value, Value], Value]
@@ -166,11 +168,12 @@ def join_table(
 
     def open(task: Task) -> Operate:
         as_of = AsOf(table, task, with_timestamps=node.is_versioned)
-        context = task.lookup_contexts.get(node)  # a task that only repeats the steps has none
+        # A task that only repeats the steps has no context.
+        context = cast("LookupContext | None", task.contexts.get(node))
         is_checked = not (
             node.rule.wants_latest or as_of.is_aggregated
         )  # an aggregate changes with every record
-        sample = task.lookups[node] = LookupSample(as_of, drops_misses=needs_table and is_checked)
+        sample = task.samples[node] = LookupSample(as_of, drops_misses=needs_table and is_checked)
         late = LateLookups(as_of, task, node, program.cluster) if is_checked else None
         stale = StaleLookups(node, task, context.earlier_lookups) if context and node.rule.view else None
 

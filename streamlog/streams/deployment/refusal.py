@@ -1,0 +1,26 @@
+"""Build the error that keeps a program from starting when its plan has unsafe findings."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from streamlog.errors import TopologyChangedError
+from streamlog.streams.deployment.findings import Finding, Kind, Plan
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streamlog.streams.program import Program
+
+_OF_STORES: Final = (
+    *(Kind.CHANGED, Kind.RENAMED, Kind.OVER_TABLE, Kind.STALE),
+    *(Kind.DELETED, Kind.UNFINISHED, Kind.SHARED, Kind.UNDELETED),
+)
+"""The kinds of findings whose name is that of a store."""
+
+
+def refusal(program: Program, findings: Iterable[Finding]) -> TopologyChangedError:
+    """Return the error for the findings that keep a program from running."""
+    refused = tuple(finding for finding in findings if not finding.is_safe)
+    store = next((finding.name for finding in refused if finding.kind in _OF_STORES), None)
+    return TopologyChangedError(program.hooks.explain_refusal(Plan(program.name, refused)), store=store)

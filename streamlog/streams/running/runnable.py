@@ -1,0 +1,62 @@
+"""`RunnableProgram`: a program together with the state of its current or most recent run."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from copy import copy
+from typing import TYPE_CHECKING
+
+from streamlog.client.services.internals import runtime_of
+from streamlog.streams.builder import ProgramBuilder
+from streamlog.streams.running.run_state import RunState
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+    from collections.abc import Iterator
+
+    from typing_extensions import Self
+
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.hooks import Hooks
+    from streamlog.streams.program import Options
+    from streamlog.streams.running.main_loop import ThreadedRun
+
+
+class RunnableProgram(ProgramBuilder):
+    """A program that an engine can run. Everything that a run changes is in `run`."""
+
+    def __init__(self, name: str, cluster: Cluster | str | None, options: Options, hooks: Hooks) -> None:
+        super().__init__(name, cluster, options, hooks)
+        self.run = RunState()
+
+    @property
+    def is_running(self) -> bool:
+        return self.run.engine is not None
+
+    @contextmanager
+    def substituted(self, cluster: Cluster, options: Options) -> Iterator[RunnableProgram]:
+        """Yield a program that runs the same steps on another cluster, without using this one's state.
+
+        The two share their topology, so only one may run at a time. Steps may hold views of this program's
+        stores, so those read the copy's stores until the block ends. Likewise, formats use its schema registry.
+        """
+        other = copy(self)
+        other._cluster = cluster
+        other.runtime = runtime_of(cluster)
+        other.options = options
+        other.run = RunState(is_started=True)
+        try:
+            self._set_substitute(other)
+            yield other
+        finally:
+            self._set_substitute(None)
+
+    def _set_substitute(self, other: Self | None) -> None:
+        self.substitute = other
+        self.use_schemas_of(None if other is None else other.cluster)
+
+    def background_run(self, stop_at_end: bool, loop: AbstractEventLoop) -> ThreadedRun:
+        """Prepare a run for `streamlog.aio`, which cannot import this package. Async steps run on `loop`."""
+        from streamlog.streams.running.background import BackgroundRun
+
+        return BackgroundRun(self, stop_at_end, loop)
