@@ -21,7 +21,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest, plural
 from streamlog.runtime import WARNING, Logger, new_process_lock
 from streamlog.runtime.hooks import forks
@@ -136,24 +135,21 @@ def take() -> list[str]:
 
 
 def checked_names(names: object, option: str = "ignore_warnings") -> frozenset[str]:
-    """Return the names that a user gave, as one string or several. Raise ConfigError for an unknown one."""
+    """Return the names that a user gave, as one string or several.
+
+    An unknown name is logged and left out, because a program must keep starting after a warning has been removed.
+    """
     if not names:
         return frozenset()
     from streamlog.pitfalls.catalogue import PITFALLS
 
     given = list(names) if isinstance(names, Iterable) and not isinstance(names, str) else [names]
-    for name in given:
-        if not isinstance(name, str) or name not in PITFALLS:
-            near = closest(str(name), PITFALLS)
-            hint = f"did you mean {near!r}?" if near else "each warning ends with its name, in brackets"
-            raise ConfigError(
-                f"invalid {option}: no warning is named {name!r}; {hint}",
-                option=option,
-                value=name,
-                allowed="the names of warnings",
-                suggestion=near,
-            )
-    return frozenset(map(str, given))
+    known = frozenset(name for name in map(str, given) if name in PITFALLS)
+    for name in sorted(set(map(str, given)) - known):
+        near = closest(name, PITFALLS)
+        hint = f"did you mean {near!r}?" if near else "remove it"
+        Logger("streamlog").log(WARNING, "%s: no warning is named %r; %s", option, name, hint)
+    return known
 
 
 def ignore(cluster: object, names: frozenset[str] = frozenset()) -> None:

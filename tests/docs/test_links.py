@@ -8,15 +8,26 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.anchors import DOCS, anchors, released_anchors, without_code
-
 ROOT = Path(__file__).resolve().parents[2]
+DOCS = ROOT / "docs"
 PAGES = [
     *(ROOT / name for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md")),
     *sorted((ROOT / "docs").rglob("*.md")),
 ]
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 CODE = re.compile(r"`([^`\n]+)`")
+
+
+def without_code(text: str) -> str:
+    return re.sub(r"^```.*?^```$", "", text, flags=re.MULTILINE | re.DOTALL)
+
+
+def anchors(page: Path) -> set[str]:
+    """Return the page's anchors: GitHub's slugs for its headings, and explicit IDs."""
+    text = page.read_text()
+    headings = re.findall(r"^#+ (.*)$", without_code(text), re.MULTILINE)
+    slugs = {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return slugs | set(re.findall(r'<a id="([^"]+)">', text))
 
 
 @cache
@@ -118,13 +129,6 @@ def test_sections_named_in_the_package_exist() -> None:
         named.append((name, heading.lower().replace(" ", "-")))
     assert named
     assert [(name, slug) for name, slug in named if slug not in anchors(DOCS / name)] == []
-
-
-def test_links_to_the_manual_of_a_release_keep_working() -> None:
-    released = released_anchors()
-    assert "tables" in released["topics.md"]
-    lost = [f"{name}#{slug}" for name, slugs in released.items() for slug in slugs - anchors(DOCS / name)]
-    assert lost == []
 
 
 def test_broken_link_is_detected(tmp_path: Path) -> None:

@@ -7,7 +7,6 @@ import pytest
 
 import streamlog
 from streamlog import pitfalls
-from streamlog.errors import ConfigError
 from streamlog.pitfalls.catalogue import PITFALLS
 from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
@@ -80,7 +79,10 @@ def test_warning_is_ignored_while_the_cluster_is_open(tmp_path, caplog, options,
     assert caplog.messages == ["topic 'orders': 2 records were lost. Keep them [records-lost]"]
 
 
-def test_misspelled_name_is_rejected_before_opening(tmp_path):
-    with pytest.raises(ConfigError, match="no warning is named 'record-lost'; did you mean 'records-lost'"):
-        streamlog.open(tmp_path / "data", ignore_warnings=["record-lost"])
-    assert not (tmp_path / "data").exists()
+def test_unknown_name_is_logged_and_the_others_are_ignored(tmp_path, caplog):
+    with streamlog.open(tmp_path, ignore_warnings=["record-lost", "records-lost", "zzz"]):
+        lose(5)
+    assert caplog.messages == [
+        "ignore_warnings: no warning is named 'record-lost'; did you mean 'records-lost'?",
+        "ignore_warnings: no warning is named 'zzz'; remove it",
+    ]

@@ -1,4 +1,4 @@
-"""Describe the public interface as data: names, arguments, attributes, options, commands, errors and warnings.
+"""Describe the public interface as data: names, arguments, attributes, options, commands and errors.
 
 An object returned by a public function is public too, such as the future from `producer.send(...)`. Classes
 are therefore found through the annotations of public functions, properties and fields.
@@ -20,7 +20,6 @@ from typing import Any
 
 from streamlog import config
 from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
-from streamlog.pitfalls.catalogue import PITFALLS
 
 MODULES = (
     *("streamlog", "streamlog.aio", "streamlog.config", "streamlog.errors", "streamlog.serde"),
@@ -39,8 +38,6 @@ MADE_BY_CALLS = {
     *("Connection", "Connectors", "Cursor", "EventStore", "History"),
 }
 """Classes that users get from a function or method, and never construct."""
-WITHOUT_MODULE = {"Connectors"}
-"""Exported classes that earlier releases recorded under their bare names."""
 INSIDE = {
     *("ClusterConfig", "ConsumerConfig", "Option", "ProducerConfig", "TopicConfig"),
     *("T", "only_bytes", "resolve_deserializer", "resolve_serializer", "to_bytes"),
@@ -76,18 +73,12 @@ def interface() -> dict[str, Facts]:
         "other spellings of options": {role: spellings(role) for role in ROLES},
         "options without effect": {role: sorted(ROLES[role].WITHOUT_EFFECT) for role in ROLES},
         "values options take": {role: values(role) for role in ROLES},
-        "warnings": sorted(PITFALLS),
         "commands": commands(),
         "pytest": fixtures(),
     }
 
 
 # -- names, arguments, attributes --------------------------------------------------------------------------
-
-
-def class_paths() -> list[str]:
-    """Return the module and name of each public class, by which a pickle refers to it."""
-    return sorted(f"{kind.__module__}:{kind.__qualname__}" for kind in names_and_classes()[1].values())
 
 
 def names_and_classes() -> tuple[Facts, dict[str, type]]:
@@ -106,7 +97,7 @@ def names_and_classes() -> tuple[Facts, dict[str, type]]:
                 names[path] = f"alias of {what.__name__}"
             elif not issubclass(what, Exception):
                 names[path] = "class" if name in MADE_BY_CALLS else signature(what)
-                public[what] = name if name in WITHOUT_MODULE else path
+                public[what] = path
             elif module_name != "streamlog.errors":
                 names[path] = "error"
     given = {

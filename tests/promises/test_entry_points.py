@@ -1,4 +1,4 @@
-"""Backward compatibility of the documented paths that `interface.json` does not cover."""
+"""The documented import paths that `names.json` does not cover keep working."""
 
 import pkgutil
 import subprocess

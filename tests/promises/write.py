@@ -1,4 +1,4 @@
-"""Record a release's compatibility baseline: its interface, its behavior and the directories that it writes.
+"""Store the directories that a release writes, which every later release must open.
 
     python -m tests.promises.write RELEASE        writes tests/promises/RELEASE/
     python -m tests.promises.write RELEASE NAME   writes only NAME, which is in `unfinished_work` or `PROGRAMS`
@@ -16,16 +16,16 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from tests.promises import contents
 from tests.promises.applications import write_applications
 from tests.promises.archives import write_archive
-from tests.promises.behavior.programs import PROGRAMS, record
+from tests.promises.behavior.programs import PROGRAMS, run_round
 from tests.promises.connectors import start_connectors
 from tests.promises.directories import write_directories
 from tests.promises.events import start_events
 from tests.promises.files import start_files
 from tests.promises.imports import start_imports
 from tests.promises.indexed_topics import start_indexed_topics
-from tests.promises.interface import class_paths, interface
 from tests.promises.jobs import start_jobs, start_periodic_jobs
 from tests.promises.queries import start_queries
 from tests.promises.uuid_keys import start_uuid_keys
@@ -72,23 +72,20 @@ def main(release: str, only: str | None = None) -> None:
     (folder / "behavior").mkdir(parents=True, exist_ok=True)
     for name, program in PROGRAMS.items():
         if only in (None, name):
-            write_json(
-                folder / "behavior" / f"{name}.json", record(program, folder / "behavior" / f"{name}.zip")
-            )
+            write_archive(folder / "behavior" / f"{name}.zip", partial(run_round, program, 0))
     for name, start in unfinished_work(release).items():
         if only in (None, name):
             write_archive(folder / f"{name}.zip", start)
     if only is not None:
         return
-    contents = {
-        "interface": interface(),
-        "class-paths": class_paths(),
+    recordings = {
         "applications": write_applications(folder),
         **dict(write_directories(folder)),
     }
-    for name, content in contents.items():
+    for name, content in recordings.items():
         write_json(folder / f"{name}.json", content)
 
 
 if __name__ == "__main__":
     main(*sys.argv[1:])
+    contents.main()

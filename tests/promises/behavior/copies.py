@@ -61,7 +61,7 @@ def sinks(cluster: Cluster, round_number: int) -> Results:
 
 
 def sources(cluster: Cluster, round_number: int) -> Results:
-    """Import into declared and undeclared topics. Only a connector from 0.1.0 keeps a row that the class cannot read."""
+    """Import into declared and undeclared topics. A row that the class cannot read stops its connector."""
     rows = [
         [(1, "tea", 9.5, "2026-01-05", "a"), (2, "jam", 100.25, "2026-01-06", "b")],
         [(3, "rye", 20.5, "2026-01-07", "a"), (4, "oil", None, "2026-01-08", "b")],

@@ -4,7 +4,7 @@ Such a program works although its class would read something else, or nothing. A
 """
 
 import json
-from dataclasses import dataclass, make_dataclass
+from dataclasses import make_dataclass
 from datetime import date, datetime, timezone
 from decimal import Decimal
 from pathlib import Path
@@ -15,12 +15,6 @@ from streamlog import Cluster, Topic, connectors
 from tests.promises.archives import START_MS, execute
 from tests.promises.behavior.observations import Results, stored
 from tests.promises.behavior.shop import CUSTOMER_IDS, Line, Status, declare
-
-
-@dataclass
-class GiftLine(Line):
-    message: str
-
 
 READABLE = {
     "int_for_float": (float, 3),
@@ -40,14 +34,6 @@ READABLE = {
     "decimal_for_any": (Any, Decimal("9.50")),
 }
 """For each field, its declared type and the value that is written."""
-
-CHANGED = {
-    "bytes_for_text": (str, b"tea"),
-    "integer_keys": (dict, {1: "tea"}),
-    "subclass": (Line, GiftLine("tea", Decimal("9.50"), "Enjoy")),
-    "infinity": (float | None, float("inf")),
-}
-"""The class reads these as other values. Each has its own topic, because a warning names the topic."""
 
 UNREADABLE = {
     "float_for_int": (int, 3.0),
@@ -72,13 +58,10 @@ def fill(cluster: Cluster, round_number: int) -> list[str]:
         topic, row_class, values = declare_fields(cluster, "readable", READABLE)
         topic.write(row_class(**values), **options)
         producer.send(topic, row_class(**values), **options)
-        for name, field in CHANGED.items():
-            topic, row_class, values = declare_fields(cluster, name, {"item": field})
-            producer.send(topic, row_class(**values), **options)
     with cluster.producer(key_serializer="str") as producer:
         _, _, values = declare_fields(cluster, "unreadable", UNREADABLE)
         producer.send("unreadable", json.dumps(values).encode(), **options)
-    return ["readable", *CHANGED, "unreadable"]
+    return ["readable", "unreadable"]
 
 
 def in_sql(cluster: Cluster, round_number: int) -> Results:

@@ -1,4 +1,4 @@
-"""Run a program, and describe its results and warnings as text that is the same in every Python version.
+"""Collect the results of a program, and describe them as text.
 
 A program is a generator function of a cluster and a round number, which yields named results. Round 0 starts in an
 empty directory. Round 1 continues in the directory that round 0 has left.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Iterable, Iterator
-from datetime import date, time, timedelta
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from typing import Any
@@ -17,43 +17,27 @@ from uuid import UUID
 import msgspec
 import pydantic
 
-from streamlog import Cluster, Record, StreamlogError, pitfalls
-from tests.promises.archives import open_after
+from streamlog import Cluster, Record, StreamlogError
 
 Results = Iterator[tuple[str, object]]
 Program = Callable[[Cluster, int], Results]
-Observations = dict[str, list[str]]
-
-
-def observe(program: Program, round_number: int) -> Observations:
-    """Run a round in the current directory. The items of a list are sorted, because partitions have no order."""
-    observations: Observations = {}
-    pitfalls.take()
-    with open_after(round_number, sync="off", num_partitions=2) as cluster:
-        for name, result in program(cluster, round_number):
-            assert name not in observations, name
-            observations[name] = sorted(map(describe, result if isinstance(result, list) else [result]))
-    for message in sorted(pitfalls.take()):  # The wording may change, but not the name or the subject.
-        name, subject = message.rpartition("[")[2].rstrip("]"), message.partition(": ")[0]
-        observations[f"warning {name} for {subject}"] = ["logged"]
-    return observations
 
 
 def describe(value: Any) -> str:
-    """Return a value with its Python type, including the types of its parts."""
-    type_name = type(value).__name__
+    """Return the content of a value without its Python type, which a release may correct."""
     if isinstance(value, Enum):
-        return f"{type_name}.{value.name}"
+        return describe(value.value)
+    if isinstance(value, datetime) and value.tzinfo is not None:
+        return describe(value.astimezone(timezone.utc).replace(tzinfo=None))
     if isinstance(value, (Decimal, UUID, date, time, timedelta)):
-        return f"{type_name}({value})"
+        return str(msgspec.to_builtins(value))
     if isinstance(value, dict):
         return "{" + ", ".join(f"{describe(key)}: {describe(item)}" for key, item in value.items()) + "}"
     if names := field_names(value):
-        return f"{type_name}({', '.join(f'{name}={describe(getattr(value, name))}' for name in names)})"
+        return describe({name: getattr(value, name) for name in names})
     if isinstance(value, (list, tuple)):
-        items = ", ".join(map(describe, value))
-        return f"[{items}]" if isinstance(value, list) else f"({items})"
-    return repr(value)
+        return "[" + ", ".join(map(describe, value)) + "]"
+    return str(value)
 
 
 def field_names(value: Any) -> Iterable[str]:

@@ -1,13 +1,12 @@
-"""The programs whose behavior each release records."""
+"""The programs that each release starts, and that every later one continues."""
 
 from __future__ import annotations
 
 from functools import partial
-from pathlib import Path
 
-from tests.promises.archives import extract, pack, scratch_directory
+from tests.promises.archives import open_after
 from tests.promises.behavior import applications, clients, copies, loose_values, queries
-from tests.promises.behavior.observations import Observations, Program, observe
+from tests.promises.behavior.observations import Program, describe
 
 # Plain `pytest` runs only the first program.
 PROGRAMS: dict[str, Program] = {
@@ -28,15 +27,13 @@ PROGRAMS: dict[str, Program] = {
     "loose-values-in-sql": loose_values.in_sql,
     "loose-values-in-sinks": loose_values.in_sinks,
 }
-ROUNDS = {"new": 0, "stored": 1}
-"""The round that runs on a new directory, and the one that runs on the directory that a release has stored."""
 
 
-def record(program: Program, archive: Path) -> dict[str, Observations]:
-    """Run both rounds, save the directory between them, and return their observations."""
-    with scratch_directory() as scratch:
-        new = observe(program, ROUNDS["new"])
-        pack(scratch, archive)
-    with scratch_directory() as scratch:
-        extract(archive, scratch)
-        return {"new": new, "stored": observe(program, ROUNDS["stored"])}
+def run_round(program: Program, round_number: int) -> dict[str, list[str]]:
+    """Run a round in the current directory. The items of a list are sorted, because partitions have no order."""
+    results = {}
+    with open_after(round_number, sync="off", num_partitions=2) as cluster:
+        for name, result in program(cluster, round_number):
+            assert name not in results, name
+            results[name] = sorted(map(describe, result if isinstance(result, list) else [result]))
+    return results

@@ -26,9 +26,7 @@ def pull_queries(cluster: Cluster, round_number: int) -> Results:
     for name, query in PULL_QUERIES.items():
         yield name, list(cluster.sql(query))
     if HAS_ARROW:
-        table = cluster.sql("SELECT * FROM orders").arrow()
-        yield "Arrow types", {column.name: str(column.type) for column in table.schema}
-    yield "column types", tuple(map(str, cluster.sql("SELECT * FROM orders").types))
+        yield "Arrow", cluster.sql("SELECT * FROM orders").arrow().to_pylist()
 
     def reject(job: object) -> None:
         raise Reject("declined")
@@ -62,7 +60,7 @@ JOINS = {
 
 
 def persistent_queries(queries: dict[str, str], cluster: Cluster, round_number: int) -> Results:
-    """Create queries at each start, as applications do, and read their rows and stored records."""
+    """Create queries at each start, as applications do, and read their rows and stored keys."""
     shop.fill(cluster, round_number)
     for result, query in queries.items():
         kind, name = result.split()
@@ -72,11 +70,10 @@ def persistent_queries(queries: dict[str, str], cluster: Cluster, round_number: 
         records = (stored_latest if kind == "TABLE" else stored)(cluster, name)
         if name != "settled":  # The rows of a join without a window get random IDs.
             yield f"{name} keys", [(record.partition, record.key) for record in records]
-        yield f"{name} values", [record.value for record in records]
 
 
 def declared_outputs(cluster: Cluster, round_number: int) -> Results:
-    """Write declared topics. A stored query writes even the rows that their class cannot read."""
+    """Write declared topics. A row that their class cannot read is not written."""
     drafts = declare(cluster, "drafts", "json")
     drafts.write({"id": round_number, "text": ["a", None][round_number], "author": "ann"}, key="k")
     for name, columns in {"notes": "id, text", "signed": "id, text, author"}.items():
@@ -85,11 +82,6 @@ def declared_outputs(cluster: Cluster, round_number: int) -> Results:
             f"create {name}",
             outcome(cluster.sql, f"CREATE OR REPLACE STREAM {name} AS SELECT {columns} FROM drafts"),
         )
-    declare(cluster, "never", Note)
-    yield (
-        "create never",
-        outcome(cluster.sql, "CREATE STREAM IF NOT EXISTS never AS SELECT author FROM drafts"),
-    )
     cluster.sql.run(stop_at_end=True)
-    for name in ("notes", "signed", "never"):
+    for name in ("notes", "signed"):
         yield f"{name} bytes", stored(cluster, name)

@@ -65,13 +65,6 @@ class Customer(pydantic.BaseModel):
     tier: Literal["basic", "gold"] = "basic"
 
 
-class Login(pydantic.BaseModel):
-    model_config = pydantic.ConfigDict(populate_by_name=True)
-
-    user_name: str = pydantic.Field(alias="userName")
-    password: pydantic.SecretStr
-
-
 @dataclass
 class Deposit:
     amount: Decimal
