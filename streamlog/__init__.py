@@ -25,8 +25,8 @@ from streamlog.record import OffsetAndMetadata, OffsetAndTimestamp, Record, Reco
 from streamlog.version import VERSION as __version__
 
 if _TYPE_CHECKING:
+    from streamlog import serde
     from streamlog.backends.connecting import connect
-    from streamlog.client import serde
     from streamlog.client.cancellation import Cancellation
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.events.event_store import EventStore, History
@@ -164,7 +164,7 @@ _LAZY_IMPORTS = {
     "mirror": "streamlog.connectors.mirror.mirror_run",
     "otel": "streamlog.otel",
     "prometheus": "streamlog.prometheus",
-    "serde": "streamlog.client",
+    "serde": "streamlog.serde",
     "vacuum": "streamlog.maintenance.vacuum",
     **dict.fromkeys(
         (
@@ -202,7 +202,7 @@ def __getattr__(name: str) -> object:
         equivalent = _EQUIVALENTS.get(name)
         hint = f"; use `{equivalent}` instead" if equivalent else ""
         raise AttributeError(f"module 'streamlog' has no attribute {name!r}{hint}", name=name)
-    module = __import__(_LAZY_IMPORTS[name], fromlist=[name])  # `fromlist` also imports the submodule "serde"
+    module = __import__(_LAZY_IMPORTS[name], fromlist=[name])
     found = globals()[name] = module if module.__name__ == f"{__name__}.{name}" else getattr(module, name)
     return found
 

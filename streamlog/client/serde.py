@@ -1,19 +1,4 @@
-"""Serializers and deserializers (serdes) for record keys and values.
-
-The options `key_serializer`, `value_serializer`, `key_deserializer` and `value_deserializer` accept:
-
-| Value | Meaning |
-|---|---|
-| `None`, `"bytes"`, `BYTES` | Bytes, without conversion. |
-| `"str"`, `STR` | A string, encoded as UTF-8, like Kafka's StringSerializer. |
-| `"int64"`, `INT64` | An integer, encoded as 8 big-endian bytes, like Kafka's LongSerializer. |
-| `"json"`, `"msgpack"` | Any value that JSON or MessagePack can represent, encoded by msgspec. |
-| `serde.json(Order)`, `serde.msgpack(Order)` | The same formats, validated against a type when decoding. |
-| `serde.avro(Order)`, `serde.json_schema(Order)`, `serde.protobuf(Order)` | A format of the schema registry. |
-| `"schema"`, `SCHEMA` | Plain values, read with any registered schema and written with the subject's latest one. |
-| A serializer or deserializer of `confluent_kafka` | It is called with the record's topic and headers. |
-| `Serde(encode, decode)` | A custom pair of functions. Each option uses the one that it needs. |
-| Any other callable | A function from a value to bytes or `None`, or from bytes to a value. |
+"""The serdes that `streamlog.serde` exports, and the resolution of the options that accept one.
 
 These rules apply to every serde:
 
@@ -27,8 +12,6 @@ These rules apply to every serde:
    entries, so equal keys go to the same partition.
 5. JSON and MessagePack also encode paths, IP addresses, `ZoneInfo`, pydantic models, NumPy values, pandas
    scalars, and subclasses of `int`, `float`, `str` and `bytes`. streamlog depends on none of these libraries.
-
-Pickle is deliberately not offered, because unpickling stored data can execute code.
 """
 
 from __future__ import annotations

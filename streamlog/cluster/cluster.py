@@ -223,8 +223,8 @@ class BrokerCluster:
         # The pages that the journal keeps from being reused would count against a size limit.
         is_limited = (self.config.disk_bytes_max, self.config.map_bytes, address_space_limit()) != (None,) * 3
         mode = "off" if is_limited else self.sync
+        directory.upgrade_format(VERSION)
         try:
-            directory.upgrade_format(VERSION)
             return open_journal(directory.location, mode, self.runtime) if exists or mode != "off" else None
         except DiskFullError:
             if exists:
@@ -239,7 +239,7 @@ class BrokerCluster:
         check_metadata_exists(self.directory)
         path = self.directory.metadata_path
         if not has_data(path):
-            remove_files(path, DATA_FILE)  # an interrupted creation by an older version may leave it empty
+            remove_files(path, DATA_FILE)  # an interrupted creation in format 1 may have left it empty
         environment = self.open_environment(path)
         if not self.directory.in_memory:
             self.directory.lock_stores()

@@ -16,7 +16,7 @@ from streamlog.storage import replacement
 from streamlog.storage.directory import ClusterDirectory, absolute
 from streamlog.storage.env_files import has_data
 from streamlog.storage.filesystem import FILE_MODE, FORMAT_FILE, store_names, translated
-from streamlog.storage.format_file import FORMAT_NUMBER, overwrite_format, read_existing_format, read_format
+from streamlog.storage.format_file import overwrite_format, read_existing_format, read_format
 from streamlog.version import VERSION
 
 
@@ -54,8 +54,10 @@ def restore(copy: str, path: str, *, force: bool = False) -> DirectoryReport:
                         reader.directory, stores.brokers, stores.unopened, stores.metadata, folder
                     )
                 )
-                number = max(FORMAT_NUMBER, read_existing_format(reader.directory.location).number)
-                overwrite_format(location, f"streamlog {VERSION}", number)
+                # A kill can leave the old stores or the new ones, and only the current format covers both.
+                overwrite_format(location, VERSION)
+            restored = read_existing_format(reader.directory.location)
+            overwrite_format(location, restored.written_by, restored.number)
     return report
 
 
@@ -76,7 +78,7 @@ def _check_no_data(location: str) -> None:
 def _make_cluster_directory(location: str) -> None:
     """Create the directory, unless it has stores. In that case it only needs a FORMAT file, even a damaged one."""
     if not _has_stores(location) and not os.path.exists(os.path.join(location, FORMAT_FILE)):
-        ClusterDirectory.open(location, written_by=f"streamlog {VERSION}").close()
+        ClusterDirectory.open(location, written_by=VERSION).close()
         return
     with suppress(CorruptStoreError):
         read_format(location)  # rejects the format of a later release

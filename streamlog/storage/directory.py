@@ -3,7 +3,7 @@
 The directory's *owner* is the one process that has it open for writing.
 
     data/
-      FORMAT       two lines: `streamlog-store 2`, `written-by 0.1.0`; see `format_file`
+      FORMAT       two lines: `streamlog-store NUMBER`, `written-by VERSION`; see `format_file`
       LOCK         locked with flock by the owner; its text identifies the owner (`owner_lock`)
       OWNER        the owner's socket, for guests and relayed requests (cluster/sharing/)
       guests/      one locked file for each process that shares the directory with its owner (guests.py)
@@ -245,7 +245,7 @@ class ClusterDirectory:
             self._enter()
 
     def upgrade_format(self, written_by: str) -> None:
-        """Migrate a directory of format 1, which lacks only the journal. Raises StorageError."""
+        """Lock out earlier releases, before anything is stored that they would misread. Raises StorageError."""
         if self.format.number >= FORMAT_NUMBER:
             return
         overwrite_format(self.location, written_by)

@@ -19,11 +19,8 @@ from streamlog.storage.ownership import LOCK_FILE, read_text
 
 FORMAT_TEMP_FILE: Final = "FORMAT.new"
 FORMAT_MAGIC: Final = "streamlog-store"
-FORMAT_NUMBER: Final = 2
-EVENT_STORE_FORMAT: Final = 3
-"""The format of a directory that has, or has had, an event store. Other directories keep FORMAT_NUMBER."""
-INDEX_FORMAT: Final = 4
-"""The format of a directory that has, or has had, a topic with `index=true`. It may also have event stores."""
+FORMAT_NUMBER: Final = 5
+"""The format that a writer gives a directory. Earlier ones only lack features, so they are read as they are."""
 
 
 class StoreFormat(msgspec.Struct, frozen=True, gc=False):
@@ -51,10 +48,10 @@ def read_format(path: str | os.PathLike[str]) -> StoreFormat | None:
         )
     facts = dict(line.split(" ", 1) for line in lines[1:] if " " in line)
     written_by = facts.get("written-by", "unknown")
-    if int(number) > INDEX_FORMAT:
+    if int(number) > FORMAT_NUMBER:
         raise UnsupportedFormatError(
             f"{path} has store format {number}, written by streamlog {written_by}, but this version "
-            f"supports formats up to {INDEX_FORMAT}; the directory was not modified; upgrade streamlog",
+            f"supports formats up to {FORMAT_NUMBER}; the directory was not modified; upgrade streamlog",
             path=str(path),
             format=int(number),
             written_by=written_by,
@@ -92,12 +89,6 @@ def ensure_format(path: str, written_by: str) -> StoreFormat:
         return store_format
     write_atomically(os.path.join(path, FORMAT_FILE), _format_text(written_by).encode())
     return StoreFormat(FORMAT_NUMBER, written_by)
-
-
-def raise_format(location: str, number: int, written_by: str) -> None:
-    """Make FORMAT show at least `number`. Raises StorageError."""
-    if read_existing_format(location).number < number:
-        overwrite_format(location, written_by, number)
 
 
 def overwrite_format(location: str, written_by: str, number: int = FORMAT_NUMBER) -> None:

@@ -2,7 +2,7 @@
 
 Each guest holds a lock on `guests/<incarnation>` for as long as it has the directory open, so any owner knows
 which guests are alive without a timeout. The file has one JSON line for each fact that a future owner needs:
-the guest's process, its options, and the groups and transactional ids that it has used.
+the guest's process, its release, its options, and the groups and transactional ids that it has used.
 
 Invariant: a file gets its name only after it is locked, so an unlocked file belongs to a guest that is gone.
 """
@@ -19,6 +19,7 @@ from streamlog.runtime import platform
 from streamlog.storage.file_locks import FileLock, is_locked
 from streamlog.storage.filesystem import failed
 from streamlog.storage.ownership import GUESTS
+from streamlog.version import VERSION
 
 
 class GuestFile(msgspec.Struct, omit_defaults=True):
@@ -26,6 +27,8 @@ class GuestFile(msgspec.Struct, omit_defaults=True):
 
     incarnation: str = ""
     pid: int | None = None
+    version: str | None = None
+    """The release of streamlog that it runs."""
     priority: int | None = None
     """Its priority in becoming the owner."""
     terms: tuple[str, dict[str, Any]] | None = None
@@ -50,7 +53,7 @@ class Presence:
         self._has_claims = False
         self._location = location
         self._priority = priority
-        self._create(msgspec.json.encode(GuestFile(pid=os.getpid(), priority=priority)))
+        self._create(msgspec.json.encode(GuestFile(pid=os.getpid(), version=VERSION, priority=priority)))
 
     def is_deleted(self) -> bool:
         return self._lock.descriptor >= 0 and not os.path.exists(self._path)
@@ -155,7 +158,7 @@ def read_guest(location: str, incarnation: str) -> GuestFile:
             facts = msgspec.json.decode(line, type=GuestFile)
         except (msgspec.DecodeError, UnicodeError):
             continue
-        for name in ("pid", "priority", "terms", "has_handlers"):
+        for name in ("pid", "version", "priority", "terms", "has_handlers"):
             if getattr(facts, name) is not None:
                 setattr(guest, name, getattr(facts, name))
         guest.groups += facts.groups

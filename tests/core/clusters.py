@@ -19,7 +19,7 @@ from streamlog.core.cluster.cluster_image import (
     TopicCreated,
 )
 from streamlog.core.cluster.partition_changes import ElectionRules
-from streamlog.core.cluster.stored_records import from_stored, to_stored
+from streamlog.core.cluster.stored_records import from_stored
 
 EPOCHS = (5, 9)
 """The leader epoch and partition epoch of every partition that `partition` creates."""
@@ -85,7 +85,7 @@ def take(image: ClusterImage, records: Sequence[MetadataRecord]) -> list[Metadat
     """Apply the records through their stored encoding, twice, as happens after an interrupt."""
     before = {(topic.topic_id, number): (topic, p) for topic, number, p in image.partitions()}
     for _ in range(2):
-        for record in _decode(msgspec.msgpack.encode(list(map(to_stored, records)))):
+        for record in _decode(msgspec.msgpack.encode(list(records))):
             image.apply(from_stored(record))
     image.check_invariants()
     for topic, number, after in image.partitions():

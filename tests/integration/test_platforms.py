@@ -115,9 +115,7 @@ def test_owner_admits_only_peers_that_send_the_secret(tmp_path):
     with guest_of(tmp_path) as guest, ExitStack() as stack:
         with open(tmp_path / "OWNER", "rb", opener=platform.open_descriptor) as file:
             address, secret = ("127.0.0.1", int.from_bytes(file.read(2), "big")), file.read(32)
-        question = bytes(
-            frames.encode(frames.Ask(frames.PROTOCOL, frames.COMPATIBLE_VERSION, {}, None, 60_000))
-        )
+        question = bytes(frames.encode(frames.Ask(frames.PROTOCOL, streamlog.__version__, {}, None, 60_000)))
         for sent, is_admitted in ((secret, True), (bytes(len(secret)), False)):
             peer = stack.enter_context(socket.create_connection(address, 60))
             peer.sendall(sent + question)

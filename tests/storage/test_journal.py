@@ -559,21 +559,6 @@ def test_reader_waits_for_a_large_commit_to_become_durable(path, monkeypatch):
     assert len(waits) == 3
 
 
-def test_format_1_is_read_as_it_is_and_upgraded_by_a_writer(path):
-    with opened(path, sync="off") as cluster:
-        send(cluster, b"a")
-    (path / "FORMAT").write_text("streamlog-store 1\nwritten-by 0.1.0.dev12345\n")
-    assert values_in(path, mode="r") == [b"a"]
-    assert (path / "FORMAT").read_text().startswith("streamlog-store 1\n")
-    assert values_in(path) == [b"a"]
-    assert (path / "FORMAT").read_text().split() == [
-        "streamlog-store",
-        "2",
-        "written-by",
-        streamlog.__version__,
-    ]
-
-
 def test_steady_state_of_the_most_stores_fits_in_a_slot():
     store = journal_format.SteadyStore("broker-99999", bytes(journal_format.META.size), 2**32 - 1, 2**50)
     state = journal_format.SteadyState(2**60, 2**30, 2**62, [store] * journal_format.STORES_MAX, "x" * 36)

@@ -364,7 +364,7 @@ def _directory(text: str, config: ClusterConfig) -> ClusterDirectory:
         text,
         allow_network_fs=config.allow_network_fs,
         unix_group=config.unix_group,
-        written_by=f"streamlog {VERSION}",
+        written_by=VERSION,
     )
 
 

@@ -19,6 +19,7 @@ from streamlog.errors import StorageError, StreamlogTimeoutError
 from streamlog.runtime import WARNING, Logger, ThreadedRuntime, new_process_lock
 from streamlog.runtime.hooks import forks
 from streamlog.storage.ownership import live_owner, read_owner
+from streamlog.version import VERSION
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -116,7 +117,7 @@ def ask(
     deadline_ms = runtime.clock.monotonic_ms() + ms_max
     while True:
         left_ms = max(0, deadline_ms - runtime.clock.monotonic_ms())
-        frame = frames.Ask(frames.PROTOCOL, frames.COMPATIBLE_VERSION, request, plugin, left_ms)
+        frame = frames.Ask(frames.PROTOCOL, VERSION, request, plugin, left_ms)
         data = frames.encode(frame, frames.FIRST_FRAME_BYTES_MAX)
         answers = None
         connection = transport.connect(path)

@@ -36,7 +36,7 @@ from streamlog.backends.local.kinds import is_broker_cluster
 from streamlog.backends.local.roles import Priority, Role
 from streamlog.client.cluster.registry import identity, registry
 from streamlog.cluster.sharing.frames import Terms
-from streamlog.cluster.sharing.terms import check_terms, config_of, remembered_of
+from streamlog.cluster.sharing.terms import check_release_of, check_terms, config_of, remembered_of
 from streamlog.config import ProducerConfig
 from streamlog.errors import (
     ClosedError,
@@ -308,7 +308,7 @@ class SharedDirectory:
                 directory = ClusterDirectory.open(
                     self.location,
                     allow_network_fs=config_of(self._own_terms()).allow_network_fs,
-                    written_by=f"streamlog {VERSION}",
+                    written_by=VERSION,
                     shared=True,
                     unix_group=config_of(self._own_terms()).unix_group,
                 )
@@ -335,6 +335,8 @@ class SharedDirectory:
         own = terms = self._own_terms()
         is_new = self.guest is None or self.guest.welcome is None
         for other in guests.live_guests(self.location):
+            if is_new:
+                check_release_of(self.location, other)
             if other.terms is not None:
                 sync, options = other.terms
                 if is_new:

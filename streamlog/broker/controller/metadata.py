@@ -16,7 +16,6 @@ Leases, elections and ISR changes, which multi-broker clusters need, are in `bro
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -41,7 +40,7 @@ from streamlog.core.cluster.cluster_image import (
     TopicCreated,
     TopicImage,
 )
-from streamlog.core.cluster.stored_records import from_stored, to_stored
+from streamlog.core.cluster.stored_records import from_stored
 from streamlog.core.replica.replica import ReplicaState, appended
 from streamlog.errors import (
     CorruptStoreError,
@@ -56,9 +55,7 @@ from streamlog.storage import log
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import Snapshot, WriteTransaction
 from streamlog.storage.fold_checkpoints import load_fold
-from streamlog.storage.format_file import EVENT_STORE_FORMAT, INDEX_FORMAT, raise_format
 from streamlog.storage.keys import BATCH_START, CheckpointKind, pack_key
-from streamlog.version import VERSION
 
 if TYPE_CHECKING:
     from streamlog.broker.controller.controller import Controller
@@ -258,8 +255,6 @@ class MetadataLog(RequestHandler):
         if not self._checked(records):
             turn.reply(pending, reply)
             return None
-        if number := max(map(_required_format, records)):  # first, so that no earlier release opens the topic
-            raise_format(os.path.dirname(self.environment.location), number, f"streamlog {VERSION}")
         self.transaction(turn, reclaiming=self._frees(request))
         self._append(turn, records)
         turn.reply(pending, reply)
@@ -344,7 +339,7 @@ class MetadataLog(RequestHandler):
         return type(request) is api.DeleteTopic
 
     def _append(self, turn: Turn, records: Sequence[MetadataRecord]) -> None:
-        values = [_encode(to_stored(record)) for record in records]
+        values = list(map(_encode, records))
         batch = batches.seal_v2_columns([None] * len(values), values, timestamps=turn.wall_ms)
         stored = log.append(
             self.transaction(turn),
@@ -428,12 +423,12 @@ class MetadataLog(RequestHandler):
         """Save the image, so that the next open need not replay the log. Runs on close, after all turns."""
         state = self.state
         image = self.image.checkpoint()
-        value = msgspec.msgpack.encode((state.log_end_offset, to_stored(image)))
+        value = msgspec.msgpack.encode((state.log_end_offset, image))
         transaction = self.environment.write()
         try:
             if state.size_bytes > max(HISTORY_BYTES_MAX, 8 * len(value)):
                 state = replace_history(transaction, state, image)
-                value = msgspec.msgpack.encode((state.log_end_offset, to_stored(image)))
+                value = msgspec.msgpack.encode((state.log_end_offset, image))
             log.put_extra(transaction, METADATA_LOG_ID, IMAGE_KIND, value)
             transaction.commit()
         except BaseException:
@@ -460,15 +455,6 @@ class MetadataLog(RequestHandler):
         self.stop(lambda: try_to_save(save))
 
 
-def _required_format(record: object) -> int:
-    """Return the format that the directory must have before a record is stored, or 0 if any will do."""
-    if not isinstance(record, (TopicCreated, TopicConfigChanged)):
-        return 0
-    if topic_changes.is_indexed(record.config):
-        return INDEX_FORMAT
-    return EVENT_STORE_FORMAT if topic_changes.is_event_store(record.config) else 0
-
-
 def replace_history(
     transaction: WriteTransaction, state: ReplicaState, image: cluster_image.ImageCheckpoint
 ) -> ReplicaState:
@@ -484,7 +470,7 @@ def replace_history(
     first = bytes(value)
     log.delete_head(transaction, METADATA_LOG_ID, end_offset, sys.maxsize, sys.maxsize)
     transaction.put(pack_key(METADATA_LOG_ID, last_offset), first)
-    batch = batches.seal_v2_columns([None], [_encode(to_stored(image))], timestamps=state.max_timestamp)
+    batch = batches.seal_v2_columns([None], [_encode(image)], timestamps=state.max_timestamp)
     stored = log.append(
         transaction, METADATA_LOG_ID, batch, end_offset, image.controller_epoch, state.max_timestamp
     )

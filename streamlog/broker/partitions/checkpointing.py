@@ -24,7 +24,6 @@ from streamlog.broker.partitions.log_fold import LogFold, encode_fold
 from streamlog.broker.partitions.maintenance import PutCheckpoints
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
 from streamlog.core.cluster.cluster_image import ClusterImage
-from streamlog.core.cluster.stored_records import to_stored
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
 from streamlog.storage.fold_checkpoints import load_fold, plan_fold, split, stale_pieces
 
@@ -76,7 +75,7 @@ def save_fold(broker: Broker, topic: str, number: int) -> int | None:
 def save_image(metadata: MetadataLog, log_id: int) -> bool:
     """Save the current cluster image, and return whether it was saved."""
     offset, image = metadata.copy_image()
-    pieces = split(msgspec.msgpack.encode((offset, to_stored(image.checkpoint()))))
+    pieces = split(msgspec.msgpack.encode((offset, image.checkpoint())))
     if not _put(metadata, log_id, pieces, lambda: True):
         return False
     metadata.saved_offset = offset

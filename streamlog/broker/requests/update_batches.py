@@ -1,8 +1,7 @@
 """The conditional batch of `Topic.update`: one record, which a leader appends only if its row is unchanged.
 
-It has the marker of `conditional_batches`, and its condition is in an extra header that the leader removes. An owner
-of 0.2.0 therefore rejects it. The attribute `UPDATE` tells it from an event store's batch, and keeps it off the
-host's fast path, which in that release ignores the marker on a topic that is not compacted.
+It has the marker of `conditional_batches`, and its condition is in an extra header that the leader removes. The
+attribute `UPDATE` tells it from an event store's batch, and keeps it off the host's fast path.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog.broker.requests.conditional_batches import CONDITIONAL, LISTED
-from streamlog.errors import InvalidRecordError, UnsupportedOperationError
+from streamlog.errors import InvalidRecordError
 from streamlog.format.batch import seal_one
 
 if TYPE_CHECKING:
@@ -24,7 +23,6 @@ UPDATE: Final = 0x4000
 OUTDATED: Final = -1
 """The `read_offset` of a batch that must be rejected. It only claims its key, or waits for the partition."""
 _CONDITION: Final = "__streamlog.unchanged"
-_OLD_REJECTIONS: Final = ("is not an event store", "lacks its list of versions")
 
 
 class RowCondition(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -70,14 +68,3 @@ def split_update(batch: Batch) -> tuple[Batch, RowCondition]:
         raise InvalidRecordError("the condition of an update must name the key of its record")
     stamp = batch.producer_id, batch.producer_epoch, batch.base_sequence
     return seal_one(record.key, record.value, [record.headers[:-1]], record.timestamp, 0, *stamp), condition
-
-
-def old_owner_error(topic: str, batch: Batch, error: Exception | None) -> UnsupportedOperationError | None:
-    """Return the final error if an owner has taken an update for the batch of an event store, and else None."""
-    if not (is_update(batch) and str(error).endswith(_OLD_REJECTIONS)):
-        return None
-    return UnsupportedOperationError(
-        f"cannot update a row of {topic!r}, because the process that owns the directory runs streamlog 0.2.0 or "
-        "earlier; upgrade or stop that process",
-        topic=topic,
-    )

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, cast, overload
 
 from streamlog import pitfalls
 from streamlog.client.handles import DEFAULT_BYTES, DEFAULT_JSON, Formats, Handle, K, NoneT, RowT, T, V
-from streamlog.client.partition import Partition, PartitionInfo
+from streamlog.client.partition import PartitionInfo
 from streamlog.client.topic_metadata import PartitionedTopic
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.errors import (
@@ -25,14 +25,6 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.client.topics.topic_records import TopicRecords
-
-__all__ = [
-    "Partition",
-    "Topic",
-    "committed_reader",
-    "record_counts",
-    "records_of",
-]  # pickles find `Partition` here
 
 _VIEW_CONSUMER_OPTIONS: Final[dict[str, Any]] = {"stop_at_end": True, "isolation_level": "read_committed"}
 

@@ -27,7 +27,7 @@ from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import Environment
 from streamlog.storage.env_files import has_data
 from streamlog.storage.filesystem import failed, is_new, sync_directory
-from streamlog.storage.format_file import raise_format, read_existing_format, read_format
+from streamlog.storage.format_file import overwrite_format, read_existing_format, read_format
 from streamlog.storage.timelines import new_timeline, read_timelines, write_timelines
 
 if TYPE_CHECKING:
@@ -70,12 +70,12 @@ def backup_environments(
     _sweep(path)
     partial = path.with_name(f"{path.name}.partial-{os.getpid()}")
     # Outside the try block: this fails if another backup is writing there, and that copy must be kept.
-    copy = ClusterDirectory.open(partial, allow_network_fs=True, written_by=directory.format.written_by)
+    copy = ClusterDirectory.open(partial, allow_network_fs=True)
     try:
         try:
             copy_stores(directory, brokers, faults, metadata, copy.location)
-            copied = read_existing_format(directory.location)  # now, since a new event store raises it
-            raise_format(copy.location, copied.number, copied.written_by)
+            copied = read_existing_format(directory.location)  # now, since a writer may have upgraded it
+            overwrite_format(copy.location, copied.written_by, copied.number)
         finally:
             copy.close()
         (partial / "LOCK").unlink(missing_ok=True)

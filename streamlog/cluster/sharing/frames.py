@@ -22,8 +22,6 @@ from streamlog.core.share.share_state import ShareSettings
 from streamlog.errors import InvalidRequestError, StreamlogError, UnknownServerError
 
 PROTOCOL: Final = 3
-COMPATIBLE_VERSION: Final = "0.1.0"
-"""The oldest release that can share a directory with this one. `Hello` and `Ask` carry it as their version."""
 FRAME_BYTES_MAX: Final = 1 << 30
 FIRST_FRAME_BYTES_MAX: Final = 1 << 20
 """The largest frame that the host accepts from a peer before it has admitted that peer as a guest."""

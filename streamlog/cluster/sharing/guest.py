@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
@@ -20,7 +20,6 @@ import msgspec
 from streamlog.broker.coordinators.host import COORDINATORS
 from streamlog.broker.coordinators.member_heartbeats import Heartbeats
 from streamlog.broker.requests import api
-from streamlog.broker.requests.update_batches import old_owner_error
 from streamlog.cluster.dispatching import Dispatcher
 from streamlog.cluster.sharing import frames
 from streamlog.cluster.sharing.calls import PRODUCER_IDS
@@ -31,24 +30,22 @@ from streamlog.cluster.sharing.guest_watches import GuestWatcher, GuestWatches
 from streamlog.cluster.sharing.handlers import Handler, Workers, answers, encode_answers
 from streamlog.cluster.sharing.link import Link
 from streamlog.cluster.sharing.terms import config_of, without_remembered
-from streamlog.core.cluster.topic_changes import INDEX, without_unset_index
 from streamlog.core.group.group_events import JoinGroup, OffsetCommit
 from streamlog.core.share.share_events import ShareFetch
 from streamlog.errors import (
     ClosedError,
-    ConfigError,
     CoordinatorNotAvailableError,
     StreamlogError,
     StreamlogTimeoutError,
     TopicAlreadyExistsError,
     UnknownTopicOrPartitionError,
-    UnsupportedOperationError,
 )
 from streamlog.runtime import Runtime, call_all, call_in_thread, interrupts_lock_holder
 from streamlog.runtime.hooks import forks
 from streamlog.runtime.hooks.allocator import raise_mmap_threshold
 from streamlog.storage.lmdb_errors import forked
 from streamlog.storage.ownership import read_owner
+from streamlog.version import VERSION
 
 if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
@@ -173,7 +170,7 @@ class Guest(GuestReader):
         self._greeted_with = self._priority()
         self.presence.record_priority(self._greeted_with)
         visitor = frames.Visitor(self.incarnation, os.getpid(), self.terms, wanted, self._greeted_with)
-        return frames.Hello(frames.PROTOCOL, frames.COMPATIBLE_VERSION, frames.encode_value(visitor))
+        return frames.Hello(frames.PROTOCOL, VERSION, frames.encode_value(visitor))
 
     def greet_again(self) -> None:
         """Reconnect to the host to announce a new priority.
@@ -343,10 +340,7 @@ class Guest(GuestReader):
         permanent.
         """
         results = self._transactions.corrected(request, results)
-        for index, (topic, number, batch) in enumerate(request.entries):
-            produced = results[index]
-            if unsupported := old_owner_error(topic, batch, produced.error):
-                results[index] = api.Produced(-1, -1, -1, unsupported)
+        for (topic, number, _), produced in zip(request.entries, results, strict=True):
             if isinstance(produced.error, UnknownTopicOrPartitionError) and self._is_deleted(topic, number):
                 produced.error.retriable = False  # type: ignore[misc]
         return results
@@ -394,10 +388,7 @@ class Guest(GuestReader):
         self, name: str, partitions: int, replication_factor: int, config: dict[str, str]
     ) -> None:
         topic_id = f"{self.runtime.random.getrandbits(128):032x}"
-        with _explaining_unknown_index(name):
-            self.change(
-                "create_topic", name, topic_id, partitions, replication_factor, without_unset_index(config)
-            )
+        self.change("create_topic", name, topic_id, partitions, replication_factor, config)
 
     def delete_topic(self, name: str) -> None:  # type: ignore[override]
         is_enabled = self.config.delete_topic_enable  # if not, the owner rejects any name
@@ -407,10 +398,7 @@ class Guest(GuestReader):
         self.change("create_partitions", name, self.topic(name).topic_id, total)
 
     def alter_topic(self, name: str, changes: dict[str, str | None]) -> None:  # type: ignore[override]
-        if changes.get(INDEX) == "false":
-            changes = {**changes, INDEX: None}  # an earlier owner can reset the option, but not store it
-        with _explaining_unknown_index(name):
-            self.change("alter_topic", name, self.topic(name).topic_id, changes)
+        self.change("alter_topic", name, self.topic(name).topic_id, changes)
 
     def delete_records(self, topic: str, partition: int, before_offset: int) -> int:  # type: ignore[override]
         topic_id = self.topic(topic).topic_id
@@ -459,18 +447,3 @@ class Guest(GuestReader):
         if type(request.event) is ShareFetch:
             self.presence.claim_share_group(request.name)
         return self.request(request, timeout_ms)
-
-
-@contextmanager
-def _explaining_unknown_index(topic: str) -> Iterator[None]:
-    """Raise UnsupportedOperationError if the directory's owner is too old to know the topic option `index`."""
-    try:
-        yield
-    except ConfigError as error:
-        if not str(error).startswith(f"unknown topic option {INDEX!r}"):
-            raise
-        raise UnsupportedOperationError(
-            f"cannot index {topic!r}, because the process that owns the directory runs streamlog 0.3.0 or earlier; "
-            "upgrade or stop that process",
-            topic=topic,
-        ) from None

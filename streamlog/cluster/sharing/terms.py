@@ -7,7 +7,7 @@ between two processes that both pass a value.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -19,6 +19,9 @@ from streamlog.errors import ConfigError, UnsupportedVersionError
 from streamlog.errors.wording import plural
 from streamlog.storage.permissions import is_for_group
 from streamlog.version import VERSION
+
+if TYPE_CHECKING:
+    from streamlog.storage.guests import GuestFile
 
 
 def terms_of(
@@ -65,14 +68,26 @@ def without_remembered(terms: Terms) -> Terms:
 
 
 def check_version(location: str, pid: int | None, protocol: int, version: str) -> None:
-    """Raise UnsupportedVersionError unless another process runs a version that is compatible with this one."""
-    if (protocol, version) != (frames.PROTOCOL, frames.COMPATIBLE_VERSION):
-        raise UnsupportedVersionError(
-            f"{location} is shared by process {pid}, which runs streamlog {VERSION} (protocol "
-            f"{frames.PROTOCOL}), so it cannot be used with streamlog {version} (protocol {protocol}); "
-            "stop all processes, and start them with the same version",
-            pid=pid,
-        )
+    """Raise UnsupportedVersionError unless a process that connects to this one, `pid`, runs the same release."""
+    if (protocol, version) != (frames.PROTOCOL, VERSION):
+        other = version if protocol == frames.PROTOCOL else f"{version} (protocol {protocol})"
+        raise _other_release(location, pid, VERSION, other)
+
+
+def check_release_of(location: str, guest: GuestFile) -> None:
+    """Raise UnsupportedVersionError if a running guest has another release than this process."""
+    if guest.pid is not None and guest.version != VERSION:  # on a full disk, its file may be empty
+        raise _other_release(location, guest.pid, guest.version, VERSION)
+
+
+def _other_release(location: str, pid: int | None, *versions: str | None) -> UnsupportedVersionError:
+    # These releases record no version in their files, and all announce that of the first one.
+    present, new = ("0.4.0 or earlier" if version in (None, "0.1.0") else version for version in versions)
+    return UnsupportedVersionError(
+        f"{location} is shared by process {pid}, which runs streamlog {present}, so it cannot be used with "
+        f"streamlog {new}; stop all processes, and start them with the same version",
+        pid=pid,
+    )
 
 
 def check_brokers(location: str, wanted: Terms, count: int) -> None:

@@ -56,8 +56,8 @@ PARTITIONS_PER_TOPIC_MAX: Final = 200_000
 NOT_GIVEN: Final = -1
 """Kafka's placeholder for the partition count and replication factor when assignments are given."""
 EVENT_STORE: Final = "event.store"
-INDEX: Final = "index"
 """The topic option that makes a topic an event store."""
+INDEX: Final = "index"
 
 _TOPIC_NAME = re.compile(r"[a-zA-Z0-9._-]+")
 
@@ -128,7 +128,7 @@ def decide_create_topic(
         topic_id,
         image.next_log_id,
         replica_lists,
-        without_unset_index(config),
+        dict(config),
         _inactive_in(image, name, replica_lists),
     )
 
@@ -213,7 +213,7 @@ def decide_change_config(
 ) -> TopicConfigChanged:
     """Set a topic's overrides, or reset those given as None."""
     topic = image.topic(name)
-    config = without_unset_index(_changed(topic.config, changes))
+    config = _changed(topic.config, changes)
     if is_event_store(topic.config) and not is_event_store(config):
         raise PolicyViolationError(
             f"cannot unset {EVENT_STORE} of {name!r}: retention or compaction could then remove events that "
@@ -231,11 +231,6 @@ def is_event_store(config: Mapping[str, str]) -> bool:
 def is_indexed(config: Mapping[str, str]) -> bool:
     """Return whether a topic's overrides give it the key index for lookups."""
     return config.get(INDEX) == "true"
-
-
-def without_unset_index(config: Mapping[str, str]) -> dict[str, str]:
-    """Omit `index=false`. Earlier releases reject the option, and may still open a directory without an index."""
-    return {option: value for option, value in config.items() if option != INDEX or is_indexed(config)}
 
 
 def decide_producer_ids(image: ClusterImage) -> tuple[list[MetadataRecord], range]:

@@ -22,7 +22,6 @@ from streamlog.errors import (
 )
 from streamlog.maintenance.restore import restore
 from streamlog.storage import key_index, key_reading
-from streamlog.storage.format_file import read_format
 from streamlog.storage.key_entries import EVENT_INDEX
 from streamlog.storage.keys import INDEX_BASE, INDEX_KEY
 from streamlog.ui.browsing.scanning import Filter, Scanner
@@ -60,11 +59,9 @@ def test_existing_topic_is_indexed(kind, tmp_path, monkeypatch, small_slices):
     with cluster_of_kind(kind, tmp_path) as cluster, warnings_as_errors():
         cluster.create_topic("t", 2)
         fill(cluster)
-        assert read_format(tmp_path).number == 2
         with pytest.raises(TopicAlreadyExistsError, match="partitions=2"):
             cluster.event_store("t", partitions=1)
         store = cluster.event_store("t")
-        assert read_format(tmp_path).number == 3
         monkeypatch.setattr(key_reading, "iterate_values", None)  # so that nothing can be scanned
         assert [history(store, key) for key in KEYS] == [list(range(20))] * len(KEYS)
         store.append(KEYS[0], [b"20"], expected=store.read(KEYS[0]).version)
@@ -181,14 +178,13 @@ def test_truncated_events_do_not_return(tmp_path):
     assert problems(tmp_path) == []
 
 
-def test_backup_and_restore_keep_the_index_and_the_format(tmp_path):
+def test_backup_and_restore_keep_the_index(tmp_path):
     with streamlog.open(tmp_path / "data", sync="off") as cluster:
         store = cluster.event_store("t", partitions=2)
         version = store.append(b"a", [b"1"])
         cluster.backup(tmp_path / "copy")
         later = store.append(b"a", [b"2"])
     restore(str(tmp_path / "copy"), str(tmp_path / "data"), force=True)
-    assert read_format(tmp_path / "copy").number == read_format(tmp_path / "data").number == 3
     with streamlog.open(tmp_path / "data", sync="off") as cluster:
         assert index_progress(backend_of(cluster), EVENT_INDEX, "t", partition_of(b"a", 2)) == (
             version,

@@ -22,7 +22,6 @@ from streamlog.errors import ConfigError, StoreFullError, TopicAlreadyExistsErro
 from streamlog.format import resent_headers
 from streamlog.sql.columns.scan import Scan
 from streamlog.storage import key_finding, key_index
-from streamlog.storage.format_file import read_format
 from streamlog.storage.key_entries import LOOKUP_INDEX
 from streamlog.storage.key_slots import slot_of
 from streamlog.storage.keys import INDEX_KEY, is_index_key
@@ -339,10 +338,10 @@ def test_declaration_adds_keeps_and_removes_the_index(kind, tmp_path, monkeypatc
         cluster.create_topic("t", index=False, exist_ok=True)
         with pytest.raises(TopicAlreadyExistsError, match="index"):
             cluster.create_topic("t", index=True, exist_ok=True)
-        assert (read_format(tmp_path).number, "index" in table.config) == (2, False)
+        assert table.config["index"] == "false"
         for cents in 4, 5:
             declare(cluster, index=True)
-            assert (read_format(tmp_path).number, declare(cluster).config["index"]) == (4, "true")
+            assert declare(cluster).config["index"] == "true"
             assert declare(cluster, index=None).config["index"] == "true"
             with only_the_index():
                 assert cents_of(table.read(key=keys[0])) == list(range(cents))
@@ -512,4 +511,3 @@ def test_option_has_no_effect_on_kafka(tmp_path):
             cluster.create_topic("other", index=True, exist_ok=True).alter_config(index=True)
         table.write(Account(1), key="a")
         assert (table.get("a"), cents_of(table.read(key="a"))) == (Account(1), [1])
-        assert read_format(tmp_path).number == 2

@@ -24,11 +24,10 @@ from streamlog.backends.local.opening import (
 from streamlog.backends.local.roles import Priority
 from streamlog.client.services.internals import backend_of
 from streamlog.cluster.sharing import frames, sockets
-from streamlog.errors import ClusterLockedError, ConfigError, CorruptStoreError, UnsupportedVersionError
+from streamlog.errors import ClusterLockedError, ConfigError, CorruptStoreError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.platform import posix_sockets
 from streamlog.storage.guests import Presence
-from streamlog.version import VERSION
 from tests.support.waiting import until
 
 
@@ -112,29 +111,6 @@ def test_liveness_of_a_guest_does_not_depend_on_its_pid(directory):
     directory.owner().close()
     (directory.path / "guests" / ("0" * 16)).write_text(f'{{"pid": {os.getpid()}}}')
     streamlog.open(directory.path).close()
-
-
-@pytest.mark.parametrize(("protocol", "version"), [(99, "0.1.0"), (3, "9.9.9")])
-def test_other_version_is_rejected_with_both_versions(directory, monkeypatch, protocol, version):
-    directory.remote()
-    monkeypatch.setattr(frames, "PROTOCOL", protocol)
-    monkeypatch.setattr(frames, "COMPATIBLE_VERSION", version)
-    both = rf"{VERSION} \(protocol 3\).*{version} \(protocol {protocol}\)"
-    with pytest.raises(UnsupportedVersionError, match=both):
-        directory.owner()
-
-
-def test_owner_admits_the_greeting_that_release_0_1_sends_and_requires(directory, monkeypatch):
-    directory.remote()
-    hello, greetings = frames.Hello, []
-
-    def record(protocol, version, visitor):
-        greetings.append((protocol, version))
-        return hello(protocol, version, visitor)
-
-    monkeypatch.setattr(frames, "Hello", record)
-    directory.owner().create_topic("t")
-    assert set(greetings) == {(3, "0.1.0")}
 
 
 def test_failed_takeover_reports_its_cause_and_releases_the_lock(directory, monkeypatch):

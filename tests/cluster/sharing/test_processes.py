@@ -12,6 +12,7 @@ from streamlog.client.services.internals import backend_of
 from streamlog.cluster.sharing import frames, guest_groups, sockets
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.runtime import ThreadedRuntime
+from streamlog.version import VERSION
 from tests.broker.interrupting import interrupted_at
 from tests.support.waiting import until
 
@@ -124,9 +125,7 @@ def test_host_stops_reading_from_a_guest_that_does_not_read(directory, monkeypat
     sessions, request = backend_of(owner)._host._guests, frames.encode(frames.Call(1, "unknown", []))
     visitor = frames.Visitor("0" * 16, 1, frames.Terms("off", {}), 0)
     deaf = sockets.SocketTransport(ThreadedRuntime()).connect(str(directory.path))
-    deaf.queue(
-        frames.encode(frames.Hello(frames.PROTOCOL, frames.COMPATIBLE_VERSION, frames.encode_value(visitor)))
-    )
+    deaf.queue(frames.encode(frames.Hello(frames.PROTOCOL, VERSION, frames.encode_value(visitor))))
     for _ in range(20_000):
         deaf.queue(request)
     until(

@@ -35,7 +35,7 @@ from streamlog.core.cluster.elections import elect_leaders, imbalanced_partition
 from streamlog.core.cluster.isr_changes import Proposal, alter_partition
 from streamlog.core.cluster.partition_changes import ElectionRules
 from streamlog.core.cluster.reassignment import reassign
-from streamlog.core.cluster.stored_records import from_stored, to_stored
+from streamlog.core.cluster.stored_records import from_stored
 from streamlog.errors import StreamlogError
 from tests.core.clusters import take
 
@@ -270,7 +270,7 @@ class Decisions(RuleBasedStateMachine):
         replayed, restored = ClusterImage(), ClusterImage()
         for record in self.records:
             replayed.apply(record)
-        stored = msgspec.msgpack.encode(to_stored(self.image.checkpoint()))
+        stored = msgspec.msgpack.encode(self.image.checkpoint())
         restored.apply(from_stored(msgspec.msgpack.decode(stored, type=MetadataRecord)))  # type: ignore[arg-type]
         assert replayed.checkpoint() == self.image.checkpoint() == restored.checkpoint()
 
@@ -291,16 +291,6 @@ class DecisionsWithElr(Decisions):
     def change_minimum(self, min_isr: int) -> None:
         self.min_isr = min_isr
         self.decide(clear_elrs(self.image.topics.values()))
-
-    @invariant()
-    def stored_form_is_valid_without_elr(self) -> None:
-        """Check the image of an earlier release, which ignores the fields that it does not know."""
-        stored = msgspec.msgpack.decode(msgspec.msgpack.encode(to_stored(self.image.checkpoint())))
-        for *_, partitions in stored[5]:
-            partitions[:] = [fields[:9] for fields in partitions]
-        earlier = ClusterImage()
-        earlier.apply(msgspec.msgpack.decode(msgspec.msgpack.encode(stored), type=MetadataRecord))  # type: ignore[arg-type]
-        earlier.check_invariants()
 
 
 TestDecisions = Decisions.TestCase

@@ -1,11 +1,11 @@
-"""Partitions are stored in a form that releases without eligible leader replicas can use."""
+"""Partitions load from their stored form, and from that of formats 2 to 4."""
 
 import msgspec
 import pytest
 from msgspec.structs import replace
 
 from streamlog.core.cluster.cluster_image import MetadataRecord, PartitionChange, PartitionsChanged
-from streamlog.core.cluster.stored_records import from_stored, to_stored
+from streamlog.core.cluster.stored_records import from_stored
 from tests.core.clusters import cluster, partition
 
 LED, OFFLINE = partition("2", "012", "2"), replace(partition("-", "012", "-"), last_known_leader=2)
@@ -23,11 +23,11 @@ LED, OFFLINE = partition("2", "012", "2"), replace(partition("-", "012", "-"), l
     ],
 )
 def test_stored_partition(image, isr, added_fields):
-    expected = [16, [0, 1, 2], isr, image.leader, 5, 9, [], [], False, *added_fields]
+    earlier = [16, [0, 1, 2], isr, image.leader, 5, 9, [], [], False, *added_fields]
     change = PartitionsChanged([PartitionChange("t", "id", 0, image)])
     checkpoint = cluster(image, fenced="01" if image.leader == 2 else "012").checkpoint()
-    stored = [msgspec.msgpack.encode(to_stored(record)) for record in (change, checkpoint)]
-    assert stored[0] == msgspec.msgpack.encode(["changed", [["t", "id", 0, expected]]])
-    assert msgspec.msgpack.decode(stored[1])[5] == [["t", "id-t", {}, [expected]]]
-    loaded = [from_stored(msgspec.msgpack.decode(value, type=MetadataRecord)) for value in stored]
-    assert loaded == [change, checkpoint]
+    old_checkpoint = msgspec.to_builtins(checkpoint)
+    old_checkpoint[5] = [["t", "id-t", {}, [earlier]]]
+    for values in [change, checkpoint], [["changed", [["t", "id", 0, earlier]]], old_checkpoint]:
+        decoded = msgspec.msgpack.decode(msgspec.msgpack.encode(values), type=list[MetadataRecord])
+        assert list(map(from_stored, decoded)) == [change, checkpoint]
