@@ -19,7 +19,7 @@ from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node
 from streamlog.streams.rows.typedefs import AggregateState, ComputeColumn, Partial, Value
 from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.steps.aggregates import Aggregate
-from streamlog.streams.steps.distinct import distinct
+from streamlog.streams.steps.distinct import add_distinct
 from streamlog.streams.steps.key_by import GroupingRule, encoded_keys, regrouped
 from streamlog.streams.steps.keyed_state import Lifetime
 from streamlog.streams.steps.materialize import kept_as
@@ -245,7 +245,7 @@ def distinct_of(stream: AnyStream, by: object, within: object, store: str | None
         return some.with_values(values, some.encoded).with_keys(keys)
 
     detail = f"{what}, {'forever' if keep_ms is None else format_duration(keep_ms)}"
-    firsts = distinct(rows, name, detail, Lifetime(keep_ms=keep_ms), identities if key is None else None)
+    firsts = add_distinct(rows, name, detail, Lifetime(keep_ms=keep_ms), identities if key is None else None)
     node = Node("restore_keys", [firsts], lambda task: with_own_keys, asks=[VALUES], passes=[EACH])
     return stream.program.stream(
         stream.program.add(node), stream.key_format, stream.value_format, is_moved=True

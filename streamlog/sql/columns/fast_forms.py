@@ -19,7 +19,7 @@ from streamlog.sql.functions.time_functions import timestamp_formatter
 from streamlog.sql.functions.timestamps import of_ms
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.typedefs import SqlValue
-from streamlog.streams.rows.event_time import LAST_MS
+from streamlog.streams.for_sql.rows import LAST_MS
 
 _INDEX_MAX: Final = 100
 

@@ -18,9 +18,8 @@ from streamlog.sql.functions import accumulators
 from streamlog.sql.functions.identity import comparable
 from streamlog.sql.functions.numeric import nan_last
 from streamlog.sql.typedefs import SqlValue
-from streamlog.streams.rows.batch import has_none
-from streamlog.streams.rows.typedefs import AggregateState
-from streamlog.streams.steps.aggregates import Aggregate
+from streamlog.streams.for_sql.aggregates import Aggregate, AggregateState
+from streamlog.streams.for_sql.rows import has_none
 
 Frame = tuple[int, int]
 """The start and the exclusive end of a range of rows."""

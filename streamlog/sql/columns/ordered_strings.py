@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from streamlog.sql import syntax
 from streamlog.sql.columns.sort import ordered
 from streamlog.sql.typedefs import SqlValue
-from streamlog.streams.rows.expressions import col
-from streamlog.streams.steps.aggregates import Aggregate
+from streamlog.streams.for_sql.aggregates import Aggregate
+from streamlog.streams.for_sql.rows import col
 
 
 def with_sort_keys(call: syntax.Call) -> syntax.MakeStruct:

@@ -44,8 +44,8 @@ from streamlog.sql.parsing.tree_transforms import (
 )
 from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Block, Column, Fingerprint, Parameters, SqlValue
-from streamlog.streams.rows.expressions import col
-from streamlog.streams.steps.aggregates import Aggregate
+from streamlog.streams.for_sql.aggregates import Aggregate
+from streamlog.streams.for_sql.rows import col
 
 if TYPE_CHECKING:
     from typing import TypeGuard

@@ -28,7 +28,7 @@ from streamlog.sql.columns.ranges import END, EVERYTHING, Ranges, intersection, 
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.functions.types import BIGINT, SqlType
 from streamlog.sql.typedefs import Block
-from streamlog.streams.rows.batch import running_max
+from streamlog.streams.for_sql.rows import running_max
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer

@@ -14,7 +14,7 @@ from streamlog.sql.columns.vectors import is_known_uniform
 from streamlog.sql.functions.identity import are_several, kinds_of, with_one_nan, written_out
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.rows.text_order import check_text_order
+from streamlog.streams.for_sql.rows import check_text_order
 
 _SHORT_STRING: Final = 100
 

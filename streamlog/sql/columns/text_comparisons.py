@@ -14,7 +14,7 @@ from streamlog.sql.functions.comparable_forms import INTERNAL
 from streamlog.sql.functions.operators import between
 from streamlog.sql.functions.types import ANY
 from streamlog.sql.typedefs import Parameters, SqlValue
-from streamlog.streams.rows.text_order import check_text_order, is_duration_text, is_number_text
+from streamlog.streams.for_sql.rows import check_text_order, is_duration_text, is_number_text
 
 ORDERS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 SAMPLE_ROWS: Final = 1_000

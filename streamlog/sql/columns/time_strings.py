@@ -17,7 +17,7 @@ from typing import Final
 from streamlog import pitfalls
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.typedefs import SqlValue
-from streamlog.streams.rows.text_order import is_non_iso_date
+from streamlog.streams.for_sql.rows import is_non_iso_date
 
 _DATE_CHARS: Final = 10
 _ISO: Final = re.compile(

@@ -67,13 +67,9 @@ from streamlog.sql.functions.zone_marks import is_marking
 from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.syntax import JSON_SUFFIX, LINE_SUFFIX
 from streamlog.sql.typedefs import Block, Column, RowStruct
-from streamlog.streams.deployment.survey import read_committed
-from streamlog.streams.rows.arguments import described
-from streamlog.streams.rows.event_time import TimeRule, check_unit
-from streamlog.streams.rows.expressions import col
-from streamlog.streams.rows.formats import Format, format_of
-from streamlog.streams.rows.topology import SourceNode
-from streamlog.streams.steps.typedefs import AnyStream
+from streamlog.streams.for_sql.deployment import read_committed
+from streamlog.streams.for_sql.programs import AnyStream, SourceNode
+from streamlog.streams.for_sql.rows import Format, TimeRule, check_unit, col, described, format_of
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -81,9 +77,7 @@ if TYPE_CHECKING:
     from streamlog.sql.formats.schema_sample import SchemaSample
     from streamlog.sql.persistent.catalogue.described import Reading
     from streamlog.sql.persistent.catalogue.keys import KeyLayout
-    from streamlog.streams.app import Streams
-    from streamlog.streams.steps.processor import Batch
-    from streamlog.streams.stream import Stream
+    from streamlog.streams.for_sql.programs import Batch, Stream, Streams
     from streamlog.values.output_types import OutputTypes
     from streamlog.values.shapes import TypeShape
 

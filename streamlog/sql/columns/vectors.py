@@ -9,7 +9,7 @@ from typing import Any
 
 from streamlog._native import speedups
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.rows.typedefs import Key
+from streamlog.streams.for_sql.rows import Key
 
 _masked = getattr(speedups, "masked", None)
 _append_by_key = getattr(speedups, "append_by_key", None)

@@ -40,7 +40,7 @@ from streamlog.sql.functions.types import (
     type_of_value,
 )
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.rows.expressions import col
+from streamlog.streams.for_sql.rows import col
 from streamlog.values.numbers import EXACT
 
 

@@ -16,9 +16,7 @@ from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import ANY, TIMESTAMP, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.typedefs import Block, Column, Parameters, SqlValue
-from streamlog.streams.rows.batch import has_none
-from streamlog.streams.rows.event_time import check_unit
-from streamlog.streams.rows.windows import CalendarWindows, TimeWindows
+from streamlog.streams.for_sql.rows import CalendarWindows, TimeWindows, check_unit, has_none
 
 BOUNDS: Final = ("window_start", "window_end", "window_time")
 """The start, the exclusive end, and the last millisecond of a window, as timestamps."""

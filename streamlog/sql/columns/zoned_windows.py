@@ -23,7 +23,7 @@ from streamlog.sql.formats.column_decoders import json_values
 from streamlog.sql.formats.event_time import EventTime, milliseconds
 from streamlog.sql.parsing.tree_transforms import columns_in, parts_of
 from streamlog.sql.typedefs import Parameters
-from streamlog.streams.rows.event_time import as_local, check_zone, format_time
+from streamlog.streams.for_sql.rows import as_local, check_zone, format_time
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

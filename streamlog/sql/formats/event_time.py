@@ -17,8 +17,7 @@ from streamlog.errors import InvalidTimestampError
 from streamlog.sql.functions.date_patterns import java_parse
 from streamlog.sql.functions.timestamps import EPOCH, to_ms
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.rows.batch import has_none, types_in
-from streamlog.streams.rows.event_time import LAST_MS, EventTimes, TimeRule
+from streamlog.streams.for_sql.rows import LAST_MS, EventTimes, TimeRule, has_none, types_in
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns

@@ -18,7 +18,7 @@ from streamlog.sql.functions.types import SqlType
 from streamlog.sql.typedefs import Column
 
 if TYPE_CHECKING:
-    from streamlog.streams.steps.processor import Batch
+    from streamlog.streams.for_sql.programs import Batch
 
 
 def latest_records(

@@ -23,12 +23,21 @@ from streamlog.sql.functions.identity import kinds_of, unique, written_out
 from streamlog.sql.functions.numeric import nan_last
 from streamlog.sql.functions.types import SqlType, text_of
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.rows.expressions import Selector
-from streamlog.streams.rows.typedefs import AggregateState, Partial
-from streamlog.streams.steps.aggregates import Aggregate, Partials, _Max, _Min, halves
-from streamlog.streams.steps.aggregates.functions import _Count
-from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
-from streamlog.streams.steps.aggregates.sorted_values import SortedValues
+from streamlog.streams.for_sql.aggregates import (
+    Aggregate,
+    AggregateState,
+    Count,
+    DistinctCount,
+    Max,
+    Min,
+    OfSorted,
+    Partial,
+    Partials,
+    RetractableDistinctCount,
+    SortedValues,
+    halves,
+)
+from streamlog.streams.for_sql.rows import Selector
 from streamlog.values.identity import identity
 from streamlog.values.numbers import EXACT
 
@@ -72,19 +81,19 @@ def _distinct(values: Iterable[SqlValue]) -> Iterator[SqlValue]:
     return (next(run) for _, run in groupby(values, identity))
 
 
-class _DoubleExtreme(_Min):
+class _DoubleExtreme(Min):
     """The base class of MIN and MAX for DOUBLE. Plain comparisons are enough for a column without NaN."""
 
     def gather_all(self, groups: list[int], count: int, column: Column) -> list[Partial]:
         total = sum(filter(None, column))
-        return (_Min if total == total else Aggregate).gather_all(self, groups, count, column)
+        return (Min if total == total else Aggregate).gather_all(self, groups, count, column)
 
 
 class DoubleMin(_DoubleExtreme):
     choose = _nan_aware(min)
 
 
-class DoubleMax(_DoubleExtreme, _Max):
+class DoubleMax(_DoubleExtreme, Max):
     choose = _nan_aware(max)
 
 
@@ -179,8 +188,8 @@ class RetractableList(Aggregate):
         return rest
 
 
-class CountValues(_Count):
-    """The number of non-NULL values. It needs a class of its own, because `_Count` itself counts rows."""
+class CountValues(Count):
+    """The number of non-NULL values. It needs a class of its own, because `Count` itself counts rows."""
 
 
 class Distinct(Aggregate):

@@ -31,8 +31,7 @@ from streamlog.sql.functions.types import (
 )
 from streamlog.sql.provenance import locate
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.rows.expressions import col
-from streamlog.streams.steps.aggregates import (
+from streamlog.streams.for_sql.aggregates import (
     Aggregate,
     average,
     collect,
@@ -43,6 +42,7 @@ from streamlog.streams.steps.aggregates import (
     min_,
     sum_,
 )
+from streamlog.streams.for_sql.rows import col
 
 
 class SqlAggregate(msgspec.Struct, frozen=True):

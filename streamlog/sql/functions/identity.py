@@ -19,8 +19,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.rows.batch import types_in
-from streamlog.streams.rows.formats import written_keys
+from streamlog.streams.for_sql.rows import types_in, written_keys
 from streamlog.values.numbers import trimmed
 
 WHOLE_MAX: Final = 1 << 63

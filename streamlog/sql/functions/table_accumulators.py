@@ -13,9 +13,15 @@ from typing import Any
 from streamlog.sql.functions.accumulators import DecimalAverage, as_double
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.typedefs import SqlValue
-from streamlog.streams.rows.expressions import Selector
-from streamlog.streams.steps.aggregates import Aggregate, average
-from streamlog.streams.steps.aggregates.functions import _Average, _minus, _plus, _total
+from streamlog.streams.for_sql.aggregates import (
+    Aggregate,
+    Average,
+    average,
+    exact_add,
+    exact_subtract,
+    exact_sum,
+)
+from streamlog.streams.for_sql.rows import Selector
 
 Term = float | str
 """A part of a sum. A sum that is too large for a float is the text of a `Fraction`."""
@@ -40,7 +46,7 @@ def exact_total(
     return average(argument) if is_average else _CountedSum(argument)
 
 
-class _CountedSum(_Average):
+class _CountedSum(Average):
     """A sum that is NULL again once all its values have been retracted."""
 
     name = "sum of rows"
@@ -107,12 +113,12 @@ class _MixedTotal(_DoubleTotal):
     def gather(self, values: list[SqlValue]) -> list[Any]:
         exact = [value for value in values if type(value) is not float]
         floats = [value for value in values if type(value) is float]
-        return [len(exact), _total(exact), *super().gather(floats)]
+        return [len(exact), exact_sum(exact), *super().gather(floats)]
 
     def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
         if state is None:
             return partial
-        return [state[0] + partial[0], _plus(state[1], partial[1]), *super().join(state[2:], partial[2:])]
+        return [state[0] + partial[0], exact_add(state[1], partial[1]), *super().join(state[2:], partial[2:])]
 
     def result(self, state: list[Any]) -> SqlValue:
         count, total, floats = state[:3]
@@ -124,7 +130,7 @@ class _MixedTotal(_DoubleTotal):
 
 
 def _negated(term: Any) -> Any:
-    return str(-Fraction(term)) if type(term) is str else _minus(0, term)
+    return str(-Fraction(term)) if type(term) is str else exact_subtract(0, term)
 
 
 def _terms(values: Sequence[Any]) -> list[Term]:

@@ -53,10 +53,8 @@ from streamlog.sql.persistent.simple.joins import JoinedSources
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.semantics import SEMANTICS, note_outdated, noting_outdated
 from streamlog.sql.typedefs import Parameters
-from streamlog.streams.app import Streams
-from streamlog.streams.deployment.manifest import read_recorded
-from streamlog.streams.deployment.survey import read_committed
-from streamlog.streams.hooks import Hooks
+from streamlog.streams.for_sql.deployment import read_committed, read_recorded
+from streamlog.streams.for_sql.programs import Hooks, Streams
 from streamlog.values.calendars import Calendar
 from streamlog.values.descriptions import TABLE
 
@@ -458,7 +456,7 @@ class Planner:
 
     def reset(self, entry: CatalogueEntry) -> None:
         """Delete a query's state, even if its sources or the functions it calls no longer exist."""
-        from streamlog.streams.running.reset import reset
+        from streamlog.streams.for_sql.running import reset
 
         try:
             app = self.application(entry)

@@ -24,11 +24,25 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.pull.row_order import InRowOrder
 from streamlog.sql.typedefs import Block, Column, SqlValue
-from streamlog.streams.rows.batch import has_none
-from streamlog.streams.rows.typedefs import AggregateState, Key, Partial
-from streamlog.streams.rows.windows import CalendarWindows, TimeWindows, hopping, share_out, tumbling
-from streamlog.streams.steps.aggregates import Aggregate, Aggregates, _Max, _Min, sum_
-from streamlog.streams.steps.sessions import session
+from streamlog.streams.for_sql.aggregates import (
+    Aggregate,
+    Aggregates,
+    AggregateState,
+    Max,
+    Min,
+    Partial,
+    session,
+    sum_,
+)
+from streamlog.streams.for_sql.rows import (
+    CalendarWindows,
+    Key,
+    TimeWindows,
+    has_none,
+    hopping,
+    share_out,
+    tumbling,
+)
 
 _NEVER_LATE_MS: Final = 1 << 62
 _BUFFERED_BLOCKS: Final = 32
@@ -39,7 +53,7 @@ _WINDOWED_ROWS_MAX: Final = 500_000
 """The number of pairs of a row and a hopping window that are in memory at a time."""
 _EXTREMES: Final = ("MIN", "MAX")
 _SUM: Final = type(sum_())
-_DIRECTIONS: Final[dict[type, int]] = {_Max: 1, DoubleMax: 1, _Min: -1, DoubleMin: -1}
+_DIRECTIONS: Final[dict[type, int]] = {Max: 1, DoubleMax: 1, Min: -1, DoubleMin: -1}
 
 
 def grouped(

@@ -27,7 +27,7 @@ from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.pull.range_bounds import Bound
 from streamlog.sql.pull.range_index import Evaluate, RangeIndex
 from streamlog.sql.typedefs import Block, Column, SqlValue
-from streamlog.streams.rows.batch import has_none
+from streamlog.streams.for_sql.rows import has_none
 
 SMALL_ROWS: Final = 100_000
 PAIRS_MAX: Final = 100_000

@@ -39,8 +39,8 @@ if TYPE_CHECKING:
     from streamlog.sql.context import Context
     from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
     from streamlog.sql.pull.key_lookup import KeyLookup
-    from streamlog.streams.app import Streams
-    from streamlog.streams.running.views import StoreView
+    from streamlog.streams.for_sql.programs import Streams
+    from streamlog.streams.for_sql.running import StoreView
 
 STORE: Final = "groups"
 _KEYS: Final = ("STRING", "INTEGER", "BIGINT")

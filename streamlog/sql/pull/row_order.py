@@ -18,9 +18,8 @@ from streamlog.sql.functions.aggregates import IN_ROW_ORDER
 from streamlog.sql.functions.identity import comparable
 from streamlog.sql.functions.types import BIGINT
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.rows.typedefs import Key
-from streamlog.streams.steps.aggregates import Aggregate
-from streamlog.streams.steps.aggregates.base import Partials
+from streamlog.streams.for_sql.aggregates import Aggregate, Partials
+from streamlog.streams.for_sql.rows import Key
 
 Pairs = list[tuple[SqlValue, int]]
 """Values, each with its `ROW_ORDER`."""

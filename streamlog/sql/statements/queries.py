@@ -31,7 +31,7 @@ from streamlog.sql.persistent.planner import spelled
 from streamlog.sql.persistent.workers.error_policy import OPTIONS, split_policy
 from streamlog.sql.statements.definitions import done
 from streamlog.sql.typedefs import Parameters
-from streamlog.streams.deployment.findings import ACCEPT, Kind, Plan
+from streamlog.streams.for_sql.deployment import ACCEPT, Kind, Plan
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context

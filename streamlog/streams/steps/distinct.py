@@ -103,7 +103,7 @@ class Distinct(KeyedStep):
         return rows if len(chosen) == len(rows) else rows.at(chosen)
 
 
-def distinct(
+def add_distinct(
     rows: KeyedInput, store: str, detail: str, lifetime: Lifetime, identify: Identify | None = None
 ) -> Node:
     """Add a deduplication to the topology.

@@ -165,7 +165,7 @@ class TableOver(SortedStep):
         return found
 
 
-def over(
+def add_window_functions(
     rows: KeyedInput, functions: OverFunctions, store: str, detail: str, lifetime: Lifetime, is_in_order: bool
 ) -> Node:
     """Add window functions to the topology. The result is a stream if `is_in_order`, and otherwise a table."""

@@ -26,8 +26,7 @@ from streamlog.sql.functions.timestamps import EPOCH, to_ms
 from streamlog.sql.functions.types import ANY, TEMPORAL, SqlType, text_of
 from streamlog.sql.functions.zone_marks import CLOCK_TYPES, with_zones
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.rows.batch import types_in
-from streamlog.streams.rows.formats import json_column
+from streamlog.streams.for_sql.rows import json_column, types_in
 
 Encode = Callable[[Sequence[Column], int], list[bytes | None]]
 """Takes the value columns and the number of rows, and returns a record value per row."""

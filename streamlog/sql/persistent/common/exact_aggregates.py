@@ -20,10 +20,8 @@ from streamlog.sql.functions.aggregates import SqlAggregate
 from streamlog.sql.functions.types import SqlType, cast, text_of, widened
 from streamlog.sql.functions.zone_marks import CLOCK_TYPES, marking_zones, with_offsets, without_zone
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.rows.batch import types_in
-from streamlog.streams.rows.expressions import Selector
-from streamlog.streams.rows.typedefs import AggregateState, Partial
-from streamlog.streams.steps.aggregates import Aggregate
+from streamlog.streams.for_sql.aggregates import Aggregate, AggregateState, Partial
+from streamlog.streams.for_sql.rows import Selector, types_in
 
 STORED_AS_STRINGS: Final = ("DECIMAL", "BYTES", "DATE", "TIME", "TIMESTAMP")
 """Types whose values are stored as strings in a state store."""

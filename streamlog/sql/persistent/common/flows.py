@@ -26,15 +26,12 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowSchema
 from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import Parameters
-from streamlog.streams.rows.batch import RowBatch
-from streamlog.streams.rows.key_numbers import KeyNumbers
-from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
-from streamlog.streams.steps.joins.candidates import NewSearch
-from streamlog.streams.steps.joins.lookup_node import LookupRule
-from streamlog.streams.steps.typedefs import AnyStream, AnyTable, StreamOrTable
+from streamlog.streams.for_sql.programs import EACH, VALUES, AnyStream, AnyTable, Node, Operate, StreamOrTable
+from streamlog.streams.for_sql.rows import KeyNumbers, RowBatch
+from streamlog.streams.for_sql.steps import LookupRule, NewSearch
 
 if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
+    from streamlog.streams.for_sql.programs import Task
 
 GRACE_MS: Final = 86_400_000
 """The default grace period of windows and joins: one day, as in ksqlDB."""

@@ -27,11 +27,15 @@ from streamlog.sql.persistent.common.exact_aggregates import TypedAggregate, nee
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
 from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Block, Column, SqlValue
-from streamlog.streams.rows.arguments import described
-from streamlog.streams.rows.batch import has_none
-from streamlog.streams.rows.typedefs import AggregateState, Partial
-from streamlog.streams.steps.aggregates import Aggregate, Aggregates, count
-from streamlog.streams.steps.aggregates.members import OfSorted
+from streamlog.streams.for_sql.aggregates import (
+    Aggregate,
+    Aggregates,
+    AggregateState,
+    OfSorted,
+    Partial,
+    count,
+)
+from streamlog.streams.for_sql.rows import described, has_none
 from streamlog.values.keys import NULL_KEY
 
 

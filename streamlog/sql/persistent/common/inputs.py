@@ -37,19 +37,16 @@ from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExp
 from streamlog.sql.persistent.common.uuid_keys import key_respeller
 from streamlog.sql.semantics import Semantics
 from streamlog.sql.typedefs import Block, SqlValue
-from streamlog.streams.rows.batch import has_none
-from streamlog.streams.rows.copies import read_only
-from streamlog.streams.rows.topology import SourceNode, plain_name
-from streamlog.streams.steps.processor import batches
+from streamlog.streams.for_sql.programs import SourceNode, plain_name
+from streamlog.streams.for_sql.rows import has_none, read_only
+from streamlog.streams.for_sql.steps import batches
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
     from streamlog.record import Record
     from streamlog.sql.persistent.catalogue.declarations import Declaration
     from streamlog.sql.persistent.catalogue.described import Reading
-    from streamlog.streams.app import Streams
-    from streamlog.streams.steps.processor import Batch
-    from streamlog.streams.stream import Stream
+    from streamlog.streams.for_sql.programs import Batch, Stream, Streams
 
 
 _JSON_NATIVE: Final = ("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE")

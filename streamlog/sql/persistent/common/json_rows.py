@@ -13,10 +13,10 @@ from streamlog.sql.functions.zone_marks import CLOCK_TYPES, with_zones
 from streamlog.sql.persistent.common.exact_aggregates import STORED_AS_STRINGS, restored
 from streamlog.sql.persistent.common.row_expressions import RowSchema
 from streamlog.sql.typedefs import Column
-from streamlog.streams.rows.formats import Bytes, Format
+from streamlog.streams.for_sql.rows import Bytes, Format
 
 if TYPE_CHECKING:
-    from streamlog.streams.program import Program
+    from streamlog.streams.for_sql.programs import Program
 
 
 class JsonRows(Format):

@@ -23,17 +23,14 @@ from streamlog.sql.persistent.catalogue.keys import EITHER
 from streamlog.sql.persistent.common.inputs import key_converter
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
 from streamlog.sql.typedefs import Parameters
-from streamlog.streams.rows.batch import RowBatch, has_none
-from streamlog.streams.rows.copies import read_only
-from streamlog.streams.rows.topology import ALL, VALUES, Node, upstream_of
-from streamlog.streams.steps.sink import converted
-from streamlog.streams.steps.typedefs import AnyStream
+from streamlog.streams.for_sql.programs import ALL, VALUES, AnyStream, Node, upstream_of
+from streamlog.streams.for_sql.rows import RowBatch, has_none, read_only
+from streamlog.streams.for_sql.steps import converted
 
 if TYPE_CHECKING:
     from streamlog.sql.formats.event_time import EventTime
     from streamlog.sql.persistent.catalogue.declarations import Declaration
-    from streamlog.streams.steps.processor import Batch
-    from streamlog.streams.tasks.task import Task
+    from streamlog.streams.for_sql.programs import Batch, Task
 
 
 def for_type(expression: syntax.Expression, type: SqlType) -> syntax.Expression:

@@ -32,10 +32,7 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.semantics import Semantics, note_outdated
 from streamlog.sql.typedefs import Block, Parameters, RowStruct, SqlValue
-from streamlog.streams.rows.batch import types_in
-from streamlog.streams.rows.expressions import Expression
-from streamlog.streams.rows.formats import PlainRow, written_keys
-from streamlog.streams.rows.key_numbers import KeyNumbers
+from streamlog.streams.for_sql.rows import Expression, KeyNumbers, PlainRow, types_in, written_keys
 from streamlog.values.numbers import with_finite_numbers
 
 Compute = Callable[[list[Any]], list[SqlValue]]

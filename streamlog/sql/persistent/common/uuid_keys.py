@@ -12,7 +12,7 @@ from typing import Any
 from streamlog.sql import syntax
 from streamlog.sql.functions.comparable_forms import DECLARED_UUID, TEXT_AS_UUID, standard_uuid
 from streamlog.sql.persistent.catalogue.keys import KeyLayout
-from streamlog.streams.rows.copies import read_only
+from streamlog.streams.for_sql.rows import read_only
 
 
 def without_respelling(operand: syntax.Expression) -> syntax.Expression:

@@ -7,8 +7,8 @@ from typing import Final
 from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.common.flows import GRACE_MS
-from streamlog.streams.rows.windows import CalendarWindows, TimeWindows, Windows
-from streamlog.streams.steps.sessions import session
+from streamlog.streams.for_sql.aggregates import session
+from streamlog.streams.for_sql.rows import CalendarWindows, TimeWindows, Windows
 from streamlog.values.calendars import DAY_MS, UNITS
 
 RETENTION_MS: Final = 86_400_000

@@ -21,28 +21,34 @@ from streamlog.sql.persistent.common.flows import GRACE_MS
 from streamlog.sql.persistent.planner import query_of, sources_of
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.worker import QueryHooks
-from streamlog.streams.deployment.backfills import Backfills
-from streamlog.streams.deployment.changes import grace_period_ms
-from streamlog.streams.deployment.findings import ACCEPT, Finding, Kind
-from streamlog.streams.deployment.outdated_outputs import note_unknown_groups
-from streamlog.streams.deployment.replay_limits import Obstacle, find_obstacle, has_lost_rows
-from streamlog.streams.rows.topology import upstream_of
-from streamlog.streams.running.engine import Engine
-from streamlog.streams.running.main_loop import run
-from streamlog.streams.running.planning import deployment_of
-from streamlog.streams.running.reset import (
+from streamlog.streams.for_sql.deployment import (
+    ACCEPT,
+    Backfills,
+    Finding,
+    Kind,
+    Obstacle,
+    deployment_of,
+    find_obstacle,
+    grace_period_ms,
+    has_lost_rows,
+    note_unknown_groups,
+)
+from streamlog.streams.for_sql.programs import upstream_of
+from streamlog.streams.for_sql.running import (
+    Engine,
     accept_finding,
     has_replayable_input,
     has_unread_input,
     process_unread_input,
     rebuild,
     reset,
+    run,
 )
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
     from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
-    from streamlog.streams.deployment.lifecycle import Deployment
+    from streamlog.streams.for_sql.deployment import Deployment
 
 ALLOW_LOSS: Final = "allow_loss"
 """The option that lets a rebuild use incomplete input."""

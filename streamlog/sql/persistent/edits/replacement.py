@@ -32,11 +32,17 @@ from streamlog.sql.persistent.edits.results import (
 )
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import query_of, sources_of
-from streamlog.streams.deployment.changes import has_other_columns_only
-from streamlog.streams.deployment.comparison import known_manifest
-from streamlog.streams.deployment.findings import ACCEPT, REBUILD, Finding, Kind
-from streamlog.streams.deployment.outdated_outputs import note_outdated, note_unknown_groups
-from streamlog.streams.running.reset import rebuild
+from streamlog.streams.for_sql.deployment import (
+    ACCEPT,
+    REBUILD,
+    Finding,
+    Kind,
+    has_other_columns_only,
+    known_manifest,
+    note_outdated,
+    note_unknown_groups,
+)
+from streamlog.streams.for_sql.running import rebuild
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context

@@ -14,7 +14,7 @@ from streamlog.sql import syntax
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of
 from streamlog.sql.typedefs import Parameters
-from streamlog.streams.deployment.survey import read_committed
+from streamlog.streams.for_sql.deployment import read_committed
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

@@ -43,10 +43,10 @@ from streamlog.sql.persistent.nested.relations import (
 from streamlog.sql.persistent.nested.time_ranges import closing, range_of
 from streamlog.sql.persistent.nested.top_n import distinct, rank
 from streamlog.sql.typedefs import Fingerprint
-from streamlog.streams.rows.topology import SourceNode
+from streamlog.streams.for_sql.programs import SourceNode
 
 if TYPE_CHECKING:
-    from streamlog.streams.app import Streams
+    from streamlog.streams.for_sql.programs import Streams
 
 CLOCK_GRACE_MS: Final = 5_000
 """The default grace period of processing time. It allows for clocks that differ or are adjusted."""

@@ -25,17 +25,20 @@ from streamlog.sql.persistent.common.group_states import (
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowSchema, StreamExpression
 from streamlog.sql.persistent.common.windows import windows_of
 from streamlog.sql.typedefs import Block
-from streamlog.streams.rows.batch import RowBatch, has_none
-from streamlog.streams.rows.expressions import ColumnFunction
-from streamlog.streams.rows.formats import written_keys
-from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
-from streamlog.streams.rows.windows import TimeWindows, Windows
-from streamlog.streams.steps.aggregation import add_aggregation
-from streamlog.streams.steps.suppress import final
-from streamlog.streams.tasks.store import WINDOW_MARK
+from streamlog.streams.for_sql.programs import EACH, OLDS, VALUES, Node, Operate
+from streamlog.streams.for_sql.rows import (
+    WINDOW_MARK,
+    ColumnFunction,
+    RowBatch,
+    TimeWindows,
+    Windows,
+    has_none,
+    written_keys,
+)
+from streamlog.streams.for_sql.steps import add_aggregation, final
 
 if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
+    from streamlog.streams.for_sql.programs import Task
 
 _NEVER_MS: Final = 1 << 60
 """The window of a group whose time is NULL, and which therefore never expires."""

@@ -26,7 +26,7 @@ from streamlog.sql.persistent.nested.stateless_steps import compact
 from streamlog.sql.persistent.nested.stored_rows import lifetime_of
 from streamlog.sql.persistent.nested.time_ranges import JoinTimes
 from streamlog.sql.semantics import Semantics
-from streamlog.streams.steps.joins.lookup_node import LookupRule
+from streamlog.streams.for_sql.steps import LookupRule
 
 _Equality = tuple[syntax.Expression, syntax.Expression, syntax.Expression]
 """A condition, and its operands from the left and from the right side."""

@@ -19,15 +19,21 @@ from streamlog.sql.persistent.common.flows import ExpiryTime, JoinSpec, RowFlow,
 from streamlog.sql.persistent.common.row_expressions import RowSchema
 from streamlog.sql.persistent.nested.stored_rows import RowFormat, key_of, lifetime_of, row_loop
 from streamlog.sql.typedefs import RowStruct
-from streamlog.streams.rows.arguments import described
-from streamlog.streams.rows.topology import Node
-from streamlog.streams.steps.group_rows import GroupInput
-from streamlog.streams.steps.joins.changelog_join import join_changes
-from streamlog.streams.steps.joins.stream_join import JoinSide, add_join
-from streamlog.streams.steps.joins.table_join import ValueJoiner, join_table
-from streamlog.streams.steps.key_by import GroupingRule, KeyedInput, regrouped
-from streamlog.streams.steps.keyed_state import Lifetime
-from streamlog.streams.tasks.deadlines import FOREVER
+from streamlog.streams.for_sql.programs import Node
+from streamlog.streams.for_sql.rows import described
+from streamlog.streams.for_sql.steps import (
+    FOREVER,
+    GroupingRule,
+    GroupInput,
+    JoinSide,
+    KeyedInput,
+    Lifetime,
+    ValueJoiner,
+    add_join,
+    join_changes,
+    join_table,
+    regrouped,
+)
 from streamlog.values.keys import NULL_KEY
 
 _EMITS_UNMATCHED: Final = {

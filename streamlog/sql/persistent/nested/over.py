@@ -31,9 +31,7 @@ from streamlog.sql.persistent.nested.stored_rows import (
     spread_of,
 )
 from streamlog.sql.typedefs import RowStruct
-from streamlog.streams.steps import over as operators
-from streamlog.streams.steps.over import GroupSlice
-from streamlog.streams.steps.time_order import in_time_order
+from streamlog.streams.for_sql.steps import GroupSlice, add_window_functions, in_time_order
 
 
 def over(
@@ -71,7 +69,7 @@ def over(
         if len(spans) == len(functions.all):
             lifetime = lifetime._replace(keep_ms=max(spans))
     detail = ", ".join(written(call, step.parameters) for call in calls.values())
-    node = operators.over(rows, functions, step.name, detail, lifetime, is_stream)
+    node = add_window_functions(rows, functions, step.name, detail, lifetime, is_stream)
     wrap = program.stream if is_stream else program.table
     of = wrap(node, program.key_format(None), program.format(functions.schema.type, "value"))
     return RowFlow(of, functions.schema, not is_stream, spread=spread_of(flow, first.partition_by))

@@ -30,10 +30,8 @@ from streamlog.sql.functions.types import widened
 from streamlog.sql.persistent.common.flows import StepContext
 from streamlog.sql.persistent.common.row_expressions import RowSchema
 from streamlog.sql.typedefs import RowStruct, SqlValue
-from streamlog.streams.rows.batch import has_none
-from streamlog.streams.rows.expressions import col
-from streamlog.streams.rows.typedefs import AggregateState, Partial
-from streamlog.streams.steps.aggregates import Aggregate
+from streamlog.streams.for_sql.aggregates import Aggregate, AggregateState, Partial
+from streamlog.streams.for_sql.rows import col, has_none
 
 WIDE_ROWS: Final = 1_000
 """From this many rows on, exact arithmetic for a statistic is faster than reading each frame in full."""

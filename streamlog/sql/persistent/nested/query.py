@@ -39,8 +39,7 @@ from streamlog.sql.persistent.nested.relations import (
 from streamlog.sql.persistent.nested.translator import QueryTranslator
 from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Fingerprint, Parameters
-from streamlog.streams.app import HookedStreams, Streams
-from streamlog.streams.hooks import Hooks
+from streamlog.streams.for_sql.programs import HookedStreams, Hooks, Streams
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

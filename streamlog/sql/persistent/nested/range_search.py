@@ -15,7 +15,7 @@ from streamlog.sql.persistent.common.volatility import volatile_call
 from streamlog.sql.pull.range_bounds import Bound, bounds_of
 from streamlog.sql.pull.range_index import RangeIndex
 from streamlog.sql.typedefs import Block, Column, RowStruct
-from streamlog.streams.steps.joins.candidates import NewSearch
+from streamlog.streams.for_sql.steps import NewSearch
 
 _Operands = Callable[[list[RowStruct]], Block]
 

@@ -26,14 +26,22 @@ from streamlog.sql.persistent.common.volatility import is_clock
 from streamlog.sql.persistent.nested.relations import WINDOW, WINDOW_TYPES, names_in
 from streamlog.sql.persistent.nested.time_ranges import Range, is_bound, range_of
 from streamlog.sql.typedefs import Column
-from streamlog.streams.rows.batch import RowBatch, has_none
-from streamlog.streams.rows.expressions import ColumnFunction
-from streamlog.streams.rows.topology import CLOCK, EACH, OLDS, VALUES, Node, Operate
-from streamlog.streams.steps.evaluation import computed
-from streamlog.streams.steps.typedefs import AnyStream, AnyTable, StreamOrTable
+from streamlog.streams.for_sql.programs import (
+    CLOCK,
+    EACH,
+    OLDS,
+    VALUES,
+    AnyStream,
+    AnyTable,
+    Node,
+    Operate,
+    StreamOrTable,
+)
+from streamlog.streams.for_sql.rows import ColumnFunction, RowBatch, has_none
+from streamlog.streams.for_sql.steps import computed
 
 if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
+    from streamlog.streams.for_sql.programs import Task
 
 
 def where(step: StepContext, flow: RowFlow, condition: syntax.Expression) -> RowFlow:

@@ -22,13 +22,19 @@ from streamlog.sql.functions.zone_marks import has_marks, with_zones
 from streamlog.sql.persistent.common.flows import GRACE_MS, ExpiryTime, RowFlow, StepContext
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
 from streamlog.sql.typedefs import RowStruct, SqlValue
-from streamlog.streams.rows.batch import has_none, types_in
-from streamlog.streams.rows.expressions import ColumnFunction
-from streamlog.streams.rows.formats import Bytes, Format, format_of, json_column
-from streamlog.streams.rows.key_numbers import KeyNumbers
-from streamlog.streams.rows.sort_order import SortColumn, SortOrder
-from streamlog.streams.steps.key_by import GroupingRule, KeyedInput, encoded_keys, regrouped
-from streamlog.streams.steps.keyed_state import Lifetime
+from streamlog.streams.for_sql.rows import (
+    Bytes,
+    ColumnFunction,
+    Format,
+    KeyNumbers,
+    SortColumn,
+    SortOrder,
+    format_of,
+    has_none,
+    json_column,
+    types_in,
+)
+from streamlog.streams.for_sql.steps import GroupingRule, KeyedInput, Lifetime, encoded_keys, regrouped
 from streamlog.values.keys import NULL_KEY
 
 ALL_ROWS: Final = b"all"

@@ -29,13 +29,9 @@ from streamlog.sql.persistent.nested.stored_rows import (
 )
 from streamlog.sql.persistent.nested.time_ranges import range_of
 from streamlog.sql.typedefs import RowStruct
-from streamlog.streams.rows.batch import RowBatch
-from streamlog.streams.rows.sort_order import SortOrder
-from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node
-from streamlog.streams.steps import distinct as deduplication
-from streamlog.streams.steps.keyed_state import Updates
-from streamlog.streams.steps.time_order import in_time_order
-from streamlog.streams.steps.top_n import ROW_NUMBER, Ranking, top
+from streamlog.streams.for_sql.programs import EACH, OLDS, VALUES, Node
+from streamlog.streams.for_sql.rows import RowBatch, SortOrder
+from streamlog.streams.for_sql.steps import ROW_NUMBER, Ranking, Updates, add_distinct, in_time_order, top
 
 Number = Callable[[list[Any]], list[RowStruct]]
 """Converts the ranked rows of a partition to result rows."""
@@ -61,7 +57,7 @@ def rank(step: StepContext, flow: RowFlow, spec: RankSpec) -> RowFlow:
     if is_single and (is_first_to_arrive or is_earliest):
         if is_earliest:
             rows = in_time_order(rows, f"{step.name}-waiting", sorting_grace_ms(flow), waits_for_ties=False)
-        firsts = program.stream(deduplication.distinct(rows, step.name, detail, lifetime), keys, None)
+        firsts = program.stream(add_distinct(rows, step.name, detail, lifetime), keys, None)
         numbered = StreamExpression("first rows", lambda some: [number([row])[0] for row in some])
         return RowFlow(firsts.map(numbered, value=schema.type), schema, False, spread=spread)
     node = _result_rows(top(rows, ranking, step.name, detail, lifetime), number, is_single)
@@ -161,7 +157,7 @@ def distinct(step: StepContext, flow: RowFlow, until: ExpiryTime | None) -> RowF
     )
     keys, format = program.key_format(None), flow.of.value_format
     if not flow.is_table:
-        node = deduplication.distinct(rows, step.name, "", lifetime)
+        node = add_distinct(rows, step.name, "", lifetime)
         return RowFlow(program.stream(node, keys, format), flow.schema, False, spread=spread)
     node = _result_rows(top(rows, Ranking(SortOrder(), 1), step.name, "distinct", lifetime), _unchanged, True)
     return RowFlow(

@@ -23,16 +23,13 @@ from streamlog.sql.persistent.common.windows import windows_of
 from streamlog.sql.persistent.simple.having import add_having
 from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Block, Column
-from streamlog.streams.rows.batch import has_none
-from streamlog.streams.rows.copies import read_only
-from streamlog.streams.rows.expressions import ColumnFunction
-from streamlog.streams.rows.typedefs import AggregateState
-from streamlog.streams.steps.aggregation import add_aggregation
-from streamlog.streams.steps.typedefs import AnyStream, AnyTable, StreamOrTable
-from streamlog.streams.table import Table
+from streamlog.streams.for_sql.aggregates import AggregateState
+from streamlog.streams.for_sql.programs import AnyStream, AnyTable, StreamOrTable, Table
+from streamlog.streams.for_sql.rows import ColumnFunction, has_none, read_only
+from streamlog.streams.for_sql.steps import add_aggregation
 
 if TYPE_CHECKING:
-    from streamlog.streams.steps.processor import Batch
+    from streamlog.streams.for_sql.programs import Batch
 
 
 class GroupBy:

@@ -10,10 +10,9 @@ from collections.abc import Callable
 from itertools import compress
 
 from streamlog.sql.conversions import collecting
-from streamlog.streams.rows.batch import RowBatch
-from streamlog.streams.rows.topology import EACH, HAVING, OLDS, VALUES, Node
-from streamlog.streams.rows.typedefs import AggregateState
-from streamlog.streams.steps.typedefs import AnyTable
+from streamlog.streams.for_sql.aggregates import AggregateState
+from streamlog.streams.for_sql.programs import EACH, HAVING, OLDS, VALUES, AnyTable, Node
+from streamlog.streams.for_sql.rows import RowBatch
 
 Condition = Callable[[list[bytes | None], list[AggregateState]], list[bool]]
 """Returns whether each group satisfies HAVING, given the record keys and the states."""

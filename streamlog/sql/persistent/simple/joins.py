@@ -23,13 +23,9 @@ from streamlog.sql.persistent.common.json_rows import JsonRows
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowSchema, StreamExpression
 from streamlog.sql.persistent.simple.join_plan import JoinOperand, JoinPlan
 from streamlog.sql.typedefs import Block, Parameters
-from streamlog.streams.app import Streams
-from streamlog.streams.rows.copies import read_only
-from streamlog.streams.rows.key_numbers import KeyNumbers
-from streamlog.streams.rows.topology import plain_name
-from streamlog.streams.steps.joins.foreign_key_join import join_foreign
-from streamlog.streams.steps.joins.lookup_node import LookupRule
-from streamlog.streams.steps.joins.table_join import join_tables
+from streamlog.streams.for_sql.programs import Streams, plain_name
+from streamlog.streams.for_sql.rows import KeyNumbers, read_only
+from streamlog.streams.for_sql.steps import LookupRule, join_foreign, join_tables
 
 _WORDS: Final = {"INNER": "join", "LEFT": "left_join", "FULL": "outer_join"}
 

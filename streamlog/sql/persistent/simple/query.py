@@ -42,11 +42,9 @@ from streamlog.sql.persistent.common.star_expansion import Expansions, expansion
 from streamlog.sql.persistent.common.volatility import CLOCKS, check_repeatable
 from streamlog.sql.persistent.simple.group_by import GroupBy, check_tables, deletes_empty_groups, limits_count
 from streamlog.sql.typedefs import Parameters
-from streamlog.streams.app import HookedStreams, Streams
-from streamlog.streams.hooks import Hooks
-from streamlog.streams.rows.topology import EACH
-from streamlog.streams.steps.processor import batches
-from streamlog.streams.table import Table as StreamsTable
+from streamlog.streams.for_sql.programs import EACH, HookedStreams, Hooks, Streams
+from streamlog.streams.for_sql.programs import Table as StreamsTable
+from streamlog.streams.for_sql.steps import batches
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

@@ -39,7 +39,7 @@ from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, po
 from streamlog.sql.persistent.workers.supervisor import is_runnable
 from streamlog.sql.persistent.workers.view_versions import check_view_versions
 from streamlog.sql.semantics import SEMANTICS
-from streamlog.streams.running.writers import Committed, Writers
+from streamlog.streams.for_sql.running import Committed, Writers
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from streamlog.sql.persistent.workers.chains import Chains
     from streamlog.sql.persistent.workers.supervisor import Workers
     from streamlog.sql.persistent.workers.worker import QueryWorker
-    from streamlog.streams.rows.links import Links
+    from streamlog.streams.for_sql.programs import Links
 
 STALLED_MS_MAX: Final = 60_000
 """The time limit for other processes that commit nothing."""

@@ -24,8 +24,7 @@ from streamlog.sql.persistent.catalogue.log import EMPTY
 from streamlog.sql.persistent.common.inputs import event_time_of
 from streamlog.sql.persistent.common.lookups import looked_up
 from streamlog.sql.persistent.planner import is_flat, query_of, sources_of, spelled
-from streamlog.streams.rows.links import NO_LINKS, Feed, Inputs, Links, OutputClock
-from streamlog.streams.rows.topology import reached
+from streamlog.streams.for_sql.programs import NO_LINKS, Feed, Inputs, Links, OutputClock, reached
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

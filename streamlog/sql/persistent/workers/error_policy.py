@@ -48,15 +48,15 @@ from streamlog.sql.persistent.catalogue.status import (
     QueryStatus,
     recovery_advice,
 )
-from streamlog.streams.rows.copies import copied
-from streamlog.streams.rows.error_policy import Faults
-from streamlog.streams.running.topics import OUTPUT
+from streamlog.streams.for_sql.programs import Faults
+from streamlog.streams.for_sql.rows import copied
+from streamlog.streams.for_sql.running import OUTPUT
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.record import Record
     from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
-    from streamlog.streams.rows.records import OutputRecords
+    from streamlog.streams.for_sql.programs import OutputRecords
 
 OPTIONS: Final = ("on_error", "dead_letters")
 MESSAGE_CHARS_MAX: Final = 200

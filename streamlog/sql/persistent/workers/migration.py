@@ -18,8 +18,7 @@ from streamlog.client.services.record_sizes import any_size
 from streamlog.sql.columns.plan import WINDOW_COLUMNS
 from streamlog.sql.persistent.planner import query_of
 from streamlog.sql.persistent.simple.query import SimpleQuery
-from streamlog.streams.rows.topology import changelog_topic, stores_topic
-from streamlog.streams.tasks.store_signatures import meanings_of, recorded
+from streamlog.streams.for_sql.deployment import changelog_topic, meanings_of, recorded, stores_topic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -42,16 +42,15 @@ from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, Planner, is_flat, sources_of
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.typedefs import Parameters
-from streamlog.streams.hooks import Hooks
-from streamlog.streams.running.main_loop import opened
-from streamlog.streams.running.topics import OUTPUT
+from streamlog.streams.for_sql.programs import Hooks
+from streamlog.streams.for_sql.running import OUTPUT, opened
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.sql.columns.topic_source import TopicSource
     from streamlog.sql.context import Context
-    from streamlog.streams.running.engine import Engine
+    from streamlog.streams.for_sql.running import Engine
 
 T = TypeVar("T")
 Update = tuple[bytes | None, Row | None]

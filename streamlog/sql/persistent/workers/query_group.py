@@ -16,8 +16,7 @@ from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.services.internals import runtime_of
 from streamlog.errors import StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
-from streamlog.streams.running.run_state import claimant
-from streamlog.streams.running.writers import high_watermarks
+from streamlog.streams.for_sql.running import claimant, high_watermarks
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

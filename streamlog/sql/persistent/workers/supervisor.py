@@ -22,7 +22,7 @@ from streamlog.sql.execution import is_read_only
 from streamlog.sql.persistent.catalogue.entries import TOPIC
 from streamlog.sql.persistent.workers.query_group import START_MS_MAX, is_claimed, polling
 from streamlog.sql.persistent.workers.worker import PUBLISH_MS, QueryWorker
-from streamlog.streams.running.run_state import claimant, give_back, name_in_use, try_claim
+from streamlog.streams.for_sql.running import claimant, give_back, name_in_use, try_claim
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
     from streamlog.sql.persistent.catalogue.status import QueryStatus, QueryStatuses
     from streamlog.sql.persistent.workers.query_group import QueryGroup
-    from streamlog.streams.app import Streams
+    from streamlog.streams.for_sql.programs import Streams
 
 SLEEP_MS: Final = 500
 """Python handles a signal that arrives just before a wait only when that wait ends."""

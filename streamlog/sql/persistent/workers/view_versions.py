@@ -17,8 +17,8 @@ from streamlog.record import TopicPartition
 from streamlog.sql.persistent.common.lookups import combines_rows, looked_up
 from streamlog.sql.persistent.common.volatility import is_clock
 from streamlog.sql.persistent.planner import Planner, query_of, sources_of
-from streamlog.streams.deployment.survey import read_committed
-from streamlog.streams.running.topics import all_partitions
+from streamlog.streams.for_sql.deployment import read_committed
+from streamlog.streams.for_sql.running import all_partitions
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

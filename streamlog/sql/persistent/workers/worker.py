@@ -26,21 +26,18 @@ from streamlog.sql.persistent.workers.dropped_zones import DroppedZones
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.missing_columns import MissingColumns
 from streamlog.sql.persistent.workers.query_group import polling
-from streamlog.streams.deployment.findings import ACCEPT, REBUILD
-from streamlog.streams.hooks import Hooks
-from streamlog.streams.rows.topology import repartition_topic
-from streamlog.streams.running.main_loop import opened, release_results, step
-from streamlog.streams.running.run_state import give_back
-from streamlog.streams.running.topics import widen_repartition
+from streamlog.streams.for_sql.deployment import ACCEPT, REBUILD, repartition_topic
+from streamlog.streams.for_sql.programs import Hooks
+from streamlog.streams.for_sql.running import give_back, opened, release_results, step, widen_repartition
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
     from streamlog.runtime import Task, Waiter
     from streamlog.sql.context import Context
     from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
-    from streamlog.streams.deployment.findings import Plan
-    from streamlog.streams.rows.links import Links
-    from streamlog.streams.running.engine import Engine
+    from streamlog.streams.for_sql.deployment import Plan
+    from streamlog.streams.for_sql.programs import Links
+    from streamlog.streams.for_sql.running import Engine
 
 SLEEP_SECONDS: Final = 60.0
 """The poll timeout of an idle worker, which is woken explicitly."""

@@ -13,8 +13,6 @@ Invariants:
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials, halves
 from streamlog.streams.steps.aggregates.composite import Aggregates
 from streamlog.streams.steps.aggregates.functions import (
-    _Max,
-    _Min,
     aggregate_with,
     average,
     collect,
@@ -34,8 +32,6 @@ __all__ = [
     "Aggregate",
     "Aggregates",
     "Partials",
-    "_Max",
-    "_Min",
     "aggregate_with",
     "average",
     "collect",

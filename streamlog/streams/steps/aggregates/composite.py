@@ -17,12 +17,12 @@ from streamlog.streams.rows.formats import Bytes, ExactNumbers, Format, json_col
 from streamlog.streams.rows.typedefs import AggregateState, ComputeColumn, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate
 from streamlog.streams.steps.aggregates.functions import (
+    Average,
+    Count,
+    Min,
     _AggregateWith,
-    _Average,
     _Collect,
-    _Count,
     _CountDistinct,
-    _Min,
     _Reduce,
     _Sum,
 )
@@ -117,11 +117,11 @@ class Aggregates:
         """Whether the values of the rows may be changed."""
         self.is_plain: Final = single is not None and type(single).result is Aggregate.result
         """Whether the state is also the result."""
-        self.is_ordered: Final = any(part.holds and not isinstance(part, _Min) for part in self.parts)
+        self.is_ordered: Final = any(part.holds and not isinstance(part, Min) for part in self.parts)
         """Whether repartitioning has to keep the records in order."""
         self.commutes: Final = all(part.commutes for part in self.parts)
         """Whether partials can be combined in any order."""
-        self.counts_only: Final = all(type(part) is _Count for part in self.parts)
+        self.counts_only: Final = all(type(part) is Count for part in self.parts)
         self.has_members: Final = any(isinstance(part, OfMembers) for part in self.parts)
         self.is_associative: Final = not any(type(part) is _Reduce for part in self.parts)
         """Whether states can be merged in any grouping. The function of `reduce` does not promise that."""
@@ -144,10 +144,8 @@ class Aggregates:
         """The input's format, if the state is a value of its declared type."""
         self.sent_typed = {part for part in typed if self.state_format or isinstance(part, _Reduce)}
         """The aggregates whose values are repartitioned in the input's format."""
-        self._as_dicts = {
-            part for part in typed if part not in self.sent_typed and not isinstance(part, _Min)
-        }
-        self._is_numeric = all(type(part) in (_Count, _Sum, _Average) for part in self.parts)
+        self._as_dicts = {part for part in typed if part not in self.sent_typed and not isinstance(part, Min)}
+        self._is_numeric = all(type(part) in (Count, _Sum, Average) for part in self.parts)
         self._row: Any = tuple if self._is_numeric else list
         """The type of rows. Tuples are cheaper, but only the format for numbers stores them as plain JSON."""
         self._to_dicts = _dict_maker(self.names)

@@ -41,7 +41,7 @@ def _same_types(first: Value, other: Value) -> tuple[Value, Value]:
     return first, other
 
 
-def _plus(first: Value, other: Value) -> Value:
+def exact_add(first: Value, other: Value) -> Value:
     try:
         total = first + other
     except TypeError:
@@ -50,13 +50,13 @@ def _plus(first: Value, other: Value) -> Value:
     return EXACT.add(first, other) if type(total) is Decimal else total
 
 
-def _minus(first: Value, other: Value) -> Value:
+def exact_subtract(first: Value, other: Value) -> Value:
     first, other = _same_types(first, other)
     result = first - other
     return EXACT.subtract(first, other) if type(result) is Decimal else result
 
 
-def _total(values: list[Value]) -> Value:
+def exact_sum(values: list[Value]) -> Value:
     total: Value = sum(values)
     return functools.reduce(EXACT.add, values, Decimal(0)) if type(total) is Decimal else total
 
@@ -66,7 +66,7 @@ def _totals(groups: list[int], count: int, column: Sequence[Value]) -> list[Valu
         return reduce_groups(SUM, groups, count, column)
 
 
-class _Count(Aggregate):
+class Count(Aggregate):
     name = "count"
     commutes = True
 
@@ -95,18 +95,18 @@ class _Count(Aggregate):
             return super().join_all(states, partials)
 
     def join(self, state: AggregateState, partial: Partial) -> AggregateState:
-        return partial if state is None else _plus(state, partial)
+        return partial if state is None else exact_add(state, partial)
 
     def remove(self, state: AggregateState, partial: Partial) -> AggregateState:
-        return _minus(state or 0, partial)
+        return exact_subtract(state or 0, partial)
 
 
-class _Sum(_Count):
+class _Sum(Count):
     name = "sum_"
     column = NumberColumn
 
     def gather(self, values: list[Value]) -> Partial:
-        return _total(values)
+        return exact_sum(values)
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
         return _totals(groups, count, column)
@@ -125,7 +125,7 @@ class _Extreme(Aggregate):
         self._sample = ValueSample()
 
 
-class _Min(_Extreme):
+class Min(_Extreme):
     name = "min_"
     holds = 1
     commutes = True
@@ -178,7 +178,7 @@ class _Min(_Extreme):
             raise
 
 
-class _Max(_Min):
+class Max(Min):
     name = "max_"
     operation = MAX
     choose = staticmethod(max)
@@ -220,13 +220,13 @@ class _MaxBy(_MinBy):
     replaces = staticmethod(operator.ge)
 
 
-class _Average(Aggregate):
+class Average(Aggregate):
     name = "average"
     commutes = True
     column = NumberColumn
 
     def gather(self, values: list[Value]) -> list[Any]:
-        return [_total(values), len(values)]
+        return [exact_sum(values), len(values)]
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
         sums = _totals(groups, count, column)
@@ -234,11 +234,11 @@ class _Average(Aggregate):
         return [None if size is None else [total, size] for total, size in zip(sums, counts, strict=True)]
 
     def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
-        return partial if state is None else [_plus(state[0], partial[0]), state[1] + partial[1]]
+        return partial if state is None else [exact_add(state[0], partial[0]), state[1] + partial[1]]
 
     def remove(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
         state = state or [0, 0]
-        return [_minus(state[0], partial[0]), state[1] - partial[1]]
+        return [exact_subtract(state[0], partial[0]), state[1] - partial[1]]
 
     def result(self, state: list[Any]) -> Value:
         total = Decimal(state[0]) if type(state[0]) is str else state[0]  # see `_same_types`
@@ -397,7 +397,7 @@ class _AggregateWith(_Reduce):
 
 def count() -> Aggregate:
     """Count the records."""
-    return _Count()
+    return Count()
 
 
 def count_distinct(of: Selector = col) -> Aggregate:
@@ -425,7 +425,7 @@ def min_(of: Selector = col) -> Aggregate:
     Args:
         of: An expression or a function of the value. Records for which it is None are ignored.
     """
-    return _Min(of)
+    return Min(of)
 
 
 def max_(of: Selector = col) -> Aggregate:
@@ -434,7 +434,7 @@ def max_(of: Selector = col) -> Aggregate:
     Args:
         of: An expression or a function of the value. Records for which it is None are ignored.
     """
-    return _Max(of)
+    return Max(of)
 
 
 def min_by(of: Selector, by: Selector) -> Aggregate:
@@ -463,7 +463,7 @@ def average(of: Selector = col) -> Aggregate:
     Args:
         of: An expression or a function of the value. Records for which it is None are ignored.
     """
-    return _Average(of)
+    return Average(of)
 
 
 def first(of: Selector = col) -> Aggregate:

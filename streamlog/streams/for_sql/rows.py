@@ -1,0 +1,27 @@
+"""Batches of rows, and their expressions, formats, event times and windows."""
+
+from streamlog.streams.rows.arguments import described
+from streamlog.streams.rows.batch import RowBatch, has_none, running_max, types_in
+from streamlog.streams.rows.copies import copied, read_only
+from streamlog.streams.rows.event_time import (
+    LAST_MS,
+    EventTimes,
+    TimeRule,
+    as_local,
+    check_unit,
+    check_zone,
+    format_time,
+)
+from streamlog.streams.rows.expressions import ColumnFunction, Expression, Selector, col
+from streamlog.streams.rows.formats import Bytes, Format, PlainRow, format_of, json_column, written_keys
+from streamlog.streams.rows.key_numbers import KeyNumbers
+from streamlog.streams.rows.sort_order import SortColumn, SortOrder
+from streamlog.streams.rows.text_order import (
+    check_text_order,
+    is_duration_text,
+    is_non_iso_date,
+    is_number_text,
+)
+from streamlog.streams.rows.typedefs import Key
+from streamlog.streams.rows.windows import CalendarWindows, TimeWindows, Windows, hopping, share_out, tumbling
+from streamlog.streams.tasks.store import WINDOW_MARK

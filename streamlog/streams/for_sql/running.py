@@ -1,0 +1,16 @@
+"""The functions that run an application step by step, follow its progress, and reset or rebuild it."""
+
+from streamlog.streams.running.engine import Engine
+from streamlog.streams.running.main_loop import opened, release_results, run, step
+from streamlog.streams.running.reset import (
+    accept_finding,
+    has_replayable_input,
+    has_unread_input,
+    process_unread_input,
+    rebuild,
+    reset,
+)
+from streamlog.streams.running.run_state import claimant, give_back, name_in_use, try_claim
+from streamlog.streams.running.topics import OUTPUT, all_partitions, widen_repartition
+from streamlog.streams.running.views import StoreView
+from streamlog.streams.running.writers import Committed, Writers, high_watermarks
