@@ -13,29 +13,59 @@ if TYPE_CHECKING:
 
 
 class Hooks:
-    """The rules and callbacks of a program. The defaults are those of an application written in Python.
+    """The rules and callbacks of a program. The defaults are those of an application written in Python."""
 
-    Attributes:
-        faults: An error policy that replaces the options `on_error` and `dead_letters`.
-        kind: The name of the program's kind in messages and in `Cluster.flow`.
-        checks_keys: Whether steps watch for equal keys that have different bytes.
-        accepts_gaps: Whether the program may resume although unread input has been deleted.
-        publishes_errors: Whether `Cluster.flow` shows why the program cannot run or keeps retrying.
-        is_sql: Whether the steps are compiled from a query. Its aggregates then have no names, it decodes only the
-            columns in use, and only its `functions` are compared between runs.
-        functions: The user-defined functions that the query calls, by their uppercase names.
-        orders_tables: Whether an input that is declared as a table is repartitioned if it has gained partitions.
-        reset_advice: A sentence that replaces the advice to call `app.reset()`.
-    """
+    # -- running ---------------------------------------------------------------------------------------------
+
+    checks_keys = True
+    """Whether steps watch for equal keys that have different bytes."""
+    accepts_gaps = False
+    """Whether the program may resume although unread input has been deleted."""
+    publishes_errors = True
+    """Whether `Cluster.flow` shows why the program cannot run or keeps retrying."""
+    orders_tables = False
+    """Whether an input that is declared as a table is repartitioned if it has gained partitions."""
+
+    # -- comparing a program with its earlier versions -------------------------------------------------------
+
+    compares_step_functions = True
+    """Whether an edit of any step's function is reported. Otherwise only those in `functions` are compared."""
+    decodes_used_columns = False
+    """Whether a step decodes only the columns in use, so that an edit of later steps changes it too."""
+    names_aggregates = True
+    """Whether the name of an aggregate identifies it. Otherwise names are generated, and only the call counts."""
+    has_independent_aggregates = True
+    """Whether removing an aggregate of a table leaves the states of the others as they are."""
+    keeps_from_window_end = True
+    """Whether the user gives a window's retention from its end, although the store counts it from the start."""
+
+    # -- rebuilding ------------------------------------------------------------------------------------------
+
+    rebuilds_whole = False
+    """Whether all stores are rebuilt together, because an edit can renumber them. Outputs are then corrected too."""
+    owns_outputs = False
+    """Whether nothing else writes to the outputs, so that any of their rows may be replaced or deleted."""
+    converts_streams_to_tables = False
+    """Whether every input starts as a stream, and is a table only from a `to_table` step or `declare_input` on."""
+
+    # -- messages --------------------------------------------------------------------------------------------
 
     kind = "application"
-    checks_keys = publishes_errors = True
-    accepts_gaps = is_sql = orders_tables = False
+    """The name of the program's kind in messages and in `Cluster.flow`."""
     reset_advice: str | None = None
+    """A sentence that replaces the advice to call `app.reset()`."""
+    rebuild_advice: str | None = None
+    """A sentence that replaces the advice to call `app.reset(store)`."""
+    rename_advice = "give the store and its outputs new names"
+    """The way to keep new results apart from old ones."""
+    current_rows_advice = "join app.global_table(topic) and rebuild again"
+    """The way to join records with the current rows of a table, instead of those of their own time."""
 
     def __init__(self, faults: Faults | None = None) -> None:
         self.faults = faults
+        """An error policy that replaces the options `on_error` and `dead_letters`."""
         self.functions: dict[str, object] = {}
+        """The user-defined functions that a query calls, by their uppercase names."""
 
     def links(self) -> Links:
         """Return the applications that the program is chained to. It is called before each batch."""

@@ -56,8 +56,7 @@ class Backfills:
 
     def choose(self, stores: Collection[str], include_late: bool) -> None:
         """Make some stores accept all records so far, or only those within their current grace periods."""
-        # An edit can renumber the stores of a query, which are always rebuilt together.
-        is_for_all = self._parts.is_sql
+        is_for_all = self._parts.hooks.rebuilds_whole
         self.entries = [entry for entry in self.entries if not is_for_all and entry.store not in stores]
         if include_late:
             for store in [None] if is_for_all else sorted(stores):

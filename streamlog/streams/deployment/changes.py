@@ -99,7 +99,7 @@ def _compare_definitions(
     old_last, new_last = (
         _AGGREGATION.fullmatch(part.signature.rpartition(THEN)[2]) for part in (before, store)
     )
-    ignores_columns = parts.is_sql and new_last is not None
+    ignores_columns = parts.hooks.decodes_used_columns and new_last is not None
     old_steps, new_steps = (_steps(part.signature, names, ignores_columns) for part in (before, store))
     old_items, new_items = (_items(part.arguments, names, ignores_columns) for part in (before, store))
     own = parts.own_arguments[name] if new_last else ""
@@ -116,7 +116,7 @@ def _compare_definitions(
     can_work = not follows or (is_alike and store.layout.startswith(("aggregate ", "kept ")))
     if old_last is None or new_last is None:
         can_read = can_read and old_last is new_last
-        if parts.is_sql:
+        if parts.hooks.decodes_used_columns:
             can_read = can_read and _projections(before.signature) == _projections(store.signature)
         return StoreChange(was, can_read and has_same_rows, can_read, can_read and can_work)
     if not can_read or _WINDOW.sub(r"\1", old_last[2] or "") != _WINDOW.sub(r"\1", new_last[2] or ""):
@@ -162,18 +162,20 @@ def _compare_aggregates(
     pair("name", "call", "arguments")
     pair("call", "arguments")
     added, removed = unpaired()
-    is_unnamed = parts.is_sql or not (old[0].name and new[0].name)
+    is_unnamed = not (parts.hooks.names_aggregates and old[0].name and new[0].name)
     is_edited = any(is_unnamed or part.name == other.name for part in added for other in removed)
     if is_edited:
         pair(*([] if is_unnamed else ["name"]), "function")
         added, removed = unpaired()
-    # A new aggregate would retract rows that it has never added. In SQL, MIN and MAX affect the others' states.
-    if not sources or (name in parts.retracting and (added or (removed and parts.is_sql))):
+    affects_others = removed and not parts.hooks.has_independent_aggregates
+    # A new aggregate would retract rows that it has never added.
+    if not sources or (name in parts.retracting and (added or affects_others)):
         return refused
     rearrangement = Rearrangement(tuple(map(sources.get, range(len(new)))), not old[0].name, not new[0].name)
     is_same = rearrangement == Rearrangement(tuple(range(len(old))), not old[0].name, not old[0].name)
     gained, lost = (
-        tuple(each.call if parts.is_sql else str(each) for each in some) for some in (added, removed)
+        tuple(str(each) if parts.hooks.names_aggregates else each.call for each in some)
+        for some in (added, removed)
     )
     return StoreChange(name, not is_edited, True, True, None if is_same else rearrangement, gained, lost)
 
@@ -301,7 +303,7 @@ def has_other_columns_only(before: StorePart, store: StorePart) -> bool:
 
 def is_same_move(parts: Parts, topic: str, before: str) -> bool:
     """Return whether the program can process the records that an earlier definition of a repartition topic wrote."""
-    ignores_columns = parts.is_sql and topic in parts.partial_moves.values()
+    ignores_columns = parts.hooks.decodes_used_columns and topic in parts.partial_moves.values()
     old, new = (
         _KEEP.sub("keep_ms", _steps(text, set(), ignores_columns)) for text in (before, parts.moves[topic])
     )

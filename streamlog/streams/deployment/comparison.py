@@ -416,9 +416,11 @@ def _resumed_store(
     elif count := facts.undeleted.get(name):
         problem = (
             f"table {name!r} has {plural(count, 'row')} whose deletion compaction removed before it was read: "
-            + end_of_hold("query" if parts.is_sql else "application")
+            + end_of_hold(parts.hooks.kind)
         )
-        yield Finding(Kind.UNDELETED, name, problem, (REBUILD,) if parts.is_sql else (PUBLISH, REBUILD))
+        yield Finding(
+            Kind.UNDELETED, name, problem, (REBUILD,) if parts.hooks.rebuilds_whole else (PUBLISH, REBUILD)
+        )
     elif manifest and before.is_retired and before.retired_at != facts.offsets_of(store.inputs):
         problem = f"store {name!r} lacks the records that versions without it have read"
         is_coupled = parts.tables[name] or name in parts.table_topics

@@ -144,11 +144,10 @@ def announce_misfit(program: ProgramBuilder, parts: Parts, facts: Facts, stores:
         misfit, store = _find_misfit(manifest, name, changes.get(name)), parts.stores[name]
         has_windows = program.topology.stores[name][0].windows is not None
         if has_windows and misfit is not None and shortened.intersection(store.inputs):
-            renamed = "the new query another name" if parts.is_sql else "the store and its outputs new names"
             return (
                 "A rebuild keeps the old results of the windows whose input was deleted. "
                 f"{_describe_misfit(manifest.stores[misfit], store)}. "
-                f"To keep old and new results apart, give {renamed}"
+                f"To keep old and new results apart, {program.hooks.rename_advice}"
             )
     return None
 

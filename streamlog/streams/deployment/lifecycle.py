@@ -94,7 +94,11 @@ class Deployment:
     def _with_possible_remedies(self, finding: Finding) -> Finding:
         """Offer publishing with a rebuild that affects outputs. Replace one that would be refused by the reason."""
         others = tuple(remedy for remedy in finding.remedies if remedy not in (REBUILD, PUBLISH))
-        if others == finding.remedies or self.facts.recorded.swap is not None or self.parts.is_sql:
+        if (
+            others == finding.remedies
+            or self.facts.recorded.swap is not None
+            or self._program.hooks.rebuilds_whole
+        ):
             return finding
         misfit = self.misfit([finding.name])
         caveat = f". {misfit}" if misfit else ""
@@ -142,9 +146,7 @@ class Deployment:
                     )
                 subject = f"{self._program.subject}, store {finding.name!r}"
                 # The store is about to run, after which it cannot take over the state of another.
-                remedy = ". ".join(replace(finding, was=None).advice)
-                if self.parts.is_sql:
-                    remedy = f"To compute it again from its input, run REBUILD {self._name}"
+                remedy = self._program.hooks.rebuild_advice or ". ".join(replace(finding, was=None).advice)
                 pitfalls.warn(_WARNINGS[finding.kind], subject, message, count=0, remedy=f"{remedy}.")
             if finding.kind is Kind.OUTDATED:
                 note_outdated(self._program, self._cluster, [finding.name])

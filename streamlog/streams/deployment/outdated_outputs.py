@@ -80,8 +80,8 @@ def _table_sinks(program: ProgramBuilder) -> dict[str, Node]:
         sinks = [node for node in program.topology.nodes if node.kind == "to" and node.detail == repr(topic)]
         if len(sinks) != 1 or not any(map(_omits_changes, _last_steps(sinks[0]))):
             continue
-        # The functions of a stream need not expect tombstones, but those of a query do.
-        if program.hooks.is_sql or sinks[0].parents[0].is_table:
+        # The functions of a stream need not expect tombstones, unless the stream carries a table.
+        if program.hooks.converts_streams_to_tables or sinks[0].parents[0].is_table:
             found[topic] = sinks[0]
     return found
 

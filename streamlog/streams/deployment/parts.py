@@ -19,11 +19,11 @@ from streamlog.streams.rows.topology import (
     topics_of,
     upstream_of,
 )
-from streamlog.streams.steps.sessions import session
 from streamlog.streams.tasks.store_signatures import meanings_of
 
 if TYPE_CHECKING:
     from streamlog.streams.builder import ProgramBuilder
+    from streamlog.streams.hooks import Hooks
 
 
 class Parts(NamedTuple):
@@ -47,7 +47,7 @@ class Parts(NamedTuple):
         retracting: The aggregations of tables.
         partial_moves: The repartition topic of each aggregation that has one.
         window_sizes: For each store whose `keep` counts from the end of a window, the size of its windows.
-        is_sql: See `Hooks`.
+        hooks: The program's rules.
     """
 
     inputs: frozenset[str]
@@ -67,7 +67,7 @@ class Parts(NamedTuple):
     retracting: frozenset[str]
     partial_moves: dict[str, str]
     window_sizes: dict[str, int]
-    is_sql: bool
+    hooks: Hooks
 
     @property
     def has_state(self) -> bool:
@@ -87,9 +87,9 @@ def parts_of(program: ProgramBuilder, plans: list[Subtopology]) -> Parts:
             name.startswith(tuple(topology.generated_names)),
             tuple(sorted(topics_of(reached([node], lambda step: step.time_parents)))),
             tuple(sorted(step.store.name for step in upstream_of(node.parents) if step.store is not None)),
-            code=_query_code(program, name, signatures[name])
-            if program.hooks.is_sql
-            else _code(program, _steps_before(node, lambda step: True)),
+            code=_code(program, _steps_before(node, lambda step: True))
+            if program.hooks.compares_step_functions
+            else _query_code(program, name, signatures[name]),
         )
         for name, (spec, node) in logged.items()
     }
@@ -130,9 +130,9 @@ def parts_of(program: ProgramBuilder, plans: list[Subtopology]) -> Parts:
         window_sizes={
             name: spec.windows.size_ms
             for name, (spec, _) in logged.items()
-            if spec.windows and not (program.hooks.is_sql or isinstance(spec.windows, session))
+            if spec.windows and program.hooks.keeps_from_window_end and not spec.windows.merges
         },
-        is_sql=program.hooks.is_sql,
+        hooks=program.hooks,
     )
 
 
@@ -200,8 +200,10 @@ def tables_written_by(sink: Node) -> list[str]:
 
 
 def _outputs(program: ProgramBuilder, stores: Collection[str]) -> dict[str, OutputPart]:
+    if program.hooks.owns_outputs:
+        return {}
     outputs: dict[str, list[OutputPart]] = {}
-    for sink in (node for node in program.topology.nodes if node.kind == "to" and not program.hooks.is_sql):
+    for sink in (node for node in program.topology.nodes if node.kind == "to"):
         if tables := [name for name in tables_written_by(sink) if name in stores]:
             steps = _steps_before(sink, lambda step: step.store is None)
             steps = [step for step in steps if step.is_table and step.kind != "final"]

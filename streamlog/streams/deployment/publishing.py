@@ -48,13 +48,13 @@ class Publication:
 
     def __init__(self, program: ProgramBuilder, stores: Collection[str], is_wanted: bool) -> None:
         """Choose the sinks after some stores. If publishing is wanted, name those that cannot be corrected."""
-        self._program, topology, is_sql = program, program.topology, program.hooks.is_sql
+        self._program, topology, is_whole = program, program.topology, program.hooks.rebuilds_whole
         later = reached(
             (topology.stores[name][1] for name in stores), children_of(topology.nodes).__getitem__
         )
-        sinks = [node for node in topology.nodes if node.kind == "to" and (is_sql or node in later)]
+        sinks = [node for node in topology.nodes if node.kind == "to" and (is_whole or node in later)]
         self.sinks = [
-            sink for sink in sinks if is_wanted and (is_sql or set(tables_written_by(sink)) & set(stores))
+            sink for sink in sinks if is_wanted and (is_whole or set(tables_written_by(sink)) & set(stores))
         ]
         for sink in sinks if is_wanted else ():
             if sink not in self.sinks:
@@ -151,14 +151,14 @@ class Publication:
     def _deletion_rule(
         self, topic: str, manifest: Manifest, stores: list[str], is_shared: bool
     ) -> Callable[[bytes], bool]:
-        """Return whether a key without a result may be deleted. Only a query owns its output, and may delete any.
+        """Return whether a key without a result may be deleted. A program that owns its outputs may delete any.
 
-        An application deletes the keys of its old stores. Those have evicted their old windows, which are therefore
+        Any other deletes the keys of its old stores. Those have evicted their old windows, which are therefore
         recognized by their keys, unless another sink shares the topic or their input may have been deleted.
         """
         program, sinks = self._program, self.writers[topic]
-        if program.hooks.is_sql or self._has_step(sinks, "to_stream"):
-            return lambda key: program.hooks.is_sql
+        if program.hooks.owns_outputs or self._has_step(sinks, "to_stream"):
+            return lambda key: program.hooks.owns_outputs
         # The topic may have been filled by a store with another name.
         recorded = manifest.outputs.keys() & map(repr, sinks)
         earlier = {store for sink in recorded for store in manifest.outputs[sink].writers}

@@ -96,7 +96,7 @@ def missing_input(
             return Obstacle(f"up to {deleted:,} of the records of {topic!r} have been deleted", topic)
         needs_history = (
             _query_needs_history(program, source, nodes)
-            if parts.is_sql
+            if program.hooks.converts_streams_to_tables
             else _needs_history(source, nodes, parts)
         )
         if needs_history and not known.may_be_compacted and _has_holes(cluster, topic):

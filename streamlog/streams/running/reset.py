@@ -271,7 +271,9 @@ def rebuild(
     cutoffs = find_cutoffs(program, parts, manifest, names, changes)
     backfills.save()
     make_computed_outputs(program, cluster, engine.plans, set(publication.writers))
-    if not program.hooks.is_sql:  # only a query's own table counts, which `Replacement` knows
+    if (
+        not program.hooks.owns_outputs
+    ):  # SQL's `Replacement` does this, because it knows the query's own table
         note_outdated(program, cluster, names)
     publication.write(manifest, cutoffs)
     note_published(program, () if cutoffs else publication.writers)
@@ -421,15 +423,10 @@ def _check_lookups(program: RunnableProgram, engine: Engine, manifest: Manifest,
             if join in upstream_of([node]) and topic in cluster.topics
         ]
         if any(count_records(cluster, topic, {}) for topic in later):
-            advice = (
-                "create a table that joins (SELECT * FROM name)"
-                if program.hooks.is_sql
-                else "join app.global_table(topic) and rebuild again"
-            )
             raise TopologyChangedError(
                 f"the rebuild of {program.subject} was stopped, and has changed nothing: no record found a row in "
                 f"{join!r:.200}. A record sees a table as of its own time, and those rows may be gone. To use the "
-                f"current rows, {advice}"
+                f"current rows, {program.hooks.current_rows_advice}"
             )
 
 

@@ -62,7 +62,11 @@ class QueryHooks(Hooks):
     checks_keys = False  # SQL has compared the types, and watches its own expressions.
     accepts_gaps = True  # No statement accepts a gap, so a query reports it with its results.
     publishes_errors = False  # A query has a status of its own.
-    is_sql = orders_tables = True
+    orders_tables = decodes_used_columns = rebuilds_whole = owns_outputs = converts_streams_to_tables = True
+    compares_step_functions = names_aggregates = keeps_from_window_end = False
+    has_independent_aggregates = False  # MIN and MAX affect the states of the others.
+    rename_advice = "give the new query another name"
+    current_rows_advice = "create a table that joins (SELECT * FROM name)"
     reset_advice: str = (
         "To compute its result again from the input that remains, DROP its stream or table with DELETE TOPIC, "
         "or TERMINATE an INSERT query, and then repeat the statement that created it"
@@ -71,6 +75,7 @@ class QueryHooks(Hooks):
     def __init__(self, context: Context, name: str) -> None:
         super().__init__()
         self.name, self._chains = name, context.chains
+        self.rebuild_advice = f"To compute it again from its input, run REBUILD {name}"
 
     def links(self) -> Links:
         return self._chains.links(self.name)

@@ -61,8 +61,8 @@ class LookupNode(Node):
         ]
 
     @property
-    def is_sql(self) -> bool:
-        """Whether the steps are compiled from a query."""
+    def has_declared_table(self) -> bool:
+        """Whether the table is one of `Program.table_topics`. Its steps are then generated, and can be repeated."""
         return not self.program.table_topics.isdisjoint(topics_of(self.table_steps))
 
     @property
@@ -78,7 +78,7 @@ class LookupNode(Node):
     @property
     def is_table_repeatable(self) -> bool:
         """Whether each row follows from one record, through steps that may run again."""
-        if self.is_sql:
+        if self.has_declared_table:
             return len(self.table_sources) == 1
         return all(
             step.kind in (*STORING, "stream", "move", "convert_keys")

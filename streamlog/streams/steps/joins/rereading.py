@@ -103,7 +103,7 @@ class RepeatedSteps:
         program = join.program
         self._rereader = rereader
         self._application = program.name
-        self._is_sql = join.is_sql
+        self._has_own_context = join.has_declared_table
         self._last = last
         self._task = rereader.new_task(_IgnoredFaults(rereader.cluster, program.name, "skip", None))
         steps = upstream_of([last] if last else [])
@@ -123,7 +123,11 @@ class RepeatedSteps:
     def _valid_rows(self, source: SourceNode, columns: Columns) -> Iterator[RowBatch]:
         try:
             # A query counts failed conversions in its context, and must not count them twice.
-            rows = Context().run(self._run, source, columns) if self._is_sql else self._run(source, columns)
+            rows = (
+                Context().run(self._run, source, columns)
+                if self._has_own_context
+                else self._run(source, columns)
+            )
         except Exception as error:
             if not is_fault_of_record(error):
                 raise
