@@ -21,6 +21,7 @@ from tests.promises.applications import write_applications
 from tests.promises.archives import write_archive
 from tests.promises.behavior.programs import PROGRAMS, run_round
 from tests.promises.connectors import start_connectors
+from tests.promises.descriptions import start_descriptions
 from tests.promises.directories import write_directories
 from tests.promises.events import start_events
 from tests.promises.files import start_files
@@ -56,6 +57,7 @@ def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
     """Map the name of each archive to the function that writes its contents."""
     return {
         "connectors": start_connectors,
+        "descriptions": start_descriptions,
         "events": start_events,
         "files": start_files,
         "imports": start_imports,
