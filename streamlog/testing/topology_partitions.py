@@ -111,7 +111,7 @@ class HiddenPartitions:
                 max(times) >= spec.windows.close_of(start) for start in spec.windows.starts(min(times))
             )
         # A session or sliding window ends at its last record, but a sliding one never starts before 0.
-        first_end_ms = spec.windows.size_ms if getattr(spec.windows, "overlap", False) else 0
+        first_end_ms = 0 if spec.windows.merges else spec.windows.size_ms
         return max(times) >= spec.windows.closes_ms(max(min(times), first_end_ms))
 
     def _warn(self, subject: str, message: str) -> None:

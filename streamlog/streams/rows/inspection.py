@@ -13,9 +13,8 @@ from streamlog.values.bytecode import instructions_of
 _ARITHMETIC: Final = frozenset({"abs", "max", "min", "round", "sorted", "sum"})
 _READING: Final = _ARITHMETIC | {
     *("all", "any", "bool", "float", "int", "isinstance", "len", "print", "repr", "str"),
-    *("endswith", "get", "items", "keys", "lower", "split", "startswith", "strip", "upper", "values"),
 }
-"""The built-in functions and methods that do not change their arguments."""
+"""The built-in functions that do not change their arguments. A method of any name may be a user's own."""
 _CHANGING: Final = ("STORE_SUBSCR", "STORE_ATTR", "STORE_SLICE", "DELETE_SUBSCR", "DELETE_ATTR")
 _BOOLEAN_WORDS: Final = frozenset({"true", "false", "yes", "no"})
 
@@ -39,9 +38,12 @@ def may_change_arguments(function: object) -> bool:
         return True
     if not any(step.opname.startswith("CALL") and "INTRINSIC" not in step.opname for step in steps):
         return False
-    names = {step.argval for step in steps if step.opcode in dis.hasname}
+    harmless = _READING - function.__globals__.keys()
+    named = (step for step in steps if step.opcode in dis.hasname)
     has_others = function.__closure__ or function.__defaults__ or function.__kwdefaults__
-    return bool(has_others) or not names <= _READING - function.__globals__.keys()
+    return bool(has_others) or any(
+        step.opname != "LOAD_GLOBAL" or step.argval not in harmless for step in named
+    )
 
 
 def mentions_none(function: object) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from dataclasses import dataclass
 
 import pytest
 
@@ -160,6 +161,37 @@ def test_results_are_the_same_without_repartition_topics(name):
 def test_later_functions_of_the_same_branch_see_a_change(has_branch, step):
     written, _, _ = results(lambda app, s, t, f: step(s.peek(f)).map(col.tags), spoil, has_branch)
     assert [tags for _, tags in written] == [["orders", "spoiled"]] * 8
+
+
+@dataclass
+class User:
+    name: str
+
+    def clean(self):
+        self.name = self.name.strip()
+        return self.name
+
+    strip = get = items = max = clean
+
+
+@pytest.mark.parametrize("step", ["peek", "filter", "rekey"])
+@pytest.mark.parametrize(
+    "function",
+    [
+        lambda user: user.clean(),
+        lambda user: user.strip(),
+        lambda user: user.get(),
+        lambda user: len(user.items()) and "key",
+        lambda user: user.max(),
+        lambda user: max(user.max(), ""),
+    ],
+)
+def test_change_by_a_method_is_written_whatever_its_name(step, function):
+    app = Streams(":memory:", "app")
+    getattr(app.stream("users", value=User), step)(function).to("out")
+    with TopologyDriver(app, {"users": 2}) as driver:
+        driver.send("users", User(" ann "), key="a")
+        assert [user for _, user in driver.read("out")] == [{"name": "ann"}]
 
 
 @pytest.mark.parametrize("chunk_records", [2, 1_000])
