@@ -148,7 +148,10 @@ def _records_end(partition: Partition, start: int, end: int) -> int:
     """Return the offset after the last record in a range, or 0. Consumers need not commit transaction markers."""
     for offset in reversed(range(start, end)):
         try:
-            if any(record.offset == offset for record in partition.read(offset, 1)):
+            if any(
+                record.offset == offset
+                for record in partition.read(offset, 1, isolation_level="read_uncommitted")
+            ):
                 return offset + 1
         except OffsetOutOfRangeError:  # a repartition topic is trimmed once it has been processed
             return 0

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from streamlog.broker.partitions.reading import corrupt_at, settled_view_of, view_of
+from streamlog.broker.partitions.reading import end_for, settled_view_of, view_of
 from streamlog.client.retrying import FAILING_OVER, retried, through_failover
+from streamlog.config import ConsumerConfig
 from streamlog.core.cluster.cluster_image import PartitionImage
 from streamlog.core.replica.replica import HIGH_WATERMARK, ReplicaState
 from streamlog.errors import (
     ClosedError,
     ConfigError,
     CorruptRecordError,
-    InvalidRecordError,
     LeaderNotAvailableError,
     OffsetNotAvailableError,
     StoreForkedError,
@@ -202,7 +202,9 @@ class Partition(PartitionInfo):
     __slots__ = ()
 
     @retried
-    def read(self, offset: int = 0, max_records: int = 100) -> list[Record]:
+    def read(
+        self, offset: int = 0, max_records: int = 100, *, isolation_level: str = "read_committed"
+    ) -> list[Record]:
         """Read records, starting at an offset.
 
         Control records are skipped. If the record at `offset` was removed, for example by compaction, reading
@@ -212,6 +214,7 @@ class Partition(PartitionInfo):
             offset: The first offset to read. 0 always means the start of the log, even after retention has
                 deleted records.
             max_records: The maximum number of records to return.
+            isolation_level: With `"read_uncommitted"`, also return the records of open and aborted transactions.
 
         Returns:
             The records, with keys and values as bytes. The list ends early at a corrupt batch.
@@ -227,8 +230,7 @@ class Partition(PartitionInfo):
         checked_count("max_records", max_records)
         if isinstance(offset, bool) or not isinstance(offset, int) or offset < 0:
             raise invalid_argument("offset", offset, "an integer >= 0", allowed="an int >= 0")
-        hosted = self._hosted()
-        reader = self._backend.leader_of(hosted).reader
+        level = ConsumerConfig.from_options({"isolation_level": isolation_level}).isolation_level
         readable = self._readable_view()
         if offset == 0:
             offset = readable.log_start_offset
@@ -236,25 +238,27 @@ class Partition(PartitionInfo):
         while len(records) < max_records:
             bytes_max = min(READ_BYTES_MAX, 256 * (max_records - len(records)) + 1)
             try:
-                view, batches = reader.read(hosted, offset, bytes_max)
+                block, next_offset = self._read_block(offset, level, bytes_max)
             except CorruptRecordError:
                 if records:
                     break
                 raise
-            if not batches:
+            records += block
+            if next_offset <= offset or next_offset >= end_for(readable, level):
                 break
-            for batch in batches:
-                if not batch.is_control:
-                    try:
-                        records += batch.records(self.topic, self.number, offset)
-                    except (CorruptRecordError, InvalidRecordError) as error:
-                        if records:
-                            return records[:max_records]
-                        raise corrupt_at(self.topic, self.number, offset, error, batch.last_offset) from error
-                offset = batch.next_offset
-            if offset >= view.high_watermark:
-                break
+            offset = next_offset
         return records[:max_records]
+
+    def _read_block(self, offset: int, isolation_level: str, bytes_max: int) -> tuple[list[Record], int]:
+        """Return the records of one fetch and the offset after them."""
+        backend: Any = self._backend
+        hosted: Any = self._hosted()
+        if backend.kind == "kafka":
+            _, batches = backend.leader_of(hosted).reader.read(hosted, offset, bytes_max, isolation_level)
+            return (batches[0].found, batches[0].next_offset) if batches else ([], offset)
+        from streamlog.client.consuming.assigned_partition import read_block
+
+        return read_block(backend, hosted, offset, isolation_level, bytes_max)
 
     def replica_states(self) -> dict[int, ReplicaStatus]:
         """Describe each replica, including those on paused and stopped brokers.

@@ -295,12 +295,6 @@ class ProducerConfig(Role, frozen=True, kw_only=True):
         return config
 
 
-class DefaultValue(str):
-    """An option's default, which can be distinguished from the same string given by the user."""
-
-    __slots__ = ()
-
-
 class ConsumerConfig(Role, frozen=True, kw_only=True):
     """The options of a consumer, as passed to `Cluster.consumer` or `Cluster.consumer_group`.
 
@@ -372,8 +366,8 @@ class ConsumerConfig(Role, frozen=True, kw_only=True):
     isolation_level: Annotated[
         str,
         ISOLATION_LEVEL,
-        '"read_committed" hides the records of open and aborted transactions.',
-    ] = DefaultValue("read_uncommitted")
+        '"read_committed" hides the records of open and aborted transactions. Kafka\'s default is "read_uncommitted".',
+    ] = "read_committed"
     partition_assignment_strategy: Annotated[
         tuple[str, ...],
         Words(

@@ -431,7 +431,7 @@ class MemberOptions(_IgnoredByClients, total=False):
     check_crcs: bool
     """Verify each batch's CRC-32C before decoding it."""
     isolation_level: Literal["read_uncommitted", "read_committed"] | str
-    """"read_committed" hides the records of open and aborted transactions."""
+    """"read_committed" hides the records of open and aborted transactions. Kafka's default is "read_uncommitted"."""
     partition_assignment_strategy: Literal["range", "roundrobin", "sticky", "cooperative-sticky"] | str | Collection[str]
     """Assignors that the member supports, in order of preference. The group uses one that all members support."""
     stop_at_end: bool

@@ -139,7 +139,11 @@ def describe_state(cluster: Cluster) -> str:
                 lines.append(f"topic {name}  {spans}")
                 for partition in partitions:
                     start = max(partition.log_start_offset, partition.high_watermark - RECORDS_SHOWN)
-                    records = partition.read(start, RECORDS_SHOWN) if start < partition.high_watermark else []
+                    records = (
+                        partition.read(start, RECORDS_SHOWN, isolation_level="read_uncommitted")
+                        if start < partition.high_watermark
+                        else []
+                    )
                     lines += [f"  {record}" for record in records]
             if not all_brokers_running(cluster):
                 lines.append(f"groups are not shown because not all brokers are running: {cluster.brokers}")

@@ -78,9 +78,9 @@ ROWS: dict[str, tuple[object, object, object, object, tuple[object, ...]]] = {
     "consumer.max_partition_fetch_bytes": (1_048_576, 0, 0, None, (-1, INT32)),
     "consumer.check_crcs": (True, "False", False, None, ("",)),
     "consumer.isolation_level": (
+        "read_committed",
         "read_uncommitted",
-        "read_committed",
-        "read_committed",
+        "read_uncommitted",
         1,
         ("serializable",),
     ),

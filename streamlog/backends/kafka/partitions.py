@@ -23,7 +23,7 @@ from streamlog.backends.kafka.admin import only
 from streamlog.backends.kafka.failures import translated
 from streamlog.backends.kafka.handles import Consumer
 from streamlog.backends.kafka.options import NO_GROUP
-from streamlog.broker.partitions.reading import check_range
+from streamlog.broker.partitions.reading import check_range, end_for
 from streamlog.core.replica.replica import ReplicaState
 from streamlog.errors import (
     LeaderNotAvailableError,
@@ -105,7 +105,8 @@ class PartitionReader:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._lock = connection.runtime.lock()
-        self._consumer: Consumer | None = None
+        self._consumers: dict[str, Consumer] = {}
+        """One client for each isolation level that has been used."""
 
     def views(self, wanted: Iterable[TopicPartition]) -> dict[TopicPartition, ReplicaState | StreamlogError]:
         """Return the offsets or an error for each partition, using three concurrent requests per broker.
@@ -198,7 +199,11 @@ class PartitionReader:
         return OffsetAndTimestamp(found.offset, found.timestamp, epoch)
 
     def read(
-        self, partition: KafkaPartitionLog, offset: int, bytes_max: int
+        self,
+        partition: KafkaPartitionLog,
+        offset: int,
+        bytes_max: int,
+        isolation_level: str = "read_uncommitted",
     ) -> tuple[ReplicaState, list[FetchedBatch]]:
         """Fetch once from `offset`, and return the partition's current offsets and the records.
 
@@ -206,15 +211,17 @@ class PartitionReader:
         """
         view = partition.view
         check_range(partition, view, offset)
-        if offset >= view.high_watermark:
+        end = end_for(view, isolation_level)
+        if offset >= end:
             return view, []
         with self._lock:
-            if self._consumer is None:
-                self._consumer = self._connection.create_client(Consumer, _OPTIONS)
-            consumer = self._consumer
+            if isolation_level not in self._consumers:
+                options = {**_OPTIONS, "isolation.level": isolation_level}
+                self._consumers[isolation_level] = self._connection.create_client(Consumer, options)
+            consumer = self._consumers[isolation_level]
             consumer.assign([KafkaTopicPartition(*partition.tp, offset)])
             try:
-                return view, [self._read(consumer, partition.tp, offset, view.high_watermark)]
+                return view, [self._read(consumer, partition.tp, offset, end)]
             finally:
                 consumer.unassign()
 
@@ -256,8 +263,8 @@ class PartitionReader:
 
     def close(self) -> None:
         with self._lock:
-            consumer, self._consumer = self._consumer, None
-        if consumer is not None:
+            consumers, self._consumers = self._consumers, {}
+        for consumer in consumers.values():
             self._connection.close_client(consumer)
 
 
@@ -269,7 +276,6 @@ _OPTIONS: Final = {
     "enable.auto.offset.store": False,
     "enable.partition.eof": True,
     "fetch.wait.max.ms": 10,
-    "isolation.level": "read_uncommitted",
 }
 
 

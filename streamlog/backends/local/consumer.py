@@ -11,7 +11,6 @@ Sources: Kafka Fetcher, ConsumerCoordinator (sendOffsetCommitRequest).
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from functools import cache, partial
 from re import Pattern
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -24,7 +23,6 @@ from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.turns.watching import Watcher
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.retrying import UNAVAILABLE_ERRORS, call_any_coordinator
-from streamlog.config import DefaultValue
 from streamlog.errors import (
     ClosedError,
     IllegalGenerationError,
@@ -74,10 +72,6 @@ class LocalBackend:
             from streamlog.backends.local.fetch_waiting import FetchGate
 
             self.gate = FetchGate(self.watcher, engine.clock, config)
-        self._checks_aborted = config.group_id is not None and isinstance(
-            config.isolation_level, DefaultValue
-        )
-        self._topics_with_aborted: set[str] = set()
         self._matched: tuple[tuple[int, Pattern[str]] | None, tuple[str, ...]] = (None, ())
         # The C fast path for `_fetch_ready`, used while a full partition fetch still fits in
         # `fetch_max_bytes`.
@@ -115,23 +109,6 @@ class LocalBackend:
             self.watcher.unwatch(assigned.watch)
             assigned.watch = None
         self._leaders.leaderless.pop(assigned, None)  # otherwise it would be read once it has a leader
-        if self._checks_aborted:
-            self._check_aborted(assigned)
-
-    def _check_aborted(self, assigned: AssignedPartition) -> None:
-        """Warn if the consumer has received aborted records of this partition, once for each topic."""
-        has_read = 0 <= assigned.unchecked_from < assigned.position
-        if (
-            not has_read
-            or assigned.replica.producers is None
-            or assigned.tp.topic in self._topics_with_aborted
-        ):
-            return
-        from streamlog.backends.local.aborted_reads import warn_of_aborted
-
-        with suppress(StreamlogError):  # a warning must not fail a commit or a rebalance
-            if warn_of_aborted(str(self._config.group_id), assigned, self.reader_of(assigned)):
-                self._topics_with_aborted.add(assigned.tp.topic)
 
     def seek(self, assigned: AssignedPartition, offset: int) -> None:
         """Move a partition's position to `offset`.
@@ -393,9 +370,6 @@ class LocalBackend:
         """
         event = self.offset_commit(offsets)
         reply: OffsetCommitReply = self._cluster.call_group(str(self._config.group_id), event, timeout_ms)
-        if self._checks_aborted:
-            for tp in offsets.keys() & self._engine.assigned.keys():
-                self._check_aborted(self._engine.assigned[tp])
         return reply.errors
 
     def commit_last(self, offsets: Offsets, timeout_ms: int, rebalance_timeout_ms: int) -> Errors:

@@ -11,8 +11,8 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from streamlog.backends.local.share_logs import read_block
 from streamlog.broker.partitions.reading import settled_view_of
+from streamlog.client.consuming.assigned_partition import read_block
 from streamlog.client.groups.resent_copies import original_of, record_for
 from streamlog.client.retrying import retried
 from streamlog.core.share.share_state import Span

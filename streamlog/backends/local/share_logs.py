@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog.broker.partitions.reading import settled_view_of
-from streamlog.client.consuming.assigned_partition import FIRST_FETCH_BYTES, AssignedPartition
+from streamlog.client.consuming.assigned_partition import FIRST_FETCH_BYTES, read_block
 from streamlog.client.consuming.assignment import warn_of_missing
 from streamlog.client.retrying import UNAVAILABLE_ERRORS
 from streamlog.cluster.share_groups import log_range, state_partition
@@ -26,17 +26,6 @@ if TYPE_CHECKING:
 UNAVAILABLE: Final = (*UNAVAILABLE_ERRORS, ClosedError, StreamlogTimeoutError)
 """The errors of a partition whose leader is changing."""
 _offset_of: Final = attrgetter("offset")
-
-
-def read_block(
-    cluster: LogBackend, partition: Partition, offset: int, isolation_level: str, bytes_max: int
-) -> tuple[list[Record], int]:
-    """Return the visible records of some batches from `offset` on, and the offset after those batches."""
-    assigned = AssignedPartition(TopicPartition(partition.topic, partition.number), partition)
-    assigned.seek(offset)
-    assigned.next_fetch_bytes = bytes_max
-    assigned.fetch(cluster.leader_of(partition).reader, bytes_max, isolation_level, True)
-    return assigned.buffer, assigned.fetch_offset
 
 
 class ShareLog:

@@ -143,10 +143,9 @@ def add_parser(commands: Commands) -> None:
     parser.add_argument(
         "--isolation-level",
         choices=ISOLATION_LEVELS,
-        default="read_uncommitted",
-        help="read_uncommitted (default, as in Kafka's console consumer) includes records of open and "
-        "aborted transactions; read_committed skips aborted records and reads only up to the first "
-        "open transaction",
+        default="read_committed",
+        help="read_committed (default) skips aborted records and reads only up to the first open "
+        "transaction; read_uncommitted includes the records of open and aborted transactions",
     )
     add_sync(parser)
     add_kafka_config(parser)

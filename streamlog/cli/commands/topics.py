@@ -387,7 +387,7 @@ def _offset_of(cluster: Cluster, partition: Partition, position: Start) -> int:
     end = partition.high_watermark
     if position.kind == "timestamp":
         name = TopicPartition(partition.topic, partition.number)
-        with cluster.consumer() as consumer:
+        with cluster.consumer(isolation_level="read_uncommitted") as consumer:
             found = consumer.offsets_for_times({name: position.number})[name]
         return end if found is None else found.offset
     if position.kind == "offset" and position.number > end:

@@ -28,7 +28,6 @@ from streamlog.client.handles import (
     Handle,
     TopicList,
     formats_of,
-    has_formats,
     listed,
     name_of,
 )
@@ -384,8 +383,7 @@ class Cluster(
         Args:
             group_id: The name of the group.
             topics: A topic name, several names, or a compiled regular expression. It can be omitted if you
-                only inspect or manage the group. Declared topics bring their formats, and make the group read
-                only committed records by default.
+                only inspect or manage the group. Declared topics bring their formats.
             config: Consumer options for the members, under Kafka's names.
             **options: Consumer options as keywords. They take precedence over `config`. See `ConsumerConfig`.
 
@@ -409,8 +407,9 @@ class Cluster(
         parsed = self._clients.consumer_config.from_options({**options, "group_id": group_id}, config)
         topics = listed(topics)
         given = {str(name).replace(".", "_") for name in (*options, *(config or ()))}
-        if has_formats(topics) and "isolation_level" not in given:
-            parsed = parsed.replaced({"isolation_level": "read_committed"})
+        if topics is None and "isolation_level" not in given:
+            # This handle has no members. The lag that it reports includes what an open transaction holds back.
+            parsed = parsed.replaced({"isolation_level": "read_uncommitted"})
         on_reset = self._consumers.deferred_commits.discard
         return ConsumerGroup(
             self._backend,

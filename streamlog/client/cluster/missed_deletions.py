@@ -73,5 +73,5 @@ def _may_have_missed_deletions(
 
 
 def _has_read_since(cluster: ClusterClients, offsets: Mapping[TopicPartition, int], time_ms: int) -> bool:
-    with cluster.consumer() as consumer:
+    with cluster.consumer(isolation_level="read_uncommitted") as consumer:
         return has_record_since(consumer, offsets, time_ms)

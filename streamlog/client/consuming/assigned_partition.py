@@ -36,6 +36,7 @@ from streamlog.record import Record, TopicPartition
 from streamlog.storage.records import read_records
 
 if TYPE_CHECKING:
+    from streamlog.client.backend import LogBackend
     from streamlog.client.batch_decoder import BatchDecoder
     from streamlog.client.metrics import ConsumerTraffic
     from streamlog.columns import Columns, Fields
@@ -81,7 +82,7 @@ class AssignedPartition:
         "watch", "position", "fetch_offset", "buffer", "next_index", "paused", "end_offset",
         "is_in_doubt", "lag_end", "committed_position", "reset_position", "is_resetting", "uncommitted_from",
         "traffic", "fetched_bytes", "next_fetch_bytes",
-        "epochs", "epochs_end", "kept", "unchecked_from",
+        "epochs", "epochs_end", "kept",
     )  # fmt: skip
 
     def __init__(self, tp: TopicPartition, partition: Partition) -> None:
@@ -105,8 +106,6 @@ class AssignedPartition:
         # The position before the first record delivered since the last commit. An aborted transaction rewinds
         # to it.
         self.uncommitted_from = UNKNOWN_OFFSET
-        # The start of the delivered records that have not been checked for aborted transactions.
-        self.unchecked_from = UNKNOWN_OFFSET
         # The position chosen by auto_offset_reset, or UNKNOWN_OFFSET if it came from a commit or a seek.
         self.reset_position = UNKNOWN_OFFSET
         # True if the position was out of range and the reset has not found an offset yet. The committed
@@ -132,8 +131,6 @@ class AssignedPartition:
 
     def seek(self, offset: int) -> None:
         """Move the position to `offset` and discard decoded records."""
-        if not 0 <= self.unchecked_from <= offset <= self.position:  # a rewind skips no record
-            self.unchecked_from = offset
         self.position = offset
         self.fetch_offset = offset
         self.uncommitted_from = UNKNOWN_OFFSET
@@ -367,6 +364,17 @@ class AssignedPartition:
         self.paused = True
         self.buffer = self.buffer[self.next_index :]
         self.next_index = 0
+
+
+def read_block(
+    cluster: LogBackend, partition: Partition, offset: int, isolation_level: str, bytes_max: int
+) -> tuple[list[Record], int]:
+    """Return the visible records of some batches from `offset` on, and the offset after those batches."""
+    assigned = AssignedPartition(TopicPartition(partition.topic, partition.number), partition)
+    assigned.seek(offset)
+    assigned.next_fetch_bytes = bytes_max
+    assigned.fetch(cluster.leader_of(partition).reader, bytes_max, isolation_level, True)
+    return assigned.buffer, assigned.fetch_offset
 
 
 def iterate_records(

@@ -33,7 +33,10 @@ def _gap_starts(
 ) -> Iterator[int]:
     """Yield the first offset of each gap in a range, and possibly of later ones."""
     if is_remote(cluster):
-        records = cluster.topic(tp.topic)[tp.partition].read(offset, READ_RECORDS) if offset < end else []
+        partition = cluster.topic(tp.topic)[tp.partition]
+        records = (
+            partition.read(offset, READ_RECORDS, isolation_level="read_uncommitted") if offset < end else []
+        )
         yield from _skipped(offset, [record.offset for record in records], markers_max)
         return
     backend = cast("LogBackend", backend_of(cluster))

@@ -78,12 +78,12 @@ def _updated(cluster: ClusterClients, copy: _Copy | None) -> _Copy:
         origin = topic_id, partition.log_start_offset
         high_watermark = partition.high_watermark
     if copy and copy.last_record and copy.origin == origin and copy.end_offset <= high_watermark:
-        records = partition.read(copy.last_record.offset, RECORDS_MAX)
+        records = partition.read(copy.last_record.offset, RECORDS_MAX, isolation_level="read_uncommitted")
         if records[:1] == [copy.last_record]:  # an unclean election may have replaced it
             expected_end = copy.end_offset + len(records) - 1
             copy.add(records[1:], high_watermark)
             if copy.end_offset == expected_end:  # a gap may be a tombstone that compaction has removed
                 return copy
     copy = _Copy(origin)
-    copy.add(partition.read(0, RECORDS_MAX), high_watermark)
+    copy.add(partition.read(0, RECORDS_MAX, isolation_level="read_uncommitted"), high_watermark)
     return copy

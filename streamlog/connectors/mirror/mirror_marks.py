@@ -65,7 +65,9 @@ def marks_after(newest: Point | None, records: Sequence[Record]) -> tuple[Mark, 
 
 def require_no_divergence(source: Cluster, points: Mapping[TopicPartition, Point]) -> None:
     """Raise `LogTruncationError` if the source log has diverged from what was copied up to `points`."""
-    with source.consumer(auto_offset_reset="earliest", stop_at_end=True) as consumer:
+    with source.consumer(
+        auto_offset_reset="earliest", stop_at_end=True, isolation_level="read_uncommitted"
+    ) as consumer:
         diverged = _find_diverged(source, consumer, points)
     if not diverged:
         return

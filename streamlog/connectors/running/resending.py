@@ -570,7 +570,8 @@ class _Destination:
 
     def has_at(self, original: Record, offset: int) -> bool:
         """Return whether a record, committed or not, has an offset. In a mirror's copy, a letter's offset is stale."""
-        found = self._cluster.topic(self._topic)[original.partition].read(offset, 1)
+        partition = self._cluster.topic(self._topic)[original.partition]
+        found = partition.read(offset, 1, isolation_level="read_uncommitted")
         return [(record.offset, record.key, record.value) for record in found] == [
             (offset, original.key, original.value)
         ]

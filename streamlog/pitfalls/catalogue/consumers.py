@@ -11,12 +11,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Catch exceptions inside the loop, or iterate over the consumer itself: `for record in consumer`.",
     ),
     Pitfall(
-        "aborted-records-read",
-        "A group without an `isolation_level` has received the records of an aborted transaction.",
-        'Pass `isolation_level="read_committed"` to `consumer_group` to skip them, or "read_uncommitted" to keep '
-        "receiving them.",
-    ),
-    Pitfall(
         "records-missed",
         "Retention or `delete_records` removed records before a consumer had read them, or compaction may have "
         "removed deletions that a group had not read.",

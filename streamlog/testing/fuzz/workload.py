@@ -274,6 +274,7 @@ class Workload:
             ["orders"],
             session_timeout_ms=self.options.session_timeout_ms,
             auto_offset_reset="earliest",
+            isolation_level="read_uncommitted",  # the checks compare what it reads with the whole log
         )
         while not self.is_finished:
             consumer: Any = self._attempt("join", group.consumer)
@@ -311,7 +312,7 @@ class Workload:
 
     def _read(self, rng: random.Random) -> None:
         """Read random partitions without a group, and query end offsets and committed offsets."""
-        consumer = self.cluster.consumer(default_api_timeout_ms=5_000)
+        consumer = self.cluster.consumer(default_api_timeout_ms=5_000, isolation_level="read_uncommitted")
         while not self.is_finished:
             topic = self.cluster.topic("orders")
             number = rng.randrange(len(topic))
@@ -438,7 +439,7 @@ class Workload:
         for (topic, number), acked in sorted(self.acked.items()):
             partition = self.cluster.topic(topic)[number]
             start = partition.log_start_offset
-            read = partition.read(0, 1_000_000)
+            read = partition.read(0, 1_000_000, isolation_level="read_uncommitted")
             self._on_read(read)
             records = {record.offset: record.value for record in read}
             seen = self.seen[topic, number]

@@ -186,16 +186,18 @@ class Scanner:
 
     def fetch(self, number: int, offsets: Sequence[int]) -> Iterator[Record]:
         """Yield the records at ascending offsets, omitting any that have been deleted."""
-        partition, first = self._cluster.topic(self._topic)[number], 0
+        # A table's committed rows may follow an open transaction.
+        read = partial(self._cluster.topic(self._topic)[number].read, isolation_level="read_uncommitted")
+        first = 0
         for index, offset in enumerate(offsets, 1):
             start = offsets[first]
             if index == len(offsets) or offsets[index] - offset > RUN_GAP or offset - start >= RUN_MAX:
                 self._check_cancelled()
                 wanted, first = set(offsets[first:index]), index
                 try:
-                    records = partition.read(start, offset - start + 1)
+                    records = read(start, offset - start + 1)
                 except OffsetOutOfRangeError:
-                    records = partition.read(0, offset - start + 1)
+                    records = read(0, offset - start + 1)
                 yield from (record for record in records if record.offset in wanted)
 
     def columns(self, positions: Sequence[tuple[int, int]]) -> dict[tuple[int, int], dict[str, Any]]:

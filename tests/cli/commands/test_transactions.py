@@ -76,8 +76,10 @@ def test_transaction_left_open_by_a_killed_process_is_reported(cli: Any, store: 
 
 
 def test_consume_by_isolation_level(written: Any, cli: Any) -> None:
-    assert cli("consume", "logs").out == b"committed\naborted\nopen\n"
-    committed = cli("consume", "logs", "--isolation-level", "read_committed")
+    assert (
+        cli("consume", "logs", "--isolation-level", "read_uncommitted").out == b"committed\naborted\nopen\n"
+    )
+    committed = cli("consume", "logs")
     assert committed.out == b"committed\n"
     assert "logs-0 is readable only up to offset 4 because a transaction is open" in committed.err
     cli("consume", "logs", "--isolation-level", "committed").failed(2, "read_committed")

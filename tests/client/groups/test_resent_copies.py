@@ -33,12 +33,11 @@ def test_copies_of_an_interrupted_resend_are_not_handled(cluster, way, monkeypat
     with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):
         patched.setattr(Producer, "send_many", interrupted)
         connectors.resend(cluster, "dead")
-    assert [len(partition.read()) for partition in cluster.topic("orders")] == [2, 2]
+    assert [partition.high_watermark for partition in cluster.topic("orders")] == [3, 3]
     connectors.resend(cluster, "dead")
     seen = []
-    run(way, cluster, seen.append)
+    run(way, cluster, seen.append, isolation_level="read_uncommitted")
     assert sorted(record.partition for record in seen) == [0, 1]
-    assert "aborted-records-read" not in caplog.text
 
 
 def test_copy_does_not_undo_a_later_update_or_deletion(cluster, caplog):
@@ -164,7 +163,9 @@ def test_letter_of_an_aborted_record_is_not_resent(cluster, caplog):
         producer.send("orders", b"aborted", partition=1).result()
         raise KeyError
     put(cluster, "orders", b"committed")
-    cluster.consumer_group("g", ["orders"]).run(fail, dead_letters="dead", stop_at_end=True)
+    cluster.consumer_group("g", ["orders"], isolation_level="read_uncommitted").run(
+        fail, dead_letters="dead", stop_at_end=True
+    )
     assert connectors.resend(cluster, "dead") == connectors.Resent({"orders": 1}, 1)
     assert "its original was aborted" in caplog.text
 

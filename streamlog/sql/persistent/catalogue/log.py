@@ -94,11 +94,13 @@ class CatalogueLog:
         if end == known.end:
             return known
         if topic.topic_id == known.topic_id and partition.log_start_offset <= known.end < end:
-            records = partition.read(known.end, RECORDS_MAX)
+            records = partition.read(known.end, RECORDS_MAX, isolation_level="read_uncommitted")
             # After a gap, read everything again, because compaction may have removed a tombstone.
             if records and records[-1].offset == known.end + len(records) - 1:
                 return known.after(records)
-        fresh = EMPTY._replace(topic_id=topic.topic_id).after(partition.read(0, RECORDS_MAX))
+        fresh = EMPTY._replace(topic_id=topic.topic_id).after(
+            partition.read(0, RECORDS_MAX, isolation_level="read_uncommitted")
+        )
         return fresh._replace(end=max(fresh.end, end))
 
     def update(self, key: str, change: Callable[[bytes | None], bytes | None]) -> None:
