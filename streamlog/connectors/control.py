@@ -16,6 +16,7 @@ from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
 from streamlog.connectors.files.earlier_reads import ORIGIN_FIELD
 from streamlog.connectors.files.file_reports import SKIPPED_FIELD
+from streamlog.connectors.old_positions import VERSION_FIELD
 from streamlog.connectors.resetting import adopted_logs, clear_fields, clear_source, slots
 from streamlog.connectors.running.connector import FAILED, FINISHED, PAUSED, STOPPED
 from streamlog.connectors.running.positions import keep_paused, paused_connectors, stored_positions
@@ -140,7 +141,8 @@ def stored_connectors(cluster: Cluster) -> dict[str, ConnectorInfo]:
         connector.topics[:] = sorted({*connector.topics, topic})
         if SKIPPED_FIELD in position:
             connector.details["skipped"] = position.pop(SKIPPED_FIELD)
-        position.pop(ORIGIN_FIELD, None)
+        for field in (ORIGIN_FIELD, VERSION_FIELD):
+            position.pop(field, None)
         connector.offsets.update({part: position} if part else position)
     for name, slot in slots(
         cluster

@@ -12,12 +12,13 @@ import msgspec
 
 from streamlog.client.services.internals import internal_producer
 from streamlog.connectors.databases.postgres_source import drop_slot, slot_name
-from streamlog.connectors.files.earlier_reads import shared_logs, shares_logs
+from streamlog.connectors.files.earlier_reads import file_positions, shared_logs
+from streamlog.connectors.old_positions import SHARES_FIELD
 from streamlog.connectors.running.positions import (
     TOPIC,
     identity_of,
+    key_of,
     stored_fields,
-    stored_positions,
     wait_until_stable,
 )
 from streamlog.connectors.running.source_part import PREFIX
@@ -52,12 +53,12 @@ def clear_source(cluster: Cluster, name: str, url: str | None) -> None:
 
 def adopted_logs(cluster: Cluster, name: str) -> dict[tuple[str, str], list[str]]:
     """Return the position fields from which a file source would adopt its logs again, by connector and topic."""
-    positions = stored_positions(cluster)
+    positions = file_positions(cluster)
     return {
         (other, topic): fields
         for (other, topic), position in positions.items()
         if other != name and (name, topic) in positions
-        if any(shares_logs(connector, positions[connector, topic], topic) for connector in (name, other))
+        if position.get(SHARES_FIELD) or positions[name, topic].get(SHARES_FIELD)
         if (fields := shared_logs(positions[name, topic], position))
     }
 
@@ -93,6 +94,5 @@ def _release(cluster: Cluster, name: str, fields: dict[str, bytes], url: str | N
 
 
 def _delete(producer: Any, part: str, topic_id: str, fields: Iterable[str]) -> None:
-    keys = [[part, field, topic_id] if topic_id else [part, field] for field in fields]
     with producer.transaction():
-        producer.send_many(TOPIC, [(msgspec.json.encode(key), None) for key in keys])
+        producer.send_many(TOPIC, [(key_of(part, field, topic_id), None) for field in fields])

@@ -21,7 +21,6 @@ Apply the header to each record separately. Files in one topic can differ, and s
 `integer` column becomes `double` at its first fraction, and a cell that does not fit its column is a string.
 
 An entry such as `"?price":"undecided"` marks how a column relates to the topic's other files; see `column_states`.
-Earlier releases ignore it, as they do any unknown type.
 
 | Mark | Meaning |
 |---|---|

@@ -203,7 +203,7 @@ class CsvReader:
         return list(accumulate((row.count(b"\n") + 1 for row in rows[:-1]), initial=first))
 
     def _at(self, line: int) -> str:
-        """Describe a line. Positions stored by earlier versions have no line count."""
+        """Describe a line. The number is unknown if the start of the file was not read as CSV with a line count."""
         return f"on line {line}" if "lines" in self._state else "in a new row"
 
     def _data_rows(
@@ -243,9 +243,7 @@ class CsvReader:
 
     def _types(self, cells: list[tuple[str, ...]], layout: Layout) -> list[bytes | None]:
         """Update the stored types from the cells of each column, and return the header value for each row."""
-        # A file that an earlier version began to copy remains untyped, so that its rows agree.
-        stored = self._state.get("types") or ["string"] * len(layout.columns)
-        columns = dict(zip(layout.columns, map(Column.parse, stored), strict=True))
+        columns = dict(zip(layout.columns, map(Column.parse, self._state["types"]), strict=True))
         is_past_sample = self._read_bytes > BATCH_BYTES // 2
         inference = inference_for(columns, layout.delimiter, self._options, self._warn_once, is_past_sample)
         inference.check_escapes(cells)

@@ -41,7 +41,6 @@ class DeclaredInput:
         *,
         is_key: bool = False,
         has_cells: bool = False,
-        keeps_uuids: bool = False,
         is_reader: bool = False,
     ) -> None:
         """Prepare the conversion. `encoding` is the merged `declarations`; see `RowFitter` for the rest.
@@ -53,9 +52,7 @@ class DeclaredInput:
         self._is_key = is_key
         self._has_cells = has_cells
         self._declarations = [declaration for declaration in declarations if declaration]
-        self._fitter = RowFitter(
-            topic, self._declarations, is_key=is_key, has_cells=has_cells, keeps_uuids=keeps_uuids
-        )
+        self._fitter = RowFitter(topic, self._declarations, is_key=is_key, has_cells=has_cells)
         types = [declaration.accepted for declaration in self._declarations]
         self._check_addresses = None if is_key or is_reader else EmptyAddresses(topic, types).check
         self._kinds = {field.name: field.shape.kind for field in encoding.shape.fields}

@@ -28,6 +28,7 @@ from tests.promises.files import start_files
 from tests.promises.imports import start_imports
 from tests.promises.indexed_topics import start_indexed_topics
 from tests.promises.jobs import start_jobs, start_periodic_jobs
+from tests.promises.positions import start_positions
 from tests.promises.queries import start_queries
 from tests.promises.uuid_keys import start_uuid_keys
 
@@ -64,6 +65,7 @@ def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
         "indexed-topics": start_indexed_topics,
         "jobs": start_jobs,
         "periodic-jobs": start_periodic_jobs,
+        "positions": start_positions,
         "queries": partial(start_queries, release not in WITHOUT_NESTED_QUERIES),
         "uuid-keys": start_uuid_keys,
     }

@@ -1,7 +1,7 @@
 """Warn when the topic of a polling source keeps rows that the database no longer has, or lacks some that it has.
 
 Each key in the topic was read from a row, so there are more keys than rows only after a deletion. This needs no
-stored state, and so also covers rows that an earlier release has copied. Rows that have not been copied yet can hide
+stored state, and so also covers rows that earlier runs have copied. Rows that have not been copied yet can hide
 as many deletions, so the check follows a poll. In turn, fewer keys than the database has up to the position mean that
 a row was inserted with an earlier value. One such row and one deletion cancel out.
 """

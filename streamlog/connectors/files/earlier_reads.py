@@ -10,7 +10,6 @@ Content must still confirm each match. Two connectors that the user has named st
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
@@ -22,6 +21,7 @@ from streamlog import pitfalls
 from streamlog.client.services.internals import backend_of, is_shared
 from streamlog.connectors.files.file_identity import Log, holds
 from streamlog.connectors.files.file_listing import ListedFile, Listing, joined
+from streamlog.connectors.old_positions import SHARES_FIELD, is_log, upgraded_files
 from streamlog.connectors.running.positions import Position, stored_positions
 from streamlog.connectors.running.standby import runner_of
 from streamlog.errors import StreamlogError
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 ORIGIN_FIELD: Final = "streamlog.origin"
-SHARES_FIELD: Final = "streamlog.shares"
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -45,26 +44,20 @@ class Origin(msgspec.Struct, frozen=True):
     """The options that decide what a record is."""
 
 
+def file_positions(cluster: Cluster) -> dict[tuple[str, str], Position]:
+    """Return all stored positions by connector and topic, as file sources read them."""
+    return {key: upgraded_files(position, *key, {}) for key, position in stored_positions(cluster).items()}
+
+
 def logs_in(position: Position) -> dict[str, Log]:
     """Return the logs of a position by number. Other kinds of source have none."""
-    return {
-        number: Log.from_stored(stored)
-        for number, stored in position.items()
-        if number.isdecimal() and isinstance(stored, dict) and stored.keys() >= {"path", "inode", "marks"}
-    }
+    return {number: Log.from_stored(stored) for number, stored in position.items() if is_log(number, stored)}
 
 
 def shared_logs(position: Position, other: Position) -> list[str]:
     """Return the numbers of the logs in `other` that it has adopted from `position`, or the reverse."""
     lineages = {log.lineage for log in logs_in(position).values()}
     return [number for number, log in logs_in(other).items() if log.lineage in lineages]
-
-
-def shares_logs(name: str, position: Position, topic: str) -> bool:
-    """Return whether a connector exchanges logs with the topic's others, because `connect` has generated its name."""
-    # Earlier releases did not store this, and went by the spelling of the name.
-    generated = "-to-" + re.escape(re.sub("-+", "-", topic).strip("-")) + "(-[0-9a-f]{8})?$"
-    return bool(position and position.get(SHARES_FIELD, re.search(generated, name)))
 
 
 class EarlierReads:
@@ -83,7 +76,7 @@ class EarlierReads:
     ) -> dict[str, Any]:
         """Return the source's position with current paths, and with the furthest log for each listed file."""
         here = self._origin(parsing)
-        shares = has_generated_name or shares_logs(self._name, position, self._topic)
+        shares = has_generated_name or position.get(SHARES_FIELD, False)
         files = _Files(listing, here)
         logs = logs_in(position)
         origin = _origin_of(position, here)
@@ -91,7 +84,7 @@ class EarlierReads:
         changed = dict(files.translated(logs, origin, has_moved)) if origin != here else {}
         logs |= changed
         self._check_parsing(origin, here, changed.values())
-        names = {log.name or log.path for log in logs.values()}
+        names = {log.name for log in logs.values()}
         numbers = {log.inode or log.lineage: number for number, log in logs.items()}
         last = max(map(int, logs), default=0)
         for other, log, may_adopt in self._other_logs(files, here, has_moved or not logs, shares):
@@ -114,7 +107,7 @@ class EarlierReads:
     ) -> Iterator[tuple[str, Log, bool]]:
         """Yield other connectors' logs of the listed files, each with the connector and whether to adopt it."""
         self.logs_of_others = []
-        for (name, topic), position in stored_positions(self._cluster).items():
+        for (name, topic), position in file_positions(self._cluster).items():
             origin = _origin_of(position, here)
             if topic != self._topic or name == self._name or origin.is_filtered or self._is_filtered:
                 continue
@@ -123,7 +116,7 @@ class EarlierReads:
             logs = [log for _, log in files.translated(stored, origin, is_first)]
             if logs and is_shared(self._cluster) and runner_of(self._cluster, name):
                 self._warn(f"connector {name!r} is running, and also copies new lines of {logs[0].path}")
-            may_adopt = shares or shares_logs(name, position, topic)
+            may_adopt = shares or position.get(SHARES_FIELD, False)
             if is_first and may_adopt:
                 self._check_parsing(origin, here, logs)
             yield from ((name, log, may_adopt) for log in logs if log.last_mark.position)
@@ -177,7 +170,7 @@ class _Files:
             if stored.is_gone:
                 continue
             path = self._path(stored.path, origin)
-            name = self._path(stored.name or stored.path, origin)
+            name = self._path(stored.name, origin)
             log = msgspec.structs.replace(stored, path=path, name=name)
             if path in self._by_path or name in self._by_path:
                 file = self._by_path.get(path) or self._listing.other_file(path)

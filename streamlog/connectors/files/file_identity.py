@@ -75,18 +75,18 @@ NO_CHECKSUM: Final = Checksum(0, 0)
 
 
 class Log(msgspec.Struct, omit_defaults=True, rename=lambda name: name.removeprefix("is_")):
-    """A numbered field of the source's position. Earlier releases stored only the first three attributes."""
+    """A numbered field of the source's position."""
 
     path: str
     inode: int  # 0 once its file has other content
     marks: list[Mark]  # the first and the latest positions
     head: Checksum = NO_CHECKSUM
-    checksum: Checksum = NO_CHECKSUM  # of all that was read, unless an earlier release read a part of it
+    checksum: Checksum = NO_CHECKSUM  # of all that was read, if that is known
     line_sums: str | None = None  # a short checksum of each line in the head
     name: str = ""  # the path that it had before rotation
     link: str = ""  # the symbolic link that leads to that path, or has led to it; see `linked_logs`
     since: int | None = None  # when the source began to read that path
-    written: tuple[int, ...] = ()  # the file's modification times when it was first seen and last read
+    written: tuple[int, ...] = ()  # its modification times when it was first seen and last read, if known
     copied: int | None = None  # the modification time of the latest copy that rotation made
     superseded: int | None = None  # when a later log began with all of it, so that it is only a common header
     finished: tuple[int, ...] = ()  # its rotated file's modification time and size at its end, and the time
@@ -122,7 +122,7 @@ class Log(msgspec.Struct, omit_defaults=True, rename=lambda name: name.removepre
     @property
     def lineage(self) -> tuple[object, ...]:
         """An identity that a log keeps when it grows, moves or is adopted by another connector."""
-        return os.path.basename(self.name or self.path), *self.written[:1]
+        return os.path.basename(self.name), *self.written[:1]
 
     def has_all_of(self, file: ListedFile) -> bool:
         """Return whether an export that holds this log was read to its end, and has not changed since."""
@@ -186,11 +186,6 @@ class Logs:
         """The newest files by directory (None for all), stem and masked name. It is filled on first use."""
         self._rotated: dict[str, set[str]] = {}
         """The logs that have left their path, by that path."""
-        latest = {log.path: log for log in self.by_number.values()}
-        for number, log in self.by_number.items():
-            if not log.name:  # an earlier release has stored it
-                self.edit(number).name = log.path
-                log.is_gone = latest[log.path] is not log
 
     def __getitem__(self, number: str) -> Log:
         return self.by_number[number]

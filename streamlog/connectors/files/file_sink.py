@@ -108,20 +108,19 @@ def file(
         remedy = "Use a name such as .jsonl, .csv or .csv.gz"
         pitfalls.warn("output-format-differs", without_passwords(name), message, count=0, remedy=remedy)
     named = OutputFormat(chosen, compression, escape_formulas, include_keys)
-    earlier = OutputFormat(
-        format or ("jsonl" if compression or chosen == "tsv" else chosen), "", escape_formulas, include_keys
-    )
+    # An output whose positions record no format was started without TSV and compression.
+    plain = format or ("jsonl" if compression or chosen == "tsv" else chosen)
     sink = (
-        BucketSink(name, named, earlier, may_be_parquet=format is None)
+        BucketSink(name, named, plain, may_be_parquet=format is None)
         if name.startswith(S3)
-        else FileSink(local_path(name, "path", PLACES), named, earlier)
+        else FileSink(local_path(name, "path", PLACES), named, plain)
     )
     sink.has_named_format = format is not None
     return sink
 
 
 def _warn_of_format(output: str, format: str) -> None:
-    message = f"an earlier release started it as plain {format}, so it keeps that format"
+    message = f"it was started as plain {format}, so it keeps that format"
     pitfalls.warn("output-format-differs", without_passwords(output), message, count=0)
 
 
@@ -130,9 +129,9 @@ class BucketSink(LakeSink):
 
     omits_keys = True
 
-    def __init__(self, url: str, named: OutputFormat, earlier: OutputFormat, may_be_parquet: bool) -> None:
+    def __init__(self, url: str, named: OutputFormat, plain: str, may_be_parquet: bool) -> None:
         super().__init__(store_at(url), _WholeFiles(named))
-        self._url, self._named, self._earlier = url, named, earlier
+        self._url, self._named, self._plain = url, named, named._replace(name=plain, compression="")
         ending = os.path.splitext(url.partition("?")[0])[1]
         self._may_be_parquet = may_be_parquet and ending not in ("", ".csv", ".jsonl")
         self.include_keys = named.include_keys
@@ -150,7 +149,7 @@ class BucketSink(LakeSink):
             self._use(ParquetFormat([], by_day=False))
             positions = super().positions()  # the format merges the column types
         else:
-            self._use(_WholeFiles(self._earlier) if started else named)
+            self._use(_WholeFiles(self._plain) if started else named)
         if self._format.suffix != named.suffix:
             _warn_of_format(self._url, self._format.suffix[1:])
         return positions
@@ -179,11 +178,10 @@ class FileSink(Sink):
     records_max = 10_000
     """The batch size. Each batch costs three fsync calls."""
 
-    def __init__(self, path: str, named: OutputFormat, earlier: OutputFormat) -> None:
-        """Create the sink. `earlier` is the format that releases without TSV and compression chose for this path."""
+    def __init__(self, path: str, named: OutputFormat, plain: str) -> None:
         self.reads = _reads(named)
-        self._output = OutputFile(path)
-        self._named, self._earlier = named, earlier
+        self._output = OutputFile(path, "" if (plain, "") == named[:2] else plain)
+        self._named = named
         self._spellings = MixedSpellings()
         self._missing_columns = MissingColumns()
         self.include_keys = named.include_keys
@@ -212,7 +210,8 @@ class FileSink(Sink):
 
     @property
     def _format(self) -> OutputFormat:
-        return self._named if self._output.follows_name else self._earlier
+        plain = self._output.plain_format
+        return self._named._replace(name=plain, compression="") if plain else self._named
 
     def positions(self) -> Mapping[str, int]:
         positions = self._output.positions()

@@ -70,6 +70,7 @@ from streamlog.connectors.files.repeated_keys import RepeatedKeys
 from streamlog.connectors.files.rotated_files import RotatedFiles
 from streamlog.connectors.files.row_keys import with_keys
 from streamlog.connectors.files.source_options import FileOptions
+from streamlog.connectors.old_positions import upgraded_files
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
 from streamlog.connectors.running.replaced_rows import has_row_keys
 from streamlog.connectors.running.row_descriptions import described_files
@@ -264,12 +265,14 @@ class FileSource(Source):
 
     def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
+        listing = Listing(self._paths, self._hidden, self._options.may_rotate)
+        names = (self.destination.connector, self.destination.topic) if self.destination else ("", "")
+        position = upgraded_files(position or {}, *names, listing.targets)
         if self.earlier_reads is not None:
-            listing = Listing(self._paths, self._hidden, self._options.may_rotate)
             position = self.earlier_reads.resume(
-                position or {}, listing, self._options.parsing, self.has_generated_name
+                position, listing, self._options.parsing, self.has_generated_name
             )
-        self._logs = Logs(position or {})
+        self._logs = Logs(position)
         if self._repeated_keys is not None:
             others = self.earlier_reads.logs_of_others if self.earlier_reads else []
             logs = [*others, *self._logs.by_number.values()]

@@ -114,7 +114,7 @@ class LakePosition(msgspec.Struct, frozen=True):
     writing: tuple[str, ...] = ()
     columns: dict[str, str] = {}
     suffix: str = ""
-    """The ending of the files. Releases that wrote neither TSV nor compressed files did not store it."""
+    """The ending of the files. If it is empty, they are neither TSV nor compressed."""
 
 
 class LakeSink(Sink):

@@ -27,9 +27,6 @@ def follow_links(listing: Listing, logs: Logs) -> None:
 
 def _current_paths(log: Log, listing: Listing) -> tuple[str, str, str]:
     """Return the `path`, `name` and `link` that a log should have."""
-    if log.path in listing.targets:  # an earlier release has stored the link's path
-        target = listing.targets[log.path]
-        return target, target, log.path
     for name in (log.path, log.name):
         if name in listing.links:
             return log.path, name, listing.links[name]

@@ -62,9 +62,7 @@ class MultilineRecords:
     def _has_matched(self) -> bool:
         """Return whether a line before the log's position has matched."""
         state = self._log.parser
-        if (
-            MATCHED_FIELD not in state
-        ):  # the file is new, or was read without the pattern or by an earlier release
+        if MATCHED_FIELD not in state:  # the file is new, or was read without the pattern
             state[MATCHED_FIELD] = self._has_match_before(self._log.last_mark.position)
         return bool(state[MATCHED_FIELD])
 

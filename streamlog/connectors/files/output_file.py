@@ -1,7 +1,7 @@
 """Append to a file exactly once, without ever removing data that another program wrote.
 
     report.jsonl                      the records
-    report.jsonl.position             {"size": 4711, "end": "9f2c...", "positions": {...}}     the last commit
+    report.jsonl.position             {"size": 4711, "positions": {...}, "end": "9f2c...", ...}     the last commit
     report.jsonl.position.pending     the size of the file and the bytes that are being appended to it
 
     write the pending file --> append --> replace the position file --> delete the pending file
@@ -9,8 +9,6 @@
 Invariant: bytes are truncated only if they are a prefix of the pending write, or of the data that is about to
 replace them. Anything else was put there by someone else, and new records are appended after it. If an
 interrupted write cannot be separated from such changes, `OutputChangedError` is raised and nothing is modified.
-
-`end` is a digest of the bytes before `size`. Earlier releases wrote neither it nor a pending file.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from hashlib import blake2b
-from typing import BinaryIO, Final
+from typing import Any, BinaryIO, Final
 
 import msgspec
 
@@ -42,18 +40,24 @@ class Commit(msgspec.Struct, frozen=True):
 
     size: int
     positions: dict[str, int]
-    end: str | None = None
-    follows_name: bool = False
-    """False if the file was started by a release that wrote neither TSV nor compressed files."""
+    end: str
+    """A digest of the bytes before `size`."""
+    plain_format: str = ""
+    """The format of an uncompressed file that was started in another one than its name has."""
+    is_open: bool = False
+    """Whether the data after `size` may be an interrupted write that has no pending file."""
+    version: int = 1
 
 
 class OutputFile:
     """A file and its committed positions. Use `recover` and `append` within `locked`."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, old_format: str) -> None:
+        """Create the object. `old_format` is the `plain_format` for a position file that does not record one."""
         self.path = path
-        self.follows_name = True
-        """The value of `Commit.follows_name`, as of the last call of `positions` or `recover`."""
+        self._old_format = old_format
+        self.plain_format = ""
+        """The value of `Commit.plain_format`, as of the last call of `positions` or `recover`."""
 
     def positions(self) -> dict[str, int]:
         """Return the committed positions. They are discarded if the file was deleted."""
@@ -62,7 +66,7 @@ class OutputFile:
             self._delete(PENDING)
             self._delete(POSITION)
             commit = None
-        self.follows_name = commit is None or commit.follows_name or not os.path.getsize(self.path)
+        self.plain_format = commit.plain_format if commit and os.path.getsize(self.path) else ""
         return {} if commit is None else commit.positions
 
     @contextmanager
@@ -78,8 +82,8 @@ class OutputFile:
         commit = self._read_commit()
         size = _size(file) if commit is None else self._undo_pending(file, commit)
         self._delete(PENDING)
-        self.follows_name = commit is None or commit.follows_name or not size
-        if commit is None or (not commit.size and _has_end(commit)) or not _is_intact(file, commit):
+        self.plain_format = commit.plain_format if commit and size else ""
+        if commit is None or not (commit.size or commit.is_open) or not _is_intact(file, commit):
             return size
         return min(size, commit.size)
 
@@ -89,20 +93,21 @@ class OutputFile:
         """Compress and append `content`, and commit `positions`. `start` is the result of `recover`."""
         commit, content = self._read_commit(), format.compress(content)
         stored = {} if commit is None else commit.positions
+        is_open = commit is not None and commit.is_open
         size = _size(file)
         extra = _read(file, start, min(size - start, len(content)))
         if size > start and content.startswith(extra):  # an earlier attempt has written this much already
             end = start + len(content)
             if end <= size:
-                self._commit(file, end, {**stored, **positions}, is_verified=end == size or _has_end(commit))
+                self._commit(file, end, {**stored, **positions}, is_open and end < size)
                 return
             size = file.truncate(start)
-        elif size > start and not _has_end(commit):
-            size = self._undo_legacy_write(file, start, content)
+        elif size > start and is_open:
+            size = self._undo_open_write(file, start, content)
         if commit is not None and size and (size != commit.size or not _is_intact(file, commit)):
             subject = f"{self.path} was changed by another program"
             pitfalls.warn("output-file-changed", subject, "new records are appended after its current end")
-        is_changed = commit != Commit(size, stored, _digest(file, size), self.follows_name)
+        is_changed = commit != Commit(size, stored, _digest(file, size), self.plain_format)
         if format.compression:
             lacks_newline = (is_changed or not stored) and _last_decompressed_byte(self.path) not in b"\n"
         else:
@@ -136,8 +141,8 @@ class OutputFile:
             f"any records from that write, which {self.path}{PENDING} lists, then delete that file"
         )
 
-    def _undo_legacy_write(self, file: BinaryIO, start: int, content: bytes) -> int:
-        """Truncate uncommitted lines of an earlier release if `content` has them all, in any order."""
+    def _undo_open_write(self, file: BinaryIO, start: int, content: bytes) -> int:
+        """Truncate the uncommitted lines if `content` has them all, in any order."""
         *complete, partial = _read(file, start, _size(file) - start).rstrip(b"\0").split(b"\n")
         lines = content.split(b"\n")
         if set(complete) <= set(lines) and any(line.startswith(partial) for line in lines):
@@ -151,7 +156,8 @@ class OutputFile:
     def _read_commit(self) -> Commit | None:
         try:
             with open(self.path + POSITION, "rb") as file:
-                return msgspec.json.decode(file.read(), type=Commit)
+                fields = msgspec.json.decode(file.read(), type=dict[str, Any])
+            return msgspec.convert(fields, Commit) if "version" in fields else self._upgraded(fields)
         except FileNotFoundError:
             return None
         except msgspec.DecodeError as error:
@@ -160,10 +166,26 @@ class OutputFile:
                 "append all records again"
             ) from error
 
-    def _commit(self, file: BinaryIO, size: int, positions: dict[str, int], is_verified: bool = True) -> None:
-        """Replace the position file. Unless `is_verified`, data after `size` may still be a legacy write."""
+    def _upgraded(self, fields: dict[str, Any]) -> Commit:
+        """Convert a position file without a version. The next commit stores the result."""
+        plain_format = "" if fields.get("follows_name") else self._old_format
+        commit = msgspec.convert(
+            {**fields, "end": fields.get("end") or "", "plain_format": plain_format}, Commit
+        )
+        if commit.end or not os.path.exists(self.path):
+            return commit
+        with open(self.path, "rb") as file:
+            # Without a digest, only a missing line ending shows that another program has changed the file.
+            if commit.size and _read(file, commit.size - 1, 1) != b"\n":
+                return commit
+            return msgspec.structs.replace(
+                commit, end=_digest(file, commit.size), is_open=_size(file) > commit.size
+            )
+
+    def _commit(self, file: BinaryIO, size: int, positions: dict[str, int], is_open: bool = False) -> None:
+        """Replace the position file."""
         draft = f"{self.path}{POSITION}.new"
-        commit = Commit(size, positions, _digest(file, size) if is_verified else None, self.follows_name)
+        commit = Commit(size, positions, _digest(file, size), self.plain_format, is_open)
         _write_durably(draft, msgspec.json.encode(commit))
         platform.replace(draft, self.path + POSITION)
 
@@ -172,14 +194,8 @@ class OutputFile:
             os.unlink(self.path + suffix)
 
 
-def _has_end(commit: Commit | None) -> bool:
-    return commit is not None and commit.end is not None
-
-
 def _is_intact(file: BinaryIO, commit: Commit) -> bool:
     """Return whether the committed content still ends at the committed size."""
-    if commit.end is None:
-        return not commit.size or _read(file, commit.size - 1, 1) == b"\n"
     return _digest(file, commit.size) == commit.end
 
 

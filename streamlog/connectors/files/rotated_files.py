@@ -140,7 +140,7 @@ class RotatedFiles:
                     add(file, name, sinces[name])
         for file, number in self._of_missing_logs(listing, logs, by_name):
             name = logs[number].name
-            if not logs[number].written:  # an earlier release did not record when it began
+            if not logs[number].written:  # it is unknown when the source began to read the log
                 logs.edit(number).since = min(sinces[name], file.modified_ns)
             add(file, name, sinces[name])
         moves = {(log.name, log.path) for log in logs.by_number.values() if log.name != log.path}

@@ -1,11 +1,8 @@
-"""Convert the rows of a built-in source, so that the classes of a declared topic can read them.
-
-A row that does not fit is rejected. A connector that began before rows were checked writes it as it always has,
-with a warning, and keeps the spelling of its keys and UUIDs.
-"""
+"""Convert the rows of a built-in source, so that the classes of a declared topic can read them. Reject any other row."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Container
 from contextlib import suppress
 
 import msgspec
@@ -14,13 +11,13 @@ from msgspec.structs import replace
 from streamlog import pitfalls
 from streamlog.errors import SerializationError
 from streamlog.files.change_headers import is_change, is_truncation
-from streamlog.files.column_types import HEADER, NATIVE_HEADER, types_of
+from streamlog.files.column_types import HEADER, NATIVE_HEADER
 from streamlog.files.declared_input import DeclaredInput
 from streamlog.files.json_paths import fields_of, scalar
 from streamlog.record import Headers, Record
 from streamlog.values.described_values import UNDECODABLE, decoder_of
 from streamlog.values.descriptions import Description, Encoding, type_name
-from streamlog.values.fitting import way_to_write
+from streamlog.values.fitting import Fitted, way_to_write
 
 
 class DeclaredRows:
@@ -34,18 +31,24 @@ class DeclaredRows:
     """
 
     def __init__(
-        self, topic: str, key: Encoding, value: Encoding, declarations: list[Description], is_checked: bool
+        self,
+        topic: str,
+        key: Encoding,
+        value: Encoding,
+        declarations: list[Description],
+        kept_keys: Callable[[], Container[bytes | None]] | None,
     ) -> None:
+        """Prepare the conversion. `kept_keys` returns the stored keys whose spelling must not change."""
         self.declarations = declarations
         self._topic = topic
-        self._is_checked = is_checked
+        self._kept_keys = kept_keys
         self.holds_rows = value.format in ("json", "msgpack")
         self.has_fields = bool(value.shape.fields)
         values = [declaration.value for declaration in declarations]
         self._keys = DeclaredInput(topic, key, [declaration.key for declaration in declarations], is_key=True)
-        self._cells = DeclaredInput(topic, value, values, has_cells=True, keeps_uuids=not is_checked)
+        self._cells = DeclaredInput(topic, value, values, has_cells=True)
         self.kind_of = self._cells.kind_of if value.shape.fields else lambda column: "any"
-        self._documents = DeclaredInput(topic, value, values, keeps_uuids=not is_checked)
+        self._documents = DeclaredInput(topic, value, values)
         self.check_names = self._documents.check_names
         self._fields = value.shape.fields
         self._decode = decoder_of(value)
@@ -80,35 +83,25 @@ class DeclaredRows:
                 [cell] = fields_of(key).values()
                 column = str(scalar(cell)).encode()
         fitted, doubt = self._fit(self._keys, column, ())
-        if fitted is not None and self._is_checked:
-            key = fitted
-        elif self.holds_rows:
-            key = self._keys.unchecked(column if self._has_plain_keys else key)
-        if doubt or key != fitted:
-            self._warn(
-                doubt or f"the connector keeps the key {key!r:.60}, which the class writes as {fitted!r:.60}"
-            )
-        return key
+        if doubt:
+            self._warn(doubt)
+        if self._kept_keys is None:
+            return fitted
+        given = self._keys.unchecked(column if self._has_plain_keys else key) if self.holds_rows else key
+        return given if given != fitted and given in self._kept_keys() else fitted
 
     def _value(self, values: DeclaredInput, value: bytes, headers: Headers) -> bytes:
         fitted, doubt = self._fit(values, value, headers)
-        if fitted is None:
-            fitted = (
-                values.unchecked(self._with_booleans(value, headers), headers) if self.holds_rows else value
-            )
         if doubt:
             self._check_columns(fitted)
             self._warn(doubt)
         return fitted
 
-    def _fit(self, part: DeclaredInput, data: bytes, headers: Headers) -> tuple[bytes | None, str | None]:
-        """Return the converted data and any doubt. If it does not fit, an unchecked connector gets only the reason."""
+    def _fit(self, part: DeclaredInput, data: bytes, headers: Headers) -> Fitted:
         try:
             return part.fit(data, headers)
         except UNDECODABLE as error:
-            if self._is_checked:
-                raise ValueError(f"{error}. {way_to_write(part is self._keys)}") from None
-            return None, str(error)
+            raise ValueError(f"{error}. {way_to_write(part is self._keys)}") from None
 
     def _warn(self, doubt: str) -> None:
         pitfalls.warn("row-may-not-fit", f"topic {self._topic!r}", doubt)
@@ -127,14 +120,3 @@ class DeclaredRows:
                 raise ValueError(
                     f"{field.name!r} is {row[field.name]!r:.40}, but its type is {type_name(field.shape)}"
                 )
-
-    def _with_booleans(self, value: bytes, headers: Headers) -> bytes:
-        """Convert 0 and 1, as which SQLite and MySQL store booleans, in a row that does not fit otherwise."""
-        types = types_of(headers)
-        names = {field.name for field in self._fields if field.shape.kind == "boolean"}
-        if not (types and types.is_native and names):
-            return value
-        row = fields_of(value)
-        numbers = {name: bytes(row[name]) for name in names & row.keys()}
-        booleans = {name: number == b"1" for name, number in numbers.items() if number in (b"0", b"1")}
-        return msgspec.json.encode({**row, **booleans})

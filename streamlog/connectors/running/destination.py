@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import cache, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -44,7 +45,7 @@ if TYPE_CHECKING:
 TABLE_TOPIC: Final = {"retention.ms": "-1"}
 """The `topic_config` of a source of table rows. Compaction would reject rows without keys, and remove history."""
 SAMPLE_RECORDS: Final = 1_000
-"""The number of records per partition that are checked in a topic that an earlier release has filled."""
+"""The number of records per partition that are checked when a source first describes a topic."""
 _OTHER_RECORDS: Final = Description(Encoding("bytes"), source="other records")
 
 
@@ -62,7 +63,7 @@ class Destination:
         topic: The connector's topic, which is only a prefix if the source names its topics.
         identity: The ID after which the source names external state; see `positions.identity_of`.
         is_transformed: Whether a user's function may change the records, so that the source cannot describe them.
-        is_checked: Whether rows that a declared class cannot read are rejected; see `positions.CHECKED`.
+        converts_keys: Whether even stored keys get the spelling of a declared topic; see `positions.CHECKED`.
         misfits: The rows that a source which converts them itself has rejected since its last batch. It is None
             unless the error policy skips such rows.
         may_skip_rows: Whether a user's function or the error policy may keep rows out of the topic.
@@ -75,14 +76,14 @@ class Destination:
         topic: str,
         identity: str,
         is_transformed: bool,
-        is_checked: bool = True,
+        converts_keys: bool = True,
     ) -> None:
         self.cluster = cluster
         self.connector = connector
         self.topic = topic
         self.identity = identity
         self.is_transformed = is_transformed
-        self.is_checked = is_checked
+        self.converts_keys = converts_keys
         self.misfits: list[tuple[Record, Exception]] | None = None
         self.may_skip_rows = False
         self._described: dict[str, Description | None] = {}
@@ -104,10 +105,15 @@ class Destination:
                     "bytes"
                 }:
                     declarations = declarations_of(self.cluster, topic)
+                    kept_keys = None if self.converts_keys else cache(partial(self._stored_keys, topic))
                     self._declared[topic] = DeclaredRows(
-                        topic, declared.key, declared.value, declarations, self.is_checked
+                        topic, declared.key, declared.value, declarations, kept_keys
                     )
         return self._declared[topic]
+
+    def _stored_keys(self, topic: str) -> set[bytes | None]:
+        partitions = [partition.topic_partition for partition in self.cluster.topic(topic)]
+        return {record.key for tp in partitions for record in read_records(self.cluster, tp)}
 
     def refresh_declarations(self) -> bool:
         """Discard the conversions of topics that were declared again, and return whether there were any."""
@@ -226,7 +232,7 @@ class Destination:
             describe(self.cluster, topic, rows, replaces_own=True)
 
     def _has_other_records(self, topic: str, rows: Description) -> bool:
-        """Return whether a topic has records, except those that this connector wrote with an earlier release."""
+        """Return whether a topic that no source has described has records that this connector did not write."""
         sample = [
             record
             for partition in self.cluster.topic(topic)

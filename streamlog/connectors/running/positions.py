@@ -34,14 +34,13 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 TOPIC: Final = "connect-offsets"
-OF_ANY_TOPIC: Final = ""
-"""The topic ID assumed for legacy keys, which have none. The source's first topic adopts the position."""
+_NO_TOPIC: Final = ""
+"""The topic ID of stored keys that have none. The source's next transaction moves their fields to its topic."""
 IDENTITY: Final = "identity"
 CHECKED: Final = "streamlog.checked"
-"""A hidden field of a built-in source's position, which shows that the source's rows are checked.
+"""A hidden field of a built-in source's position, which shows that it spells keys as a declared topic does.
 
-Without it, the source began in a release that did not check its rows against a declared class, so that check must not
-stop the source.
+A source that began before 0.2.0 lacks it. It keeps the spelling of stored keys, so that no row gets a second key.
 """
 
 POLL_MS: Final = 50
@@ -184,7 +183,7 @@ def stored_fields(cluster: Cluster) -> dict[tuple[str, str], dict[str, bytes]]:
     for key, value in _records(cluster):
         if len(key) == 1:
             continue
-        name, field, topic_id = [*key, OF_ANY_TOPIC][:3]
+        name, field, topic_id = [*key, _NO_TOPIC][:3]
         fields = found.setdefault((name, topic_id), {})
         if value is None:
             fields.pop(field, None)
@@ -195,7 +194,7 @@ def stored_fields(cluster: Cluster) -> dict[tuple[str, str], dict[str, bytes]]:
 
 def key_of(name: str, field: str, topic_id: str) -> bytes:
     """Return the key of one field of a source's position."""
-    return msgspec.json.encode([name, field, topic_id])
+    return msgspec.json.encode([name, field, topic_id] if topic_id else [name, field])
 
 
 def identity_of(cluster: Cluster, stored: Mapping[tuple[str, str], Mapping[str, bytes]], name: str) -> str:
@@ -213,7 +212,7 @@ class Positions:
 
     def __init__(self, cluster: Cluster, name: str, topic: str, is_built_in: bool = False) -> None:
         self._is_built_in = is_built_in
-        self.is_checked = False
+        self.converts_keys = False
         """Whether the position has the field `CHECKED`, or will be stored with it."""
         self._cluster = cluster
         self._name = name
@@ -233,9 +232,9 @@ class Positions:
         found = stored_fields(self._cluster)
         self.identity = identity_of(self._cluster, found, self._name)
         self._fields = found.get((self._name, self._topic_id), {})
-        self._taken_over = found.get((self._name, OF_ANY_TOPIC), {})
+        self._taken_over = found.get((self._name, _NO_TOPIC), {})
         is_new = not (self._fields or self._taken_over)
-        self.is_checked = CHECKED in self._fields or (is_new and self._is_built_in)
+        self.converts_keys = CHECKED in self._fields or (is_new and self._is_built_in)
         return _decoded(self._fields or self._taken_over) or None
 
     def changes(self, position: Position | None) -> dict[bytes, bytes | None]:
@@ -248,11 +247,11 @@ class Positions:
             }
         else:
             fields = {**dict.fromkeys(self._fields), **dict(self._encoded(position))}
-        if self.is_checked and position:
+        if self.converts_keys and position:
             fields[CHECKED] = b"true"
         self._pending = {field: value for field, value in fields.items() if self._fields.get(field) != value}
         return {
-            **{msgspec.json.encode([self._name, field]): None for field in self._taken_over},
+            **{key_of(self._name, field, _NO_TOPIC): None for field in self._taken_over},
             **{key_of(self._name, field, self._topic_id): value for field, value in self._pending.items()},
         }
 

@@ -7,7 +7,7 @@ topic, so they carry a *mark*: the offset up to which records have been offered 
 past the mark can only come from records that this cluster does not have, however long the topic is by now.
 Delivery then resumes at the mark or, if `backup` or `restore` has recorded it, where the timelines branch.
 
-    NAME TOPIC-PARTITION TOPIC_ID                                  a key of an earlier release, still in use
+    NAME TOPIC-PARTITION TOPIC_ID                                  generation 0, which is not registered
     NAME TOPIC-PARTITION TOPIC_ID.GENERATION[.TIMELINE[.PARENT]]   the highest generation is the current one
 
 Each restore starts a generation, so that a sink that names its files after keys and offsets replaces none.

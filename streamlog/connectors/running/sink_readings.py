@@ -2,7 +2,7 @@
 
 A description changes the keys that a sink writes, as from eight bytes to `42`. A sink that adopted one later would
 store each key twice. So it chooses before its first record, and keeps that choice through resets. The topic of
-`flow_registry` has the choice, unless it was to use no description, as earlier releases did:
+`flow_registry` has the choice, unless it was to use no description:
 
     reading:CONNECTOR:TOPIC    the description as JSON
 

@@ -80,9 +80,13 @@ class SourcePart:
         """Read the stored position and pass it to the source."""
         position = self._read_position()
         identity = self._positions.identity
-        is_checked = self._positions.is_checked
         destination = Destination(
-            self._cluster, self._name, self._topic, identity, self._is_transformed, is_checked
+            self._cluster,
+            self._name,
+            self._topic,
+            identity,
+            self._is_transformed,
+            self._positions.converts_keys,
         )
         if not self._refusals.policy.stops(SerializationError("a row does not fit")):
             destination.misfits = []

@@ -33,6 +33,7 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.config.durations import duration_ms, http_date_ms
+from streamlog.connectors.old_positions import VERSION, VERSION_FIELD, has_written_page
 from streamlog.connectors.running.request_retries import REQUEST_RETRIES
 from streamlog.connectors.running.source import Batch, Source
 from streamlog.connectors.servers.http_client import AwayError, HttpClient, Response
@@ -171,6 +172,7 @@ class HttpSource(Source):
                     if records:  # an empty batch would mean that the poll has ended
                         yield records, {**state, **seen.fields()}
                 self.is_provisional = False
+                state[VERSION_FIELD] = VERSION
                 if retries := REQUEST_RETRIES.get():
                     retries.end_poll()
                 position = {**state, **seen.fields()}
@@ -194,30 +196,35 @@ class HttpSource(Source):
 
     def _poll_by_links(self, state: dict[str, Any], seen: SeenItems) -> Iterator[list[Record]]:
         """Yield the new records of each page, keeping `state` and `seen` up to date."""
-        previous = {name: state[name] for name in VALIDATORS if name in state}
-        is_trusted = 0 <= self._clock.wall_ms() - state.get("fetched_ms", -REFETCH_MS) < REFETCH_MS
-        conditions = {VALIDATORS[name]: value for name, value in previous.items() if is_trusted}
+        is_current = VERSION_FIELD in state
+        is_trusted = (
+            is_current and 0 <= self._clock.wall_ms() - state.get("fetched_ms", -REFETCH_MS) < REFETCH_MS
+        )
+        conditions = {
+            header: state[name] for name, header in VALIDATORS.items() if is_trusted and name in state
+        }
         response = self._get(self._client.target, conditions)
         if response.status == 304:
             if next_link(response.headers) is None:
                 return
             response = self._get(self._client.target, {})
         validators = _validators(response)
-        # Earlier releases stored the first page's validators, but neither `fetched_ms` nor digests of pages.
-        is_written = bool(previous) and "fetched_ms" not in state and previous == validators
         count = 0
         counts: Counter[str] = Counter()
         for page, items, _ in self._linked_pages(self._client.target, self._page(response)):
             count += 1
+            is_written = False
             if not self._ids and _validators(page):
-                # Links may hold a fresh token at each poll. Earlier releases included the target in a digest.
-                is_written |= digest(page.target.encode() + page.body) in seen
+                if not is_current:
+                    is_written = has_written_page(
+                        state, seen, page.target, page.body, validators if count == 1 else {}
+                    )
+                # The digests omit the target, because links may hold a fresh token at each poll.
                 tagged = [page.headers["etag"].encode() + b"\n".join(items)] if "etag" in page.headers else []
                 for key in map(digest, [page.body, *tagged]):
                     counts[key] += 1
                     is_written |= not seen.add(digest(f"{key} {counts[key]}".encode()))
-            yield [] if is_written and not self._ids else self._records(items, seen)
-            is_written = False
+            yield [] if is_written else self._records(items, seen)
         seen.prune(keep_unlisted=bool(self._ids))
         for name in (*VALIDATORS, "fetched_ms"):
             state.pop(name, None)

@@ -71,12 +71,6 @@ def test_row_that_continues_is_copied_in_full_and_later_rows_wait() -> None:
     assert "copied again in full" in warning
 
 
-def test_file_begun_without_types_continues_as_strings() -> None:
-    file = GrowingFile({"layout": [";", ["id", "price"], False]})
-    assert file.append(b"2;9,50\n3\n") == [["2", "9,50"], ["3", None]]
-    assert "in a new row" in file.warnings[0]
-
-
 def test_source_applies_options_and_takes_the_last_row(tmp_path: Path) -> None:
     path = tmp_path / "orders.csv"
     path.write_bytes(b"1.200:01/02/2024:10115\n3:02/02/2024:20095")

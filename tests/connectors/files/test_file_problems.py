@@ -183,7 +183,7 @@ def test_work_per_file_does_not_grow_with_their_number(cluster, monkeypatch, nam
     cluster.create_topic("t")
     positions, batches = Positions(cluster, "logs", "t"), connectors.files("logs")(None)
     records, position = next(batches)
-    assert len(records) == len(positions.changes(position)) - 1 == 200 * len(names.split())
+    assert len(records) == len(positions.changes(position)) - 3 == 200 * len(names.split())
     assert len(opened) <= 4 * len(records)  # to identify it, to compare it with its namesake, and to read it
     positions.stored(position)
     save(names.split()[0] % 7, b"more\n", "ab")

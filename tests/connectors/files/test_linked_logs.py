@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from streamlog import connectors
-from streamlog.connectors.files.source_options import FileOptions
 from tests.connectors import importing
 from tests.connectors.conftest import values
 
@@ -58,15 +57,9 @@ def compress(path):
 
 
 @pytest.mark.parametrize("is_recreated", [True, False])
-@pytest.mark.parametrize("is_earlier_position", [False, True])
-def test_records_name_the_link_or_the_rotated_file(
-    copy, monkeypatch, caplog, is_earlier_position, is_recreated
-):
+def test_records_name_the_link_or_the_rotated_file(copy, caplog, is_recreated):
     write(LOG, 1)
-    with monkeypatch.context() as patch:
-        if is_earlier_position:  # it has the link's path
-            patch.setattr(FileOptions, "may_rotate", lambda self, path: False)
-        assert copy() == [(1, LINK)]
+    assert copy() == [(1, LINK)]
     write(LOG, 2)
     rotated = compress(LOG.rename(f"{LOG}.20260105-090000"))
     if not is_recreated:

@@ -176,39 +176,20 @@ def test_keys_are_converted_or_rejected(cluster, source, key_format, text, key, 
     assert len(list(cluster.topic("letters").read())) == 1
 
 
-def test_earlier_connector_keeps_its_rows_and_keys_until_it_is_reset(cluster):
-    cluster.declare_topic("t", key=int, value=KINDS["dataclass"](X=int), partitions=2)
-    save(("1", 1))
+def test_earlier_connector_keeps_only_the_spelling_of_stored_keys(cluster):
+    uuid = UUID(int=255)
+    cluster.declare_topic("t", key=int, value=KINDS["dataclass"](X=UUID), partitions=2)
+    save(("1", str(uuid)))
     copy(cluster, SOURCES["json"]())
     clear_fields(cluster, "import", "t", [CHECKED])
-    rows = [("1", 1), ("2.0", 2), ("3", None)]
-    for count in (2, 3):
-        save(*rows[:count])
-        copy(cluster, SOURCES["json"]())
-        assert [message.endswith("[row-may-not-fit]") for message in pitfalls.take()] == [True]
-    assert sorted(record.key for record in cluster.topic("t").read()) == [b"1", b"2.0", b"3"]
-    cluster.connectors.reset("import")
-    with pytest.raises(ConnectorError, match="field 'X'"):
-        copy(cluster, SOURCES["json"]())
-
-
-@pytest.mark.parametrize("source", ["csv", "json"])
-def test_earlier_connector_keeps_the_spelling_of_uuids_and_reports_it(cluster, source):
-    uuid, item = UUID(int=255), KINDS["dataclass"](X=UUID)
-    for name in ("t", "new"):
-        cluster.declare_topic(name, key=int, value=item, partitions=2)
-    save((1, str(uuid)))
-    copy(cluster, SOURCES[source]())
-    clear_fields(cluster, "import", "t", [CHECKED])
-    save((1, str(uuid)), (2, uuid.hex))
-    copy(cluster, SOURCES[source]())
-    [message] = pitfalls.take()
-    assert "write the rows into a new topic" in message and message.endswith("[row-may-not-fit]")
-    assert sorted(text for (text,) in cluster.sql("SELECT X FROM t")) == [str(uuid), uuid.hex]
-    with connectors.Worker(cluster) as worker:
-        worker.source("again", SOURCES[source](), to="new")
-        worker.run(stop_at_end=True)
-    assert [text for (text,) in cluster.sql("SELECT X FROM new")] == [str(uuid)] * 2
+    with cluster.producer() as producer:
+        producer.send("t", b'{"X":"%b"}' % str(uuid).encode(), key=b"2.0")
+    save(("1", str(uuid)), ("2.0", uuid.hex), ("3.0", uuid.hex), ("unknown!", uuid.hex), ("4", None))
+    copy(cluster, SOURCES["json"](), errors_deadletterqueue_topic_name="letters")
+    records = list(cluster.topic("t").read())
+    assert sorted(record.key for record in records) == [b"1", b"2.0", b"2.0", b"3"]
+    assert all(str(uuid).encode() in record.value for record in records)
+    assert len(list(cluster.topic("letters").read())) == 2
 
 
 def test_running_source_follows_a_wider_class(cluster):

@@ -10,8 +10,8 @@ import streamlog
 from streamlog import Record, connectors
 from streamlog.client.declarations.descriptions import description_of
 from streamlog.connectors.files import table_files
-from streamlog.connectors.files.earlier_reads import SHARES_FIELD
 from streamlog.connectors.mirror.mirror_run import Mirror
+from streamlog.connectors.old_positions import SHARES_FIELD, VERSION_FIELD
 from tests.connectors.conftest import values
 from tests.connectors.databases.helpers import run
 from tests.connectors.importing import copy
@@ -94,7 +94,7 @@ def test_only_earlier_connectors_share_files_because_of_their_names(cluster, tmp
     worker = copy(cluster, connectors.files(tmp_path / "a.log"), name="east-to-t")
     if is_upgraded:
         position = worker.offsets("east-to-t")
-        del position[SHARES_FIELD]
+        del position[SHARES_FIELD], position[VERSION_FIELD]
         worker.alter_offsets("east-to-t", position)
     copy(cluster, connectors.files(tmp_path / "a.log"), name="east-to-t")
     assert copy(cluster, connectors.files(tmp_path / "a.log"), name="west").copied == (

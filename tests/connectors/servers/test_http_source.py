@@ -246,7 +246,8 @@ def test_ids_of_unlisted_items_are_eventually_dropped(monkeypatch: pytest.Monkey
             server.answer = answering([{"id": 0}] + [{"id": number} for number in range(first, first + 5)])
             items, position = polled(source, position)
             written += [item["id"] for item in items]
-            assert sum(map(len, position.values())) <= 26 and max(map(len, position.values())) <= 4
+            sizes = [len(digests) for name, digests in position.items() if name.startswith("seen")]
+            assert sum(sizes) <= 26 and max(sizes) <= 4
     assert written == list(range(102))
 
 
