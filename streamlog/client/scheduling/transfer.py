@@ -225,7 +225,8 @@ class Transfer:
             if offset in own:
                 offset += 1
                 continue
-            records = self._cluster.topic(self._name)[0].read(offset, min(JOBS_MAX, last - offset))
+            partition = self._cluster.topic(self._name)[0]
+            records = partition.read(offset, min(JOBS_MAX, last - offset), isolation_level="read_uncommitted")
             if not records:
                 raise errors.OffsetNotAvailableError(f"topic {self._name!r} is unavailable or was truncated")
             for record in records:

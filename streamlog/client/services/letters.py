@@ -236,7 +236,8 @@ class DeadLetters(LetterTopic):
     def _read_again(self, record: Record) -> Record | None:
         """Read a record again, because it may have been deserialized. Return None if it has been deleted."""
         try:
-            records = self._cluster.topic(record.topic)[record.partition].read(record.offset, 1)
+            partition = self._cluster.topic(record.topic)[record.partition]
+            records = partition.read(record.offset, 1, isolation_level="read_uncommitted")
         except OffsetOutOfRangeError:
             return None
         return records[0] if records and records[0].offset == record.offset else None

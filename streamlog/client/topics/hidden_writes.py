@@ -64,7 +64,9 @@ class HiddenWrites:
                 spelling.identify(record)
                 for number, view in enumerate(views)
                 if (count := view.high_watermark - view.last_stable_offset)
-                for record in self._cluster.topic(self._topic)[number].read(view.last_stable_offset, count)
+                for record in self._cluster.topic(self._topic)[number].read(
+                    view.last_stable_offset, count, isolation_level="read_uncommitted"
+                )
             }
             self._unstable = (views, spelling.name), keys
         if key in keys or (key is None and keys):

@@ -236,5 +236,5 @@ class Faults:
 
     def _record(self, partition: TopicPartition, offset: int) -> Record:
         """Read the original record, including its headers."""
-        records = self._cluster.topic(partition.topic)[partition.partition].read(offset, 1)
-        return original_of(records[0])
+        log = self._cluster.topic(partition.topic)[partition.partition]
+        return original_of(log.read(offset, 1, isolation_level="read_uncommitted")[0])

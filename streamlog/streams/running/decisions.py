@@ -51,7 +51,8 @@ class Decisions:
         first: dict[str, str] = {}
         topic = stores_topic(self._program.name)
         if topic in self._cluster.topics:
-            for record in self._cluster.topic(topic)[0].read(self._next_offset, RECORDS_MAX):
+            partition = self._cluster.topic(topic)[0]
+            for record in partition.read(self._next_offset, RECORDS_MAX, isolation_level="read_uncommitted"):
                 self._next_offset = record.offset + 1
                 if record.key and b":" in record.key and record.value is not None:
                     key = record.key.decode()

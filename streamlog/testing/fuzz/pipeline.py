@@ -257,7 +257,9 @@ class Pipeline:
         checker.on_all_copies(self.read_all())
         for number in range(0 if self._workload.without else len(self._cluster.topic("orders"))):
             deleted_below = self._workload.checks.deleted_below("orders", number)
-            records = self._cluster.topic("orders")[number].read(0, 1_000_000)
+            records = self._cluster.topic("orders")[number].read(
+                0, 1_000_000, isolation_level="read_uncommitted"
+            )
             checker.on_sources(
                 number, [record.offset for record in records if record.offset >= deleted_below]
             )
