@@ -18,7 +18,7 @@ from streamlog.files.empty_addresses import EmptyAddresses
 from streamlog.files.json_paths import fields_of
 from streamlog.files.json_records import BadLine
 from streamlog.record import Headers
-from streamlog.values.accepted_types import alternatives, implied_by
+from streamlog.values.accepted_types import alternatives
 from streamlog.values.described_values import UNDECODABLE, from_text, readable
 from streamlog.values.descriptions import Encoding
 from streamlog.values.fitting import Fitted, RowFitter
@@ -94,7 +94,7 @@ class DeclaredInput:
             newest = self._declarations[-1]
         except (*UNDECODABLE, IndexError):
             return
-        types = newest.accepted or (implied_by(newest.shape),)
+        types = newest.types
         record, *others = alternatives(types[0], types)
         if record.has_validator or any(other.kind != "null" for other in others):
             return  # a validator may rename columns, and the classes of a union read different ones

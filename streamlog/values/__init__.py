@@ -18,7 +18,7 @@
 | `fitting`, `scalar_fitting`, `exact_fits` | converting a row for a declared topic without its class |
 | `written_shapes`, `pydantic_serializers` | the data that a class really writes |
 | `class_changes` | the changes to a class that affect old records |
-| `defaults`, `outside_reads`, `stored_defaults` | the defaults that a description stores |
+| `defaults`, `outside_reads` | the defaults that a description stores |
 | `foreign_types`, `pydantic_models`, `pydantic_aliases` | pydantic models, and NumPy and pandas values |
 | `text_classes` | paths, IP addresses and time zones |
 | `integral_floats` | 3.0 in a field for integers |

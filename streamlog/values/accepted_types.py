@@ -1,8 +1,7 @@
 """The data that a class accepts, in a form that processes without the class can use.
 
-A `TypeShape` gives the columns of a topic, which must stay the same from one release to the next. These types add
-what a writer needs to know: nulls, enum values, constraints, aliases and validators. They have the kinds of shapes,
-and these:
+A `TypeShape` gives the columns of a topic. These types add what a writer needs to know: nulls, enum values,
+constraints, aliases and validators. They have the kinds of shapes, and these:
 
     null, duration    None, timedelta
     enum              one of `values`
@@ -37,7 +36,7 @@ class AcceptedField(msgspec.Struct, frozen=True, omit_defaults=True):
     aliases: tuple[str, ...] = ()
     """The names that the class reads, unless it reads exactly `name`."""
     default_is_external: bool = False
-    """Whether the default varies because its factory reads the environment or a file; see `stored_defaults`."""
+    """Whether the default varies because its factory reads the environment or a file."""
 
     @property
     def read_names(self) -> tuple[str, ...]:
@@ -106,17 +105,24 @@ def kinds_at(types: Types, path: Iterable[str]) -> set[str]:
     return {(option.written or option).kind for option in found} - {"null"}
 
 
+def with_tag(record: Accepted, tag: str, name: str) -> Accepted:
+    """Return a record as the member of a union whose field `tag` has the value `name`."""
+    others = [field for field in record.fields if field.name != tag]
+    return msgspec.structs.replace(
+        record, fields=(AcceptedField(tag, Accepted("enum", values=(name,))), *others)
+    )
+
+
 def implied_by(shape: TypeShape) -> Accepted:
-    """Return the type that a shape suggests, for a declaration that an earlier release has stored."""
+    """Return the widest type with a shape. A shape does not show which of its parts accept null, so all of them do."""
+
+    def part(shape: TypeShape) -> Accepted:
+        return Accepted("union", (implied_by(shape), NULL))
+
     if shape.element is not None:
-        element = implied_by(shape.element)
+        element = part(shape.element)
         return Accepted(shape.kind, (STRING, element) if shape.kind == "map" else (element,))
     if shape.kind == "local":
         return Accepted("timestamp", limits={"tz": False})
-    fields = []
-    for field in shape.fields:
-        accepted = implied_by(field.shape)
-        if field.default is None and not field.is_required:
-            accepted = Accepted("union", (accepted, NULL))
-        fields.append(AcceptedField(field.name, accepted, field.is_required, field.default))
+    fields = [AcceptedField(own.name, part(own.shape), own.is_required, own.default) for own in shape.fields]
     return Accepted(shape.kind, fields=tuple(fields))

@@ -1,66 +1,35 @@
-"""Find the data of an earlier class that a later one cannot read, or reads differently each time."""
+"""Compare two versions of a class, to find out whether the records of the earlier one must be checked."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from msgspec.structs import replace
-
-from streamlog.values.accepted_types import Accepted, AcceptedField, Types, alternatives, implied_by
-from streamlog.values.descriptions import Encoding, type_name
+from streamlog.values.accepted_types import ANYTHING, Accepted, AcceptedField, Types, alternatives, with_tag
+from streamlog.values.descriptions import Encoding
 from streamlog.values.scalar_fitting import CONVERSIONS, TEXT_CLASSES, UNCONVERTIBLE, check_limits, number_of
-from streamlog.values.shapes import TypeShape
 
-MISSING: Final = "missing"
-VARYING: Final = "varying"
-NARROWED: Final = "narrowed"
 _WIDENINGS: Final = {
-    ("long", "double"), ("long", "decimal"), ("double", "decimal"), ("tuple", "array"), ("record", "map"),
-    ("map", "record"), *((kind, "string") for kind in (*TEXT_CLASSES, "decimal")),
+    ("long", "double"), ("long", "decimal"), ("double", "decimal"),
+    *((kind, "string") for kind in (*TEXT_CLASSES, "decimal")),
 }  # fmt: skip
 _LOWER_BOUNDS: Final = ("gt", "ge", "min_length")
 _UPPER_BOUNDS: Final = ("lt", "le", "max_length", "max_digits", "decimal_places", "whole_digits")
 
 
-class Change(NamedTuple):
-    """A difference that affects old records."""
-
-    kind: str
-    """`MISSING` or `VARYING` for a new field without a stable default, and otherwise `NARROWED`."""
-    path: tuple[str, ...] = ()
-    lost: str = "the records of an earlier class"
-    """The values that are no longer accepted."""
-
-    @property
-    def field(self) -> str:
-        """The path as messages show it."""
-        return repr(".".join(self.path)) if self.path else "the type"
-
-
-def harmful_changes(earlier: Encoding, later: Encoding) -> list[Change]:
-    """Compare two declarations of keys or values. A part with a validator is assumed to read the old data."""
+def is_widening(earlier: Encoding, later: Encoding) -> bool:
+    """Return True only if the later type reads all data of the earlier one, with the same result each time."""
     old = _types(earlier, later)
     new = _types(later, earlier)
-    changes = _Comparison(old, new).of(old[0], new[0])
-    is_recorded = earlier.accepted and later.accepted
-    return [change for change in changes if is_recorded or change.kind != NARROWED]
+    return _Comparison(old, new).covers(old[0], new[0])
 
 
 def _types(encoding: Encoding, other: Encoding) -> Types:
     """Return the types of a declaration. A dataclass gets the tag by which the other's union knows it."""
-
-    def tagged(record: Accepted, tag: str, name: str) -> Accepted:
-        others = [field for field in record.fields if field.name != tag]
-        return replace(record, fields=(AcceptedField(tag, Accepted("enum", values=(name,))), *others))
-
-    members = [tagged(implied_by(shape), encoding.tag, name) for name, shape in encoding.members.items()]
-    types = encoding.accepted or [
-        Accepted("union", tuple(members)) if members else implied_by(encoding.shape)
-    ]
+    types = encoding.types
     if encoding.dataclass in other.members:
-        return tagged(next(alternatives(types[0], types)), other.tag, encoding.dataclass), *types[1:]
+        return with_tag(next(alternatives(types[0], types)), other.tag, encoding.dataclass), *types[1:]
     return types
 
 
@@ -70,98 +39,53 @@ class _Comparison:
     def __init__(self, old_types: Types, new_types: Types) -> None:
         self._old_types = old_types
         self._new_types = new_types
-        self._results: dict[tuple[int, int], list[Change]] = {}
+        self._results: dict[tuple[int, int], bool] = {}
 
-    def of(self, old: Accepted, new: Accepted) -> list[Change]:
-        """Compare each alternative of an old type with the alternative of the new one that reads it best."""
-        writers = list(alternatives(old, self._old_types))
+    def covers(self, old: Accepted, new: Accepted) -> bool:
+        """Return whether each alternative of an old type is read by some alternative of the new one."""
         readers = list(alternatives(new, self._new_types))
-        if any(reader.kind == "any" or reader.has_validator for reader in readers):
-            return []
-        changes = []
-        for writer in writers:
-            if writer.kind == "enum":
-                lost = [
-                    value for value in writer.values if not any(_reads(reader, value) for reader in readers)
-                ]
-                changes += [Change(NARROWED, (), repr(value)) for value in lost]
-            elif writer.kind != "any":
-                changes += self._best(writer, readers)
-        if sum(option.kind == "record" for option in writers) > sum(
-            option.kind == "record" for option in readers
+        return set(new.checks) <= set(old.checks) and all(
+            self._is_read(writer, [reader for reader in readers if set(reader.checks) <= set(writer.checks)])
+            for writer in alternatives(old, self._old_types)
+        )
+
+    def _is_read(self, writer: Accepted, readers: list[Accepted]) -> bool:
+        if any(reader.kind == "any" for reader in readers):
+            return True
+        readers = [reader for reader in readers if reader.written == writer.written]
+        if writer.kind == "enum":
+            return all(any(_reads(reader, value) for reader in readers) for value in writer.values)
+        return any(self._covers_member(writer, reader) for reader in readers)
+
+    def _covers_member(self, old: Accepted, new: Accepted) -> bool:
+        if old.kind != new.kind and (old.kind, new.kind) not in _WIDENINGS:
+            return False
+        if len(old.parts) != len(new.parts) or not all(
+            _implies(old.limits, *it) for it in new.limits.items()
         ):
-            # The fields are not new, but belong to another class of the old union.
-            return [
-                change._replace(kind=NARROWED) if change.kind == MISSING else change for change in changes
-            ]
-        return changes
-
-    def _best(self, writer: Accepted, readers: list[Accepted]) -> list[Change]:
-        readers = [
-            reader
-            for reader in readers
-            if reader.kind == writer.kind or (writer.kind, reader.kind) in _WIDENINGS
-        ]
-        if not readers:
-            lost = "None" if writer.kind == "null" else f"every {type_name(TypeShape(writer.kind))}"
-            return [Change(NARROWED, (), lost)]
-        conflicts = [other_tags(writer, reader) for reader in readers]
-        results = [
-            self._parts(writer, reader) for reader, other in zip(readers, conflicts, strict=True) if not other
-        ]
-        return min(results or conflicts, key=len)
-
-    def _parts(self, old: Accepted, new: Accepted) -> list[Change]:
+            return False
         pair = id(old.fields or old.parts), id(new.fields or new.parts)
-        if (old.fields or old.parts) and pair in self._results:
-            return self._results[pair][:1]  # every path to a class would be too many
-        self._results[pair] = []
-        changes = [
-            Change(NARROWED, (), f"values outside {name}={limit!r}")
-            for name, limit in new.limits.items()
-            if not _implies(old.limits, name, limit)
-        ]
-        if old.kind == new.kind == "record":
-            changes += self._fields(old, new)
-        elif new.kind == "tuple" and not new.limits.get("min_length", len(new.parts)) <= len(
-            old.parts
-        ) <= len(new.parts):
-            changes.append(Change(NARROWED, (), f"{len(old.parts)} items"))
-        for parts in zip(old.parts, new.parts, strict=False):
-            changes += self.of(*parts)
-        self._results[pair] = changes
-        return changes
+        if pair not in self._results:
+            self._results[pair] = True  # a class may contain itself
+            self._results[pair] = self._covers_fields(old, new) and all(
+                map(self.covers, old.parts, new.parts)
+            )
+        return self._results[pair]
 
-    def _fields(self, old: Accepted, new: Accepted) -> Iterator[Change]:
-        written = {name: Accepted("any") for name in old.computed} | {
-            field.name: field.type for field in old.fields
-        }
+    def _covers_fields(self, old: Accepted, new: Accepted) -> bool:
+        written = {name: AcceptedField(name, ANYTHING, True) for name in old.computed}
+        written |= {field.name: field for field in old.fields}
         unread = written.keys() - new.computed
         for field in new.fields:
-            if names := [name for name in (*field.aliases, field.name) if name in written]:
-                unread -= set(names)
-                for change in self.of(written[names[0]], field.type):
-                    yield change._replace(path=(field.name, *change.path))
-            elif field.is_required or field.default_varies:
-                yield Change(MISSING if field.is_required else VARYING, (field.name,))
-        if new.forbids_extra:
-            yield from (
-                Change(NARROWED, (name,), "any value, because extra fields are forbidden")
-                for name in sorted(unread)
-            )
-
-
-def other_tags(old: Accepted, new: Accepted) -> list[Change]:
-    """Return the constant fields which show that two records are different classes of a union."""
-    constants = {field.name: field.type.values[0] for field in old.fields if len(field.type.values) == 1}
-    return [
-        Change(NARROWED, (field.name,), repr(constants[field.name]))
-        for field in new.fields
-        if field.name in constants
-        and field.type.values
-        and not field.type.has_validator
-        and str(constants[field.name]) not in map(str, field.type.values)
-    ]
+            found = next((written[name] for name in field.read_names if name in written), None)
+            if found is not None and not self.covers(found.type, field.type):
+                return False
+            may_be_absent = found is None or not found.is_required
+            varies = field.default_varies and not (found and found.default_varies)
+            if may_be_absent and (field.is_required or varies):
+                return False
+            unread -= set(field.read_names)
+        return not (new.forbids_extra and unread)
 
 
 def _reads(reader: Accepted, value: Any) -> bool:
@@ -187,16 +111,20 @@ def _implies(limits: dict[str, Any], name: str, limit: Any) -> bool:
     return bool(old >= limit if name in _LOWER_BOUNDS else old <= limit)
 
 
-def varying_fields(
-    value: Any, accepted: Accepted, types: Types, path: tuple[str, ...] = ()
-) -> Iterator[Change]:
-    """Yield the fields that decoded JSON lacks, and whose defaults may vary."""
+def varying_fields(value: Any, types: Types) -> dict[str, AcceptedField]:
+    """Return the fields that decoded JSON lacks, and whose defaults may vary, by their paths."""
+    return dict(_varying_fields(value, types[0], types, ""))
+
+
+def _varying_fields(
+    value: Any, accepted: Accepted, types: Types, path: str
+) -> Iterator[tuple[str, AcceptedField]]:
     if not isinstance(value, (dict, list)):
         return
     for option in alternatives(accepted, types):
         if option.kind in ("array", "map"):
             for item in value.values() if isinstance(value, dict) else value:
-                yield from varying_fields(item, option.parts[-1], types, path)
+                yield from _varying_fields(item, option.parts[-1], types, path)
         elif option.kind == "record" and isinstance(value, dict) and not option.has_validator:
             row = {
                 name.upper(): item for name, item in value.items()
@@ -208,9 +136,9 @@ def varying_fields(
             if not any(_excludes(field, items) for field, items in pairs):
                 for field, items in pairs:
                     if items:
-                        yield from varying_fields(items[0], field.type, types, (*path, field.name))
+                        yield from _varying_fields(items[0], field.type, types, f"{path}{field.name}.")
                     elif field.default_varies:
-                        yield Change(VARYING, (*path, field.name))
+                        yield path + field.name, field
                 return
 
 

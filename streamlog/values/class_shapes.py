@@ -1,7 +1,7 @@
 """Derive the shape of the JSON that a Python type is written as. A type whose JSON is unknown has the shape `any`.
 
-Every release must derive the same shape from a class, or their declarations would conflict. Corrections therefore
-belong in `written_shapes`.
+An unchanged class must keep its shape, or it would conflict with its stored description. Corrections therefore belong
+in `written_shapes`.
 """
 
 from __future__ import annotations
@@ -50,6 +50,8 @@ _ARRAYS: Final = (list, set, frozenset, deque, tuple, abc.Sequence, abc.Set, abc
 _MAPS: Final = (dict, abc.Mapping, abc.MutableMapping)
 STORED_BYTES_MAX: Final = 2**20 - 512
 """The size of a description that still fits in a record."""
+KEY_BYTES: Final = 2**14
+"""The part of that size which accepted types leave to the description of the keys."""
 FIELDS_MAX: Final = 15_000
 """A number of nested fields that is well beyond that size."""
 SHORTENED_FIELDS_MAX: Final = 1_000
@@ -77,11 +79,9 @@ def encoding_of_type(format: str, annotation: Any) -> Encoding:
         encoding = _bounded_encoding(format, annotation)
     # A model may refer to a class that is not defined yet, or build a schema of its own.
     with suppress(NameError, TypeError, RuntimeError, LookupError, ValueError):
-        if (
-            annotation is not Any
-            and len(msgspec.json.encode(accepted := accepted_by(annotation))) < STORED_BYTES_MAX // 2
-        ):
-            encoding = replace(encoding, accepted=accepted)
+        complete = encoding if annotation is Any else replace(encoding, accepted=accepted_by(annotation))
+        if len(msgspec.json.encode(complete)) < STORED_BYTES_MAX - KEY_BYTES:
+            return complete
     return encoding
 
 
@@ -197,7 +197,7 @@ def _record(cls: Any, outer: _Path) -> TypeShape:
 
 
 def _outline_hook(value: Any) -> Any:
-    """Convert a part of a default as every release does. Only the accepted types have a default such as a path."""
+    """Convert a part of a default for a shape. Only the accepted types have a default such as a path."""
     if is_text_instance(value):
         raise TypeError
     return encode_hook(value)

@@ -23,7 +23,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from streamlog.values.accepted_types import Accepted
+from streamlog.values.accepted_types import Accepted, Types, implied_by, with_tag
 from streamlog.values.calendars import Calendar
 from streamlog.values.shapes import ANY, Field, TypeShape
 from streamlog.values.written_shapes import WrittenShapes
@@ -54,7 +54,7 @@ class Encoding(msgspec.Struct, frozen=True, omit_defaults=True):
     calendar: Calendar | None = None
     """The periods of calendar windows, which differ in size."""
     accepted: tuple[Accepted, ...] = ()
-    """The data that one writer's class reads; see `accepted_types`. Earlier releases did not record it."""
+    """The data that one writer's class reads; see `accepted_types`. Read it through `types`."""
     field_order: tuple[str, ...] = ()
     """The order of the fields in a table's JSON keys, if they had another one than the class before its declaration."""
 
@@ -63,8 +63,16 @@ class Encoding(msgspec.Struct, frozen=True, omit_defaults=True):
         name = self.format if is_implied else f"{self.format} ({type_name(self.shape)})"
         return name if self.window_ms is None else f"{name} with a window"
 
+    @property
+    def types(self) -> Types:
+        """The accepted types. If a description has none, as for a very large class, they follow from its shapes."""
+        if self.accepted:
+            return self.accepted
+        members = tuple(with_tag(implied_by(shape), self.tag, name) for name, shape in self.members.items())
+        return (Accepted("union", members) if members else implied_by(self.shape),)
+
     def outline(self) -> Encoding:
-        """Return the part that all releases derive from a class in the same way."""
+        """Return the encoding without its accepted types."""
         return replace(self, accepted=())
 
     def as_written(self) -> Encoding:
@@ -96,6 +104,8 @@ class Description(msgspec.Struct, frozen=True, omit_defaults=True):
     """The current place of an imported table: a database file's path or a digest of an address, and its name."""
     has_row_keys: bool = False
     """Whether an import's keys seem to identify its rows, although the topic is not described as a table."""
+    repetition: int = 0
+    """A number above 0 if this is a copy of an older declaration, which makes its defaults the newest again."""
 
     @property
     def columns(self) -> tuple[Field, ...]:
@@ -103,7 +113,7 @@ class Description(msgspec.Struct, frozen=True, omit_defaults=True):
         return () if self.value is None else self.value.shape.fields
 
     def outline(self) -> Description:
-        """Return the part that all releases derive from a class in the same way."""
+        """Return the description without its accepted types. Several classes can have one outline."""
         return replace(self, key=self.key and self.key.outline(), value=self.value and self.value.outline())
 
     def summary(self) -> dict[str, Any]:
@@ -144,9 +154,10 @@ def _common_encoding(given: Iterable[Encoding | None]) -> Encoding | None:
     for encoding in typed:
         for name, shape in encoding.members.items():
             versions.setdefault(name, []).append(shape)
+    names = [encoding.dataclass for encoding in reversed(typed) if encoding.dataclass]
     return replace(
         typed[0],
-        dataclass=next((encoding.dataclass for encoding in reversed(typed) if encoding.dataclass), ""),
+        dataclass=next((name for name in names if name in versions), names[0] if names else ""),
         shape=common_shape([encoding.shape for encoding in typed]),
         tag=max(encoding.tag for encoding in typed),
         field_order=max(encoding.field_order for encoding in encodings),
@@ -183,6 +194,20 @@ def _common_kind(kinds: set[str]) -> str:
     if kinds in ({"long", "double"}, {"long", "decimal"}):
         kinds = kinds - {"long"}
     return next(iter(kinds)) if len(kinds) == 1 else "any"
+
+
+def is_same_declaration(stored: Description, own: Description) -> bool:
+    """Return whether a program's declaration is a stored one. A default from the environment equals any other."""
+
+    def matches(stored: Any, own: Any) -> bool:
+        if isinstance(stored, dict) and isinstance(own, dict):
+            names = ("name", "type") if "default_is_external" in own else stored.keys() | own.keys()
+            return all(matches(stored.get(name), own.get(name)) for name in names)
+        if isinstance(stored, (list, tuple)) and isinstance(own, (list, tuple)):
+            return len(stored) == len(own) and all(map(matches, stored, own))
+        return bool(stored == own)
+
+    return stored.outline() == own.outline() and matches(*msgspec.to_builtins((stored, own)))
 
 
 def contradiction(earlier: Description, later: Description) -> str | None:

@@ -40,9 +40,9 @@ _KEY_SPELLINGS: Final = {
 
 def key_test(encoding: Encoding | None) -> ColumnTest | None:
     """Return the test for keys that are stored as text, or None if there is none for their type."""
-    if encoding is None or encoding.format != "text" or not all(map(_is_plain, encoding.accepted)):
+    if encoding is None or encoding.format != "text" or not all(map(_is_plain, encoding.types)):
         return None
-    kind = encoding.accepted[0].kind if encoding.accepted else encoding.shape.kind
+    kind = encoding.types[0].kind
     if kind == "string" and encoding.outline() == TEXT:
         return _test_with(bytes.decode)
     if kind not in _KEY_SPELLINGS:
@@ -53,9 +53,10 @@ def key_test(encoding: Encoding | None) -> ColumnTest | None:
 
 def value_test(encoding: Encoding | None) -> ColumnTest | None:
     """Return the test for JSON values, or None if there is none for their type."""
-    if encoding is not None and encoding.format == "json" and encoding.accepted:
+    if encoding is not None and encoding.format == "json":
         with suppress(TypeError, ValueError):  # msgspec also rejects some enum values and field names
-            return _test_with(msgspec.json.Decoder(_strict(encoding.accepted[0], encoding.accepted)).decode)
+            types = encoding.types
+            return _test_with(msgspec.json.Decoder(_strict(types[0], types)).decode)
     return None
 
 

@@ -1,7 +1,7 @@
 """Fit a row to the stored declarations of a topic, for writers that lack its classes, such as SQL and imports.
 
 A row is converted without loss, or rejected, or reported as doubtful. It is doubtful if it does not fit, but its
-class may read it anyway: the class coerces or has a validator, or an earlier release did not record what it accepts.
+class may read it anyway: the class coerces or has a validator.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from uuid import UUID
 
 import msgspec
 
-from streamlog.values.accepted_types import Accepted, AcceptedField, alternatives, implied_by, kinds_at
+from streamlog.values.accepted_types import Accepted, AcceptedField, alternatives, kinds_at
 from streamlog.values.class_changes import varying_fields
 from streamlog.values.described_values import UNDECODABLE, from_text
 from streamlog.values.descriptions import Encoding, type_name
@@ -189,16 +189,15 @@ class _Declaration:
         self._has_cells = has_cells
         self._is_sql = is_sql
         self._keeps_uuids = keeps_uuids
-        self.types = encoding.accepted or (implied_by(encoding.shape),)
-        self._is_recorded = bool(encoding.accepted) or encoding.format in ("text", "int64")
+        self.types = encoding.types
         self._is_binary = encoding.format == "msgpack"
         self._has_omitted_varying = False
         """Whether any row has lacked a field whose default varies. Until then, no row is searched for one."""
 
     def varying_doubt(self, value: Any) -> str | None:
         """Describe the fields that a fitted value leaves to a default factory such as `uuid4`, if any."""
-        if self._has_omitted_varying and (changes := list(varying_fields(value, self.types[0], self.types))):
-            names = ", ".join(sorted({change.field for change in changes}))
+        if self._has_omitted_varying and (fields := varying_fields(value, self.types)):
+            names = ", ".join(map(repr, sorted(fields)))
             return f"a row lacks {names}, whose default factory may give another value at each read, and none in SQL"
         return None
 
@@ -206,7 +205,7 @@ class _Declaration:
         """Return the bytes of a value that has been fitted."""
         if self._is_binary:
             return msgspec.msgpack.encode(with_floats(value))
-        if self._encoding.format == "json" and self._is_recorded:
+        if self._encoding.format == "json" and self.types[0].kind != "any":
             return to_json(value)
         text = str(value).encode() if self._encoding.format == "text" else to_json(value)
         return from_text(text, self._encoding, is_key=self._is_key)
@@ -225,7 +224,7 @@ class _Declaration:
         except Misfit as error:
             example = {"boolean": True}.get(value.kind, 0) if type(value) is _Column else value
             is_coerced = accepted.coerces and may_coerce(example, accepted.kind)
-            if self._is_recorded and not accepted.has_validator and not is_coerced:
+            if not accepted.has_validator and not is_coerced:
                 raise
             doubts.append(error)
             return given
@@ -422,7 +421,7 @@ class _Declaration:
                     continue
                 value = self._part(field.name, value, field.type, doubts)
             except Misfit as error:
-                if self._is_recorded and not record.has_validator:
+                if not record.has_validator:
                     raise
                 doubts.append(error)  # the other fields are still converted
                 continue
@@ -466,7 +465,7 @@ class _Declaration:
             return cell
         if field.default is not None:
             return msgspec.NODEFAULT
-        if kinds & {"null", "any"} or not self._is_recorded:
+        if kinds & {"null", "any"}:
             return None
         if not field.is_required:
             return msgspec.NODEFAULT

@@ -15,10 +15,7 @@ from streamlog.values.shapes import ANY, TypeShape
 
 
 class OutputTypes(msgspec.Struct, frozen=True, array_like=True, tag="output"):
-    """The shapes of keys and values that are written as JSON. `ANY` stands for either JSON or plain text.
-
-    It is stored as a tagged array, which earlier releases skip.
-    """
+    """The shapes of keys and values that are written as JSON. `ANY` stands for either JSON or plain text."""
 
     key: TypeShape | None = None
     """None unless the keys may be JSON strings."""

@@ -1,8 +1,8 @@
 """Correct the shape that a class's annotations suggest by what it really writes.
 
-The stored shape cannot be corrected, because earlier releases would see a conflict. Readers therefore apply the
-`accepted_types` to it: serializers, aliases and the results of stable factories. An untyped part stays untyped, so
-that programs get the same results, but `TypeShape.written` has its real type.
+The stored shape cannot be corrected, because a class would then conflict with its own stored description. Readers
+therefore apply the `accepted_types` to it: serializers, aliases and the results of stable factories. An untyped part
+stays untyped, but `TypeShape.written` has its real type.
 """
 
 from __future__ import annotations

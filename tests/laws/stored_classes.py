@@ -9,6 +9,7 @@ import sys
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
+from hashlib import sha256
 from typing import Generic, Literal, NamedTuple, TypedDict, TypeVar
 from uuid import UUID, uuid4
 
@@ -18,6 +19,7 @@ import pydantic
 import sqlmodel
 
 import streamlog
+from streamlog.client.declarations.descriptions import declarations_of
 
 T = TypeVar("T")
 NOON = datetime(2026, 3, 1, 12, tzinfo=timezone.utc)
@@ -129,8 +131,11 @@ def declare_all(cluster):
     """Declare and fill the topics, and return the digests of the outlines that each one then has."""
     for name, (cls, value) in VALUES.items():
         cluster.declare_topic(name, key=Color, value=cls, partitions=2).write(value, key=Color.RED)
-    keys = [record.key.decode().split(":") for record in cluster.topic("_streamlog_flow").read()]
-    return {name: " ".join(key[3] for key in keys if len(key) == 4 and key[1] == name) for name in VALUES}
+    outlines = {
+        name: {msgspec.json.encode(own.outline()) for own in declarations_of(cluster, name)}
+        for name in VALUES
+    }
+    return {name: " ".join(sha256(data).hexdigest()[:16] for data in outlines[name]) for name in VALUES}
 
 
 if __name__ == "__main__":

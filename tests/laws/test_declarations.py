@@ -1,9 +1,11 @@
-"""Law 3: a declaration that cannot read its topic says so when it is made, and a correct one is silent."""
+"""Law 3: a declaration that cannot read its topic raises and stores nothing, and a correct one is silent."""
 
 import enum
 import itertools
+import json
+import random
 import sqlite3
-from contextlib import closing
+from contextlib import closing, contextmanager, nullcontext
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from functools import partial
@@ -17,7 +19,8 @@ import pydantic
 import pytest
 
 from streamlog import connectors, serde
-from streamlog.client.declarations import declaration_checks
+from streamlog.client.declarations import declaration_checks, descriptions
+from streamlog.client.declarations.descriptions import declarations_of
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.services.flow_registry import latest_values, write_values
 from streamlog.errors import DeserializationError, TopicAlreadyExistsError
@@ -69,6 +72,7 @@ VARYING = {
     "today": (date, date.today),
     "year": (int, lambda: datetime.now(timezone.utc).year),
     "counter": (int, itertools.count().__next__),
+    "coin": (bool, lambda: random.random() < 2),
 }
 
 
@@ -86,6 +90,15 @@ def fill(cluster, old, history, telling, usual):
         producer.send_many("items", [(b"k", row) for row in [*[usual] * count, telling, *[usual] * count]])
 
 
+@contextmanager
+def rejected(cluster, pattern):
+    """Expect a declaration to raise without having stored anything."""
+    before = latest_values(cluster)
+    with pytest.raises(TopicAlreadyExistsError, match=pattern) as caught:
+        yield caught
+    assert latest_values(cluster) == before and "replace=True" in str(caught.value)
+
+
 def values(topic):
     return [record.value for record in topic.read()]
 
@@ -99,15 +112,34 @@ def exported(cluster, topic, columns):
 
 
 @cells(kind=KINDS, change=CHANGES, history=HISTORIES, sample=30)
-def test_narrower_class_gets_one_warning_whose_remedy_works(cluster, warned, kind, change, history):
+def test_narrower_class_raises_and_both_remedies_work(cluster, kind, change, history):
     wide, telling, narrow, usual = change
     fill(cluster, kind({"part": wide}), history, {"part": telling}, {"part": usual})
-    topic = declare(cluster, kind({"part": narrow}))
-    [message] = warned.take()
-    assert "part" in message and "[class-cannot-read-topic]" in message
-    with pytest.raises(DeserializationError):
-        values(topic)
+    for _ in range(2):
+        with rejected(cluster, "part"):
+            declare(cluster, kind({"part": narrow}))
     assert values(declare(cluster, kind({"part": wide})))
+    declare(cluster, kind({"part": narrow}), replace=True)
+    with pytest.raises(DeserializationError):
+        values(declare(cluster, kind({"part": narrow})))
+
+
+@cells(kind=KINDS, change=CHANGES, history=HISTORIES, sample=20)
+def test_narrower_class_that_reads_every_record_is_silent(cluster, kind, change, history):
+    wide, _, narrow, usual = change
+    fill(cluster, kind({"x": wide}), history, {"x": usual}, {"x": usual})
+    assert values(declare(cluster, kind({"x": narrow})))
+
+
+@cells(kind=KINDS, stray={"junk": b"junk", "empty": b"{}", "type": b'{"y":"many"}', "spelling": b'{"y":"1"}'})
+def test_stray_record_stops_only_the_first_declaration(cluster, kind, stray):
+    declare(cluster, kind({"y": int | None}))
+    cluster.topic("items").write(stray)
+    for fields in {"y": int | None}, {"y": int}, {"y": float | None}:
+        declare(cluster, kind(fields))
+    cluster.create_topic("adopted", partitions=2, retention_ms=-1).write(stray)
+    with rejected(cluster, "record 0 of adopted-"):
+        declare(cluster, Tight, "adopted")
 
 
 @cells(kind=KINDS, change=CHANGES, history=HISTORIES, sample=20)
@@ -126,11 +158,12 @@ def test_narrower_class_is_silent_if_it_reads_every_record_or_replaces(cluster):
 
 
 @cells(kind=KINDS, history=HISTORIES)
-def test_new_required_field_gets_one_warning(cluster, warned, kind, history):
+def test_new_required_field_raises(cluster, kind, history):
     fill(cluster, kind({"x": int}), history, {"x": 1}, {"x": 1})
-    declare(cluster, kind({"x": int, "added": int}))
-    [message] = warned.take()
-    assert "added" in message
+    with rejected(cluster, "added"):
+        declare(cluster, kind({"x": int, "added": int}))
+    declare(cluster, kind({"x": int}), "empty")
+    declare(cluster, kind({"x": int, "added": int}), "empty")
 
 
 class Aliased(pydantic.BaseModel):
@@ -160,17 +193,19 @@ def test_class_that_reads_the_old_name_is_silent(cluster, new, history):
         assert {row.new for row in cluster.sql("SELECT new FROM items")} == {1}
 
 
-def test_new_validator_is_tried_on_the_records(cluster, warned):
+def test_new_validator_is_tried_on_every_record(cluster):
     def reject(value):
-        raise ValueError("too old")
+        if value == 1:
+            raise ValueError("too old")
+        return value
 
-    fill(cluster, model({"x": int}), HISTORIES["declared"], {"x": 1}, None)
-    declare(cluster, model({"x": Annotated[int, pydantic.AfterValidator(reject)]}))
-    assert "too old" in warned.take()[0]
+    fill(cluster, model({"x": int}), HISTORIES["long"], {"x": 1}, {"x": 2})
+    with rejected(cluster, "too old"):
+        declare(cluster, model({"x": Annotated[int, pydantic.AfterValidator(reject)]}))
 
 
 @cells(kind=KINDS)
-def test_sample_is_bounded_and_an_unchanged_declaration_reads_nothing(cluster, monkeypatch, kind):
+def test_sample_is_bounded_and_an_unchanged_or_wider_class_reads_nothing(cluster, monkeypatch, kind):
     fill(cluster, None, (False, 2_000), {"x": 1}, {"x": 1})
     counts = []
     read = LogFollower.read
@@ -184,6 +219,7 @@ def test_sample_is_bounded_and_an_unchanged_declaration_reads_nothing(cluster, m
     assert 0 < sum(counts) <= declaration_checks.SAMPLE_RECORDS
     counts.clear()
     declare(cluster, kind({"x": int}))
+    declare(cluster, kind({"x": float | None}, y=(list[int], list)))
     assert counts == []
 
 
@@ -203,17 +239,48 @@ def test_stable_factory_is_a_default_for_every_reader(cluster, kind, default, hi
 
 
 @cells(kind=KINDS, default=VARYING, history=HISTORIES)
-def test_varying_factory_warns_if_old_records_lack_its_field(cluster, warned, kind, default, history):
+def test_varying_factory_raises_if_old_records_lack_its_field(cluster, kind, default, history):
     new = kind({"x": int}, y=default)
     complete = msgspec.json.decode(serde.json(new).serialize(new(x=1)))
     fill(cluster, kind({"x": int}), history, {"x": 1}, complete)
-    declare(cluster, new)
-    [message] = warned.take()
-    assert "'y'" in message and "[new-field-without-default]" in message
+    with rejected(cluster, "lacks 'y'"):
+        declare(cluster, new)
     fixed = declare(cluster, kind({"x": int}, y=(default[0] | None, lambda: None)))
     assert values(fixed) == values(fixed)
     declare(cluster, new, "complete").write(new(x=1))
     declare(cluster, kind({"x": float}, y=default), "complete")
+
+
+@cells(kind=KINDS, history=HISTORIES)
+def test_constant_factory_that_cannot_be_proven_so_is_silent(cluster, kind, history):
+    fill(cluster, kind({"x": int}), history, {"x": 1}, {"x": 1})
+    assert values(declare(cluster, kind({"x": int}, y=(list[int], lambda: json.loads("[1]")))))[0].y == [1]
+
+
+def test_varying_field_that_is_never_stored_is_silent(cluster):
+    declare(cluster, A).write(A(1))
+    declare(
+        cluster,
+        model(
+            {
+                "x": Annotated[int, 0],
+                "id": Annotated[UUID, pydantic.Field(default_factory=uuid4, exclude=True)],
+            }
+        ),
+    )
+
+
+@cells(kind=KINDS, restarts={"once": (1, 2, 1), "often": (1, 2, 1, 2, 3, 1, 2, 1, 1)})
+def test_sql_has_the_default_of_the_class_that_was_declared_last(cluster, kind, restarts):
+    old = kind({"x": int})
+    declare(cluster, old).write(old(x=0))
+    factories = {1: lambda: 1, 2: lambda: 2, 3: lambda: 3}
+    for default in restarts:
+        topic = declare(cluster, kind({"x": int}, y=(int, factories[default])))
+        assert values(topic)[0].y == cluster.sql("SELECT y FROM items")[0].y == default
+    declare(cluster, old)
+    assert cluster.sql("SELECT y FROM items")[0].y == restarts[-1]
+    assert len(declarations_of(cluster, "items")) <= 1 + 2 * len(set(restarts))
 
 
 def test_declaring_does_not_advance_a_counter(cluster):
@@ -232,7 +299,7 @@ Fraction = dataclass({"x": float})
 Exact = dataclass({"x": Decimal})
 Stamped = dataclass({"x": int}, id=(UUID, uuid4))
 FAILS = DeserializationError
-# The old type and a value, the new type and a value, and then whether the new declaration warns, what the new
+# The old type and a value, the new type and a value, and then whether the new declaration raises, what the new
 # class reads of the old value, and what the old class reads of the new one.
 ROWS = {
     "with_default": (A, A(1), Defaulted, Defaulted(2, 3), False, Defaulted(1, 0), A(2)),
@@ -250,15 +317,13 @@ ROWS = {
     "to_union_other": (A, A(1), A | B, B(2), False, A(1), FAILS),
     "new_member": (A | B, B(1), A | B | C, C(2), False, B(1), FAILS),
     "renamed_member": (A | B, B(1), A | C, C(2), True, FAILS, FAILS),
-    "removed_member": (A | B, B(1), A, A(2), True, FAILS, A(2)),
+    "removed_member": (A | B, B(1), A, A(2), True, A(1), FAILS),
 }
 
 
-@cells(row=ROWS, is_sampled={"sampled": True, "compared": False}, sample=32)
-def test_change_in_both_directions(cluster, warned, monkeypatch, row, is_sampled):
-    old, old_value, new, new_value, warns, forward, backward = row
-    if not is_sampled:
-        monkeypatch.setattr(declaration_checks, "_sample", lambda *_: ([], False))
+@cells(row=ROWS, sample=16)
+def test_change_in_both_directions(cluster, row):
+    old, old_value, new, new_value, raises, forward, backward = row
 
     def outcomes(topic):
         found = []
@@ -266,11 +331,13 @@ def test_change_in_both_directions(cluster, warned, monkeypatch, row, is_sampled
             found.append(record.value)
         return found
 
-    declare(cluster, old).write(old_value, key="k")
-    declare(cluster, new).write(new_value, key="k")
+    old_topic = declare(cluster, old)
+    old_topic.write(old_value, key="k")
+    with rejected(cluster, "record 0") if raises else nullcontext():
+        declare(cluster, new)
+    declare(cluster, new, replace=raises).write(new_value, key="k")
     assert outcomes(declare(cluster, new)) == [forward, new_value]
-    assert outcomes(declare(cluster, old)) == [old_value, backward]
-    assert len(warned.take()) == warns
+    assert outcomes(old_topic if raises else declare(cluster, old)) == [old_value, backward]
 
 
 @cells(change={"type": {"value": dataclass({"x": str})}, "key": {"key": int}, "table": {"table": True}})
@@ -299,18 +366,27 @@ KEYS = {
 
 
 @cells(keys=KEYS)
-def test_keys_in_another_format_are_noticed(cluster, warned, keys):
+def test_keys_in_another_format_raise_and_the_named_format_works(cluster, keys):
     key, stored, wrong = keys
     for name in "items", "right":
         cluster.create_topic(name, partitions=2, cleanup_policy="compact")
         with cluster.producer(key_serializer=stored, value_serializer="json") as producer:
             producer.send(name, {"x": 1}, key=key)
     declare(cluster, A, "right", key=stored, table=True)
-    declare(cluster, A, key=wrong, table=True)
-    [message] = warned.take()
-    assert "'items'" in message and "[declared-keys-differ]" in message
-    declare(cluster, A, key=stored, table=True, replace=True).write(A(2), key=key)
+    named = stored if isinstance(stored, str) else "json"
+    with rejected(cluster, f"'items'.*key='{named}'"):
+        declare(cluster, A, key=wrong, table=True)
+    declare(cluster, A, key=named, table=True).write(A(2), key=key)
     assert [row.x for row in cluster.sql("SELECT x FROM items")] == [2]
+    declare(cluster, A, key=wrong, table=True, replace=True)
+
+
+def test_one_plain_key_among_quoted_ones_shows_that_they_are_text(cluster):
+    cluster.create_topic("items", partitions=1, retention_ms=-1)
+    quoted = [(b'"a"', b'{"x":1}')] * declaration_checks.SAMPLE_RECORDS
+    with cluster.producer() as producer:
+        producer.send_many("items", [*quoted, (b"a", b'{"x":1}'), *quoted])
+    cluster.declare_topic("items", key=str, value=A)
 
 
 @cells(limit={"time": {"retention_ms": "30d"}, "size": {"retention_ms": -1, "retention_bytes": 10**9}})
@@ -362,7 +438,7 @@ def test_imported_rows_are_read_whichever_came_first(cluster, kind, is_declared_
 
 
 @cells(key={"int": 7, "uuid": UUID(int=7), "date": date(2026, 1, 5)})
-def test_keys_of_an_imported_table_are_read_as_declared(cluster, warned, key):
+def test_keys_of_an_imported_table_are_read_as_declared(cluster, key):
     with closing(sqlite3.connect("shop.db")) as database, database:
         database.execute(
             f"CREATE TABLE items (id {'INTEGER' if key == 7 else 'TEXT'} PRIMARY KEY, x INTEGER)"
@@ -372,8 +448,9 @@ def test_keys_of_an_imported_table_are_read_as_declared(cluster, warned, key):
     with connectors.Worker(cluster) as worker:
         worker.source("rows", connectors.tables("sqlite:///shop.db", "items"), to="items")
         worker.run(stop_at_end=True)
-    topic = declare(cluster, A, key=type(key), table=True)
-    assert "[declared-keys-differ]" in warned.take()[0]  # a write would use other bytes for the same key
+    with rejected(cluster, "another row.*key='json'"):
+        declare(cluster, A, key=type(key), table=True)
+    topic = declare(cluster, A, key=type(key), table=True, replace=True)
     assert [record.key for record in topic.read()] == [key]
     if HAS_ARROW:
         assert topic.to_arrow()["key"].to_pylist() == [str(key) if isinstance(key, UUID) else key]
@@ -478,12 +555,14 @@ def test_classes_that_refer_to_each_other(cluster):
     assert tuple(cluster.sql("SELECT to1->id, to1->to2->to3->id FROM items")[0]) == (2, 4)
 
 
-# -- Earlier releases --------------------------------------------------------------------------------------
+# -- Descriptions without accepted types -------------------------------------------------------------------
 
 
 def remove_accepted_types(cluster):
-    """Leave only the records that f7d9e60a writes."""
-    write_values(cluster, {key: None for key in latest_values(cluster) if key.count(b":") == 4})
+    """Leave the records that f7d9e60a writes."""
+    for topic in cluster.topics:
+        stored = descriptions._Stored(cluster, topic)
+        stored.write([description.outline() for description in stored.descriptions], stored.descriptions)
 
 
 def test_unchanged_class_has_the_outline_that_f7d9e60a_stores(cluster):
@@ -493,29 +572,44 @@ def test_unchanged_class_has_the_outline_that_f7d9e60a_stores(cluster):
     assert stored_classes.declare_all(cluster) == expected
 
 
-def test_record_that_was_never_readable_is_no_change_during_the_upgrade(cluster):
-    declare(cluster, Tight)
-    for data in b"junk", b"{}", b'{"y": "many"}':
+@pytest.mark.parametrize("written", range(3))
+def test_interrupted_upgrade_of_a_description_is_completed(cluster, monkeypatch, written):
+    def interrupted(cluster, values, timeout_ms):
+        assert len(values) == 2
+        write_values(cluster, dict(list(values.items())[:written]))
+        raise KeyboardInterrupt
+
+    declare(cluster, Tight).write(Tight(1))
+    expected = declarations_of(cluster, "items")
+    for data in b"junk", b"{}", b'{"y": null}':
         cluster.topic("items").write(data)
     remove_accepted_types(cluster)
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr(descriptions, "write_values", interrupted)
+        declare(cluster, Tight)
+    assert descriptions.description_of(cluster, "items").columns == expected[0].columns
     declare(cluster, Tight)
+    assert declarations_of(cluster, "items") == expected
 
 
-def test_class_that_narrows_during_the_upgrade_is_noticed(cluster, warned):
-    declare(cluster, Loose).write(Loose(None))
-    remove_accepted_types(cluster)
-    declare(cluster, Tight)
-    assert "[class-cannot-read-topic]" in warned.take()[0]
+def test_class_without_a_shape_is_checked_against_plain_json(cluster):
+    declare(cluster, "json").write({"other": 1})
+    with rejected(cluster, "`x`"):
+        declare(cluster, KINDS["attrs"]({"x": int}))
 
 
-@pytest.mark.parametrize("table, key, warns", [(True, "a", False), (True, "b", True), (False, "a", True)])
-def test_replaced_row_is_not_checked(cluster, warned, table, key, warns):
-    declare = partial(cluster.declare_topic, "t", key=str, table=table, partitions=2)
-    topic = declare(value=(old := dataclass({"n": int | None})))
-    topic.write(old(None), key="a")
-    topic.write(old(1), key=key)
-    declare(value=dataclass({"n": int}))
-    assert ("[class-cannot-read-topic]" in "".join(warned.take())) == warns
+@pytest.mark.parametrize("is_declared", [True, False])
+@pytest.mark.parametrize("table, key, raises", [(True, "a", False), (True, "b", True), (False, "a", True)])
+def test_replaced_row_is_not_checked(cluster, is_declared, table, key, raises):
+    declare = partial(cluster.declare_topic, "t", key=str, table=table)
+    cluster.create_topic("t", partitions=2, retention_ms=-1, cleanup_policy="compact" if table else "delete")
+    if is_declared:
+        declare(value=Loose)
+    others = [(b"%d" % n, b'{"y":1}') for n in range(2 * declaration_checks.SAMPLE_RECORDS)]
+    with cluster.producer() as producer:
+        producer.send_many("t", [(b"a", b'{"y":null}'), *others, (key.encode(), b'{"y":1}'), *others])
+    with rejected(cluster, "record 0") if raises else nullcontext():
+        declare(value=Tight)
 
 
 GIVEN_ID = UUID(int=7)

@@ -1,4 +1,4 @@
-"""Law 3, for default factories: what they read from the environment or a file is not stored, and SQL says so."""
+"""Law 3, for default factories: what they read from the environment or a file is never stored."""
 
 import dataclasses
 import os
@@ -11,6 +11,7 @@ import pydantic
 import pytest
 
 from streamlog.client.services.flow_registry import latest_values
+from streamlog.errors import TopicAlreadyExistsError
 from streamlog.values import defaults
 from tests.laws.cells import cells
 from tests.laws.factories import KINDS, dataclass
@@ -99,12 +100,13 @@ def test_external_default_is_not_stored(cluster, kind, field, is_nested):
 
 
 @cells(kind=KINDS, field=EXTERNAL)
-def test_default_that_sql_lacks_is_reported(cluster, warned, kind, field):
+def test_default_that_sql_lacks_is_rejected(cluster, kind, field):
     write_old_record(cluster, kind)
     cls = kind({"id": int}, token=field)
-    declare(cluster, cls)
-    [message] = warned.take()
-    assert "'token'" in message and "none in SQL" in message and "constant default, such as None" in message
+    with pytest.raises(
+        TopicAlreadyExistsError, match=r"'token'.*none in SQL.*constant default, such as None"
+    ):
+        declare(cluster, cls)
     optional = field[0] | None
     # Pydantic stores bytes as text and the other kinds as base64, so a model must remain a model.
     if hasattr(cls, "model_fields"):
@@ -135,7 +137,6 @@ def test_stored_default_applies_until_it_is_replaced(cluster, monkeypatch, kind)
     monkeypatch.setenv("TOKEN", "rotated")
     declare(cluster, cls)
     assert latest_values(cluster) == records
-    declare(cluster, kind({"id": int}, token=EXTERNAL["getenv"], tags=(list[str], list)))
     assert cluster.sql("SELECT token FROM items")[0].token == SECRET
     assert not is_stored(cluster, "rotated")
     declare(cluster, cls, replace=True)

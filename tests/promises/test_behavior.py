@@ -27,6 +27,9 @@ def test_program_continues_in_the_directory_of_a_release(archive, tmp_path, monk
     extract(archive, tmp_path)
     found, expected = run_round(PROGRAMS[archive.stem], 1), results_without_upgrade(archive.stem)
     assert any(expected.values())
+    if archive == FOLDER / "f7d9e60a" / "behavior" / "declarations.zip":
+        # It stored neither nullability nor enum values, so these classes cannot be told from unchanged ones.
+        expected = expected | {name: ["accepted"] for name in ("required", "fewer_choices", "to_enum")}
     assert found == expected
 
 

@@ -178,10 +178,13 @@ def test_validator_gets_a_doubtful_value_unchanged():
         assert data == to_json({"x": text}) and "field 'x'" in doubt
 
 
-def test_declaration_of_an_earlier_release_rejects_nothing():
+def test_declaration_without_accepted_types_rejects_only_what_its_shape_excludes():
     fitter = RowFitter("items", [encoding_of(serde.json(dataclass_of(int))).outline()])
-    assert fitter.fit({"x": 3.0}) == (b'{"x":3}', None)
-    assert fitter.fit({"x": None}) == (b'{"x":null}', "field 'x': expected integer, got None")
+    assert fitter.fit({"x": 3.0}).data == b'{"x":3}'
+    assert fitter.fit({"x": None}).data == b'{"x":null}'
+    for row in {"x": "many"}, {}:
+        with pytest.raises(Misfit, match="'x'"):
+            fitter.fit(row)
 
 
 def test_aliases_and_extra_fields():

@@ -2,7 +2,7 @@
 
 declaring, existing_topics       `declare_topic`, and `create_topic` for a topic that exists
 descriptions                     the stored descriptions
-declaration_checks               warnings if a class cannot read its topic
+declaration_checks               the check that a new class can read its topic
 declared_reading                 the records of a topic's other writers
 holds                            the holds of readers on the compaction of tables
 """

@@ -1,238 +1,288 @@
-"""Warn if a declaration cannot read its topic.
+"""Reject a new declaration that cannot read the records of its topic, or its scheduled and failed jobs.
 
-A new declaration reads the oldest and the newest records, and the topic's scheduled and failed jobs. Unless
-there are no others, it is also compared with the earlier declarations.
-A field without a default is reported at every start, without any records.
+declaration                          reads                             is rejected for
+the first one of an existing topic   the oldest and newest records     any of them that it cannot read
+a class that may be narrower         all records                       one that an earlier class could have written
+a wider or a stored class            nothing
+
+A row of a table counts only until it is replaced.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from importlib import import_module
-from itertools import chain
-from typing import TYPE_CHECKING, Final
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.client import serde
 from streamlog.client.cluster_core import backend_of, is_remote
-from streamlog.client.declarations.declared_reading import other_member
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
 from streamlog.client.reading.record_decoder import records_in
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
 from streamlog.client.services.letters import ERROR_HEADER
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
-from streamlog.errors import DeserializationError, StreamlogError
+from streamlog.errors import DeserializationError, StreamlogError, TopicAlreadyExistsError
 from streamlog.files.change_headers import is_change, is_truncation
+from streamlog.files.column_types import HEADER
 from streamlog.runtime import INFO, Logger
-from streamlog.values.class_changes import MISSING, NARROWED, VARYING, Change, harmful_changes, varying_fields
 from streamlog.values.described_values import UNDECODABLE, decoder_of
-from streamlog.values.json_classes import check_parts
 from streamlog.values.keys import spelling_of
 from streamlog.values.shapes import ANY
 
 if TYPE_CHECKING:
-    from streamlog.client.declarations.descriptions import Declared
+    from streamlog.client.declarations.descriptions import Declaration
     from streamlog.client.handles import Formats
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.record import Record
-    from streamlog.values.descriptions import Description
+    from streamlog.values.descriptions import Encoding
 
 SAMPLE_RECORDS: Final = 400
 SAMPLE_BYTES: Final = 16 * 2**20
 _UNCHECKED: Final = ("bytes", "custom")
 """The formats that are not tried. The custom serde of a writer need not be able to read."""
+_OVERRIDE: Final = "If no such records matter, declare the topic once with replace=True"
 
 
-class DeclarationCheck:
-    """The check of one call of `declare_topic`."""
+def check_records(cluster: ClusterClients, topic: str, formats: Formats, declaration: Declaration) -> None:
+    """Raise TopicAlreadyExistsError if a declaration cannot read a record, or would read it differently each time."""
+    if not (declaration.is_first or declaration.earlier):
+        return
+    sides = [_Side(cluster, topic, formats, declaration, name) for name in ("key", "value")]
+    if not (sides := [side for side in sides if side.is_checked]):
+        return
+    check = _Check(cluster, topic, formats, sides)
+    try:
+        problem = check.sample_problem() if declaration.is_first else check.any_problem()
+    except StreamlogError as error:
+        if error.retriable and not declaration.is_first:
+            raise
+        problem = None
+        if declaration.is_first:  # a writer may lack the permission to read
+            Logger("streamlog.topics").log(INFO, "the records of topic %r were not checked: %s", topic, error)
+        else:
+            problem = (
+                f"the class may reject the records of an earlier one, which could not be checked: {error}"
+            )
+    if problem:
+        raise TopicAlreadyExistsError(f"cannot declare topic {topic!r}: {problem}. {_OVERRIDE}", topic=topic)
 
-    def __init__(
-        self, cluster: ClusterClients, topic: str, formats: Formats, own: Description, declared: Declared
-    ) -> None:
-        assert own.key and own.value
+
+class _Check:
+    """The search for a record that is a problem for one declaration."""
+
+    def __init__(self, cluster: ClusterClients, topic: str, formats: Formats, sides: list[_Side]) -> None:
         self._cluster = cluster
         self._topic = topic
         self._formats = formats
-        self._declared = declared
-        self._key = own.key
-        self._value = own.value
-        self._jobs: dict[str, Record] = {}
+        self._sides = sides
+        self._latest: dict[int, dict[bytes | None, int]] = {}
+        """The last offset of each key, in the partitions of a table that have a record with a problem."""
 
-    def run(self) -> None:
-        """Log at most one warning about the keys, and one about the values."""
-        records: list[Record] = []
-        changes = [
-            change._replace(path=(*prefix, *change.path))
-            for earlier in self._declared.earlier
-            for prefix, old, new in ((("key",), earlier.key, self._key), ((), earlier.value, self._value))
-            if old is not None
-            for change in harmful_changes(old, new)
-        ]
-        missing = _fields(changes, MISSING)
-        is_settled = True
-        if self._declared.is_new and not {self._key.format, self._value.format} <= set(_UNCHECKED):
-            records, is_settled = _sample(self._cluster, self._topic)
-            self._jobs, has_all_jobs = self._sample_jobs()
-            records += self._jobs.values()
-            is_settled = is_settled and has_all_jobs
-        if self._declared.is_upgrade:
-            # The class is probably unchanged. Only what an outline omits may differ, such as nulls and enum values.
-            records = list(filter(self._fits_outline, records))
-            is_settled = True
-        changes = [] if is_settled else changes
-        if problem := self._unreadable(records, "key") or self._other_spelling(records):
-            self._warn("declared-keys-differ", f"it is declared with keys as {self._key}, but {problem}")
-        if self._formats.is_table:  # a replaced value is not a row
-            records = list({(record.partition, record.key): record for record in records}.values())
-        narrowed = [
-            f"{change.field} no longer accepts {change.lost}" for change in changes if change.kind == NARROWED
-        ]
-        if missing:
-            message = f"the class requires {missing}, so it cannot read the records of an earlier class"
-            self._warn("new-field-without-default", message)
-        elif problem := self._unreadable(records, "value"):
-            self._warn("class-cannot-read-topic", problem)
-        elif narrowed:
-            message = f"old records may be unreadable, because {', and '.join(dict.fromkeys(narrowed)):.400}"
-            self._warn("class-cannot-read-topic", message)
-        elif varying := _fields([*changes, *self._varying(records)], VARYING):
-            self._warn(
-                "new-field-without-default",
-                f"old records lack {varying}, whose default factory may give another value at each read, and "
-                "none in SQL (what a factory reads from the environment or a file is not stored)",
-                "Give the field a constant default, such as None, and set its value when you create a record. "
-                "A constant default is stored with the topic, so it must not be a secret",
-            )
+    def sample_problem(self) -> str | None:
+        """Describe the first problem of the records at both ends of the topic."""
+        records = _sample(self._cluster, self._topic)
+        # On Kafka, listing the queues takes requests, so only a changed class does it.
+        jobs = () if is_remote(self._cluster) else islice(self._jobs(), SAMPLE_RECORDS)
+        return self._quoted_keys(records) or self._problem(records, jobs)
 
-    def _sample_jobs(self) -> tuple[dict[str, Record], bool]:
-        """Return the jobs that will or may return to the topic, and whether there are no others."""
-        if is_remote(self._cluster):  # listing the queues takes requests, so only a changed class does it
-            may_have_jobs = bool(self._declared.earlier)
-        else:
-            may_have_jobs = SHARE_STATE_TOPIC in backend_of(self._cluster).topics
-        sample: tuple[dict[str, Record], bool] = {}, True
-        if may_have_jobs and not self._formats.is_table:
+    def any_problem(self) -> str | None:
+        """Describe the first problem of any record."""
+        with closing(self._records()) as records:
+            return self._problem(records, self._jobs())
+
+    def _problem(self, records: Iterable[Record], jobs: Iterable[tuple[str, Record]]) -> str | None:
+        for job, record in chain((("", record) for record in records), jobs):
+            for side in self._sides:
+                if (problem := side.problem(record)) and not self._is_replaced(record):
+                    position = job or f"record {record.offset} of {record.topic}-{record.partition}"
+                    return f"the {side.name} of {position} {problem}"
+        return None
+
+    def _quoted_keys(self, sample: Sequence[Record]) -> str | None:
+        """Describe the keys of a topic that is declared with `key=str`, if all of them have another format."""
+        keyed = [record for record in sample if record.key]
+        if self._formats.key is not serde.STR or not keyed or any(map(_may_be_text, keyed)):
+            return None
+        with closing(self._records()) as records:
+            if any(record.key and _may_be_text(record) for record in records):
+                return None
+        key = keyed[0].key
+        return f"its keys are not plain text, such as {key!r:.80}. Declare their format, key={_key_format(key)!r}"
+
+    def _records(self, partition: int | None = None) -> Generator[Record, None, None]:
+        with closing(LogFollower(self._cluster, self._topic)) as follower:
+            ranges = stable_ranges(follower.views()[1])
+            for part in follower.read(ranges if partition is None else {partition: ranges[partition]}):
+                yield from filter(_is_ordinary, records_in(part))
+
+    def _jobs(self) -> Iterator[tuple[str, Record]]:
+        has_queues = is_remote(self._cluster) or SHARE_STATE_TOPIC in backend_of(self._cluster).topics
+        if has_queues and not self._formats.is_table:
             listings = import_module("streamlog.client.queues.listings")  # queues build on this package
-            try:
-                sample = listings.sample_jobs(self._cluster, self._topic)
-            except StreamlogError as error:
-                message = "the scheduled and failed jobs of topic %r were not checked: %s"
-                Logger("streamlog.topics").log(INFO, message, self._topic, error)
-        return sample
+            yield from listings.returning_jobs(self._cluster, self._topic)
 
-    def _warn(self, name: str, message: str, remedy: str | None = None) -> None:
-        pitfalls.warn(name, f"topic {self._topic!r}", message, count=0, remedy=remedy)
-
-    def _fits_outline(self, record: Record) -> bool:
-        try:
-            for data, encoding in (record.key, self._key), (record.value, self._value):
-                if data is not None and (decode := decoder_of(encoding)) is not None:
-                    check_parts(decode(data), encoding.shape)
-        except UNDECODABLE:
+    def _is_replaced(self, record: Record) -> bool:
+        if not self._formats.is_table:
             return False
-        return True
+        if record.value is None:
+            return True
+        if record.partition not in self._latest:
+            self._latest[record.partition] = {own.key: own.offset for own in self._records(record.partition)}
+        return self._latest[record.partition].get(record.key) != record.offset
 
-    def _unreadable(self, records: Sequence[Record], side: str) -> str | None:
-        """Describe the first record whose "key" or "value" cannot be decoded."""
-        if not records or (self._key if side == "key" else self._value).format in _UNCHECKED:
-            return None
-        decode = record_deserializer(
-            bound_deserializer(getattr(self._formats, side), side, self._cluster), side
-        )
-        assert decode is not None
-        for record in records:
-            try:
-                decode(record)
-            except DeserializationError as error:
-                if not (self._declared.is_upgrade and other_member(error)):
-                    reason = " ".join(str(error.__cause__ or error).split())
-                    position = f"record {record.offset} of {record.topic}-{record.partition}"
-                    position = next((name for name, job in self._jobs.items() if job is record), position)
-                    return f"the {side} of {position} cannot be read: {reason:.400}"
-            except StreamlogError:  # the schema registry has failed, not the record
-                break
-        return None
 
-    def _other_spelling(self, records: Sequence[Record]) -> str | None:
-        """Describe a readable key that the declaration would write with other bytes."""
-        codec = self._formats.key
-        keyed = [record for record in records if record.key]
-        if not keyed or self._declared.earlier or self._declared.is_upgrade:
-            return None
-        if codec is serde.STR:
-            # Any text is a valid key, so only a spelling that all keys share suggests another format.
-            spellings = {
-                "JSON objects"
-                if is_change(record.headers) and record.key[:2] == b'{"'
-                else spelling_of(record.key)
-                for record in keyed
+class _Side:
+    """The keys or the values of a new declaration, and of those earlier ones whose data it may not read."""
+
+    def __init__(
+        self, cluster: ClusterClients, topic: str, formats: Formats, declaration: Declaration, name: str
+    ) -> None:
+        # These modules are too slow to import for the declaration of a new topic.
+        from streamlog.files.declared_input import DeclaredInput
+        from streamlog.values.class_changes import is_widening
+
+        self.name = name
+        own: Encoding = getattr(declaration.own, name)
+        earlier: list[Encoding] = [getattr(other, name) for other in declaration.earlier]
+        self._writers = [
+            {
+                has_cells: DeclaredInput(
+                    topic, old, [old], is_key=name == "key", has_cells=has_cells, is_reader=True
+                )
+                for has_cells in (False, True)
             }
-            if spellings in ({"text in quotes"}, {"binary"}, {"JSON objects"}):
-                return f"its keys are {spellings.pop()}, such as {keyed[0].key!r:.80}"
-        elif isinstance(codec, serde.TypedSerde) and self._formats.is_table:
-            decode = record_deserializer(codec, "key")
-            encode = serde.resolve_serializer(codec, "key")
-            assert decode is not None and encode is not None
-            for record in keyed:
-                with suppress(StreamlogError):
-                    if (written := encode(decode(record))) != record.key:
-                        return f"the stored key {record.key!r:.80} would now be {written!r:.80}, which is another row"
+            for old in earlier
+            if not is_widening(old, own)
+        ]
+        self._is_first = declaration.is_first
+        self.is_checked = own.format not in _UNCHECKED and (self._is_first or bool(self._writers))
+        codec = getattr(formats, name)
+        self._codec = codec
+        self._decode: Any = self.is_checked and record_deserializer(
+            bound_deserializer(codec, name, cluster), name
+        )
+        self._is_row_key = name == "key" and formats.is_table and isinstance(codec, serde.TypedSerde)
+        self._types = own.types
+        self._may_vary = b'"default_varies"' in msgspec.json.encode(own)
+        stored: Encoding = getattr(declaration.merged, name) or own
+        # This decoder adds the tag of a record from before the union, but no defaults.
+        self._plain: Any = decoder_of(replace(stored, shape=ANY, members=dict.fromkeys(stored.members, ANY)))
+        self._harmless: set[frozenset[str]] = set()
+        """The combinations of omitted fields whose defaults have turned out not to vary."""
+
+    def problem(self, record: Record) -> str | None:
+        """Describe why a record's key or value cannot be read correctly, unless it is a stray record."""
+        problem = self._own_problem(record)
+        if problem is None or self._is_first:
+            return problem
+        for writer in self._writers:
+            with suppress(*UNDECODABLE):
+                self._plain(getattr(record, self.name))
+                # A stray record either does not fit the earlier class, or is readable in that class's own spelling.
+                has_cells = self.name == "value" and HEADER in dict(record.headers)
+                data = writer[has_cells].fit(getattr(record, self.name), record.headers).data
+                if self._own_problem(replace(record, headers=(), **{self.name: data})):
+                    return problem
         return None
 
-    def _varying(self, records: Sequence[Record]) -> list[Change]:
-        types = self._value.accepted
-        changes = list[Change]()
-        stored = self._declared.merged.value or self._value
-        # This decoder adds the tag of a record from before the union, but no defaults.
-        decode = decoder_of(replace(stored, shape=ANY, members=dict.fromkeys(stored.members, ANY)))
-        for record in records:
-            if types and decode is not None and record.value is not None:
-                with suppress(*UNDECODABLE):
-                    changes += varying_fields(decode(record.value), types[0], types)
-        return changes
+    def _own_problem(self, record: Record) -> str | None:
+        if (data := getattr(record, self.name)) is None:
+            return None
+        advice = "Let the class accept the old values, and give a new field a default"
+        if self.name == "key" and self._is_first:
+            advice = f"Declare the format that the keys have, key={_key_format(data)!r}"
+        try:
+            read = self._decode(record)
+        except DeserializationError as error:
+            return f"cannot be read: {' '.join(str(error.__cause__ or error).split()):.400}. {advice}"
+        if self._is_row_key and self._is_first:
+            with suppress(StreamlogError):
+                if (written := serde.resolve_serializer(self._codec, "key")(read)) != data:
+                    return f"is {data!r:.80}, but would now be written as {written!r:.80}, which is another row. {advice}"
+        if self._may_vary and (names := self._varying(data, read, lambda: self._decode(record))):
+            return (
+                f"lacks {', '.join(map(repr, names))}, whose default factory would give another value at each read, "
+                "and none in SQL. Give the field a constant default, such as None, and set its value when you create "
+                "a record. A constant default is stored with the topic, so it must not be a secret"
+            )
+        return None
+
+    def _varying(self, data: bytes, read: Any, read_again: Callable[[], Any]) -> list[str]:
+        """Return the fields that a record lacks, if their default factories give results that vary."""
+        from streamlog.values.class_changes import varying_fields
+        from streamlog.values.outside_reads import observed_call
+
+        with suppress(*UNDECODABLE, TypeError):
+            fields = varying_fields(self._plain(data), self._types)
+            if not fields or frozenset(fields) in self._harmless:
+                return []
+            written = self._codec.serialize(read)
+            never_stored = varying_fields(self._plain(written), self._types)
+            again, has_read = observed_call(read_again)
+            # The decoder calls a built-in factory such as `date.today` from C, where it cannot be observed.
+            has_read |= any(
+                field.default_is_external or field.type.kind == "date" for field in fields.values()
+            )
+            names = sorted(fields.keys() - never_stored.keys())
+            if names and (has_read or self._codec.serialize(again) != written):
+                return names
+            self._harmless.add(frozenset(fields))
+        return []
 
 
-def _fields(changes: Iterable[Change], kind: str) -> str:
-    return ", ".join(sorted({change.field for change in changes if change.kind == kind}))
+def _may_be_text(record: Record) -> bool:
+    """Return whether a key may have been written as a `str`. Any text is valid, so only all keys together prove more."""
+    is_row = is_change(record.headers) and record.key[:2] == b'{"'
+    return not is_row and spelling_of(record.key) not in ("text in quotes", "binary")
+
+
+def _key_format(key: bytes) -> str:
+    """Return the name of the format that a stored key seems to have."""
+    spelling = spelling_of(key)
+    if spelling in ("text in quotes", "compact JSON with sorted fields"):
+        return "json"
+    if len(key) == 8 and key[0] in b"\0\xff":
+        return "int64"
+    if spelling in (None, "binary"):
+        with suppress(msgspec.DecodeError):
+            msgspec.msgpack.decode(key)
+            return "msgpack"
+    return "str" if spelling == "text" else "bytes"
 
 
 def sample_keys(cluster: ClusterClients, topic: str) -> list[bytes]:
-    """Return the keys that the check of a new declaration would see."""
-    return [record.key for record in _sample(cluster, topic)[0] if record.key]
-
-
-def _sample(cluster: ClusterClients, topic: str) -> tuple[list[Record], bool]:
-    """Return records from both ends of the partitions, except dead letters, and whether there are no others."""
-    records: list[Record] = []
+    """Return the keys that the check of a first declaration would see."""
     try:
-        if any(partition.leader is None for partition in cluster.topic(topic)):  # a read would wait for one
-            return [], False
-        with closing(LogFollower(cluster, topic)) as follower:
-            # The follower would wait for a partition whose end is unknown, which a sample does not need.
-            spans = list(stable_ranges(backend_of(cluster).topic_views(topic)[1]).values())
-            return records, _read_ends(follower, spans, records)
-    except StreamlogError as error:  # a writer may lack the permission to read
-        Logger("streamlog.topics").log(INFO, "the records of topic %r were not checked: %s", topic, error)
-    return records, False
+        return [record.key for record in _sample(cluster, topic) if record.key]
+    except StreamlogError:  # that check logs it
+        return []
 
 
-def _read_ends(follower: LogFollower, spans: list[range], records: list[Record]) -> bool:
-    """Add the records at both ends of each partition's span to `records`. Return whether there are no others."""
+def _sample(cluster: ClusterClients, topic: str) -> list[Record]:
+    """Return records from both ends of the partitions, except dead letters."""
+    records: list[Record] = []
+    if any(partition.leader is None for partition in cluster.topic(topic)):  # a read would wait for one
+        return records
+    # The follower would wait for a partition whose end is unknown, which a sample does not need.
+    spans = stable_ranges(backend_of(cluster).topic_views(topic)[1])
     # At least two offsets at each end, because the last may be that of a transaction's marker.
-    filled = [(number, span) for number, span in enumerate(spans) if span][: SAMPLE_RECORDS // 4]
+    filled = [(number, span) for number, span in spans.items() if span][: SAMPLE_RECORDS // 4]
     count = SAMPLE_RECORDS // 2 // max(len(filled), 1)
     size = 0
-    oldest = follower.read({number: span[:count] for number, span in filled})
-    newest = follower.read({number: span[count:][-count:] for number, span in filled})
-    for part in chain(oldest, newest):
-        records += filter(_is_ordinary, records_in(part))
-        size += sum(len(value or b"") for value in part.values or ())
-        if size > SAMPLE_BYTES:
-            return False
-    return sum(len(span[: 2 * count]) for _, span in filled) == sum(map(len, spans))
+    with closing(LogFollower(cluster, topic)) as follower:
+        oldest = follower.read({number: span[:count] for number, span in filled})
+        newest = follower.read({number: span[count:][-count:] for number, span in filled})
+        for part in chain(oldest, newest):
+            records += filter(_is_ordinary, records_in(part))
+            size += sum(len(value or b"") for value in part.values or ())
+            if size > SAMPLE_BYTES:
+                break
+    return records
 
 
 def _is_ordinary(record: Record) -> bool:

@@ -10,9 +10,9 @@ from msgspec import structs
 
 from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of
-from streamlog.client.declarations.declaration_checks import DeclarationCheck
+from streamlog.client.declarations.declaration_checks import check_records
 from streamlog.client.declarations.declared_reading import bound_formats
-from streamlog.client.declarations.descriptions import declare
+from streamlog.client.declarations.descriptions import Declaration
 from streamlog.client.declarations.existing_topics import check_declaration
 from streamlog.client.declarations.indexing import apply_index, check_indexable
 from streamlog.client.declarations.key_order import stored_key_order, with_key_order
@@ -78,21 +78,21 @@ def declare_topic(
     if table and existed and (order := stored_key_order(cluster, name, formats.key)):
         description = structs.replace(description, key=structs.replace(keys, field_order=order))
         formats = formats._replace(key=with_key_order(formats.key, order))
-    declared = declare(cluster, name, description, replace=replace)
-    if declared.own.value is not None and isinstance(formats.value, TypedSerde):
-        note_declaration(name, declared.own.value.accepted, formats.value.of_type)
-    values = declared.merged.value
-    formats = bound_formats(cluster, name, formats, values)
+    declaration = Declaration(cluster, name, description, replaces=replace)
+    formats = bound_formats(cluster, name, formats, declaration.merged.value)
+    if existed:
+        check_records(cluster, name, formats, declaration)
+    declaration.store()
+    if declaration.own.value is not None and isinstance(formats.value, TypedSerde):
+        note_declaration(name, declaration.own.value.accepted, formats.value.of_type)
     for codec, is_key in (formats.key, True), (formats.value, False):
         if isinstance(codec, SchemaSerde) and codec.model is not None and codec.auto_register:
             with suppress(ReadOnlyError):  # the schema is the description of such a topic
                 codec.bind(cluster, name, key=is_key).prepare()
-    if existed:
-        DeclarationCheck(cluster, name, formats, declared.own, declared).run()
     if RETENTION not in overrides and has_default_expiry(cluster, name):
         message = "it already existed, and deletes its records after the default of seven days"
         pitfalls.warn("declared-topic-expires", f"topic {name!r}", message, count=0)
-    elif table and existed and declared.is_new and not (declared.earlier or declared.is_upgrade):
+    elif table and existed and declaration.is_first:
         _warn_of_expiring_rows(cluster, name, overrides)
     if wants_index is not None:
         apply_index(cluster, name, wants_index)

@@ -1,13 +1,10 @@
 """Store and read the descriptions of topics. `values.descriptions` defines them, and the rules that merge them.
 
-The topic of `flow_registry` has these records for each topic ID and distinct description:
+The topic of `flow_registry` has these JSON records for each topic ID:
 
-    topic:NAME:ID:DIGEST           its outline as JSON, which is all that earlier releases read and write
-    topic:NAME:ID:DIGEST:DIGEST    an array with the accepted types of its keys and values, which they skip
-    topic:NAME:ID:output:DIGEST    the `values.output_types` of one application, which they skip too
-    topic:NAME:ID:tables           the `files.source_tables` of a database source, which they also skip
-
-Several classes can have one outline. Their accepted types count only while that outline is stored.
+    topic:NAME:ID:DIGEST           each distinct description
+    topic:NAME:ID:output:DIGEST    the `values.output_types` of one application
+    topic:NAME:ID:tables           the `files.source_tables` of a database source
 
 Writers only add records, and readers merge them, so concurrent writers lose nothing. A topic that is created again
 has a new ID, and so no description.
@@ -15,12 +12,14 @@ has a new ID, and so no description.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final, NamedTuple
+from itertools import takewhile
+from typing import TYPE_CHECKING, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of
@@ -37,10 +36,9 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.files.source_tables import SourceTable
-from streamlog.values.accepted_types import Accepted
-from streamlog.values.descriptions import Description, contradiction, merged
+from streamlog.values.descriptions import Description, contradiction, is_same_declaration, merged
 from streamlog.values.output_types import OutputTypes, common_types
-from streamlog.values.stored_defaults import with_stored_defaults
+from streamlog.values.shapes import ANY
 
 if TYPE_CHECKING:
     from streamlog.client.services.cluster_clients import ClusterClients
@@ -50,54 +48,66 @@ _OUTPUT: Final = b"output:"
 _TABLES: Final = b"tables"
 
 
-class _Details(msgspec.Struct, array_like=True):
-    """The accepted types of a description."""
-
-    key: tuple[Accepted, ...]
-    value: tuple[Accepted, ...]
-
-    def added_to(self, outline: Description) -> Description:
-        return msgspec.structs.replace(
-            outline,
-            key=outline.key and msgspec.structs.replace(outline.key, accepted=self.key),
-            value=outline.value and msgspec.structs.replace(outline.value, accepted=self.value),
-        )
-
-
 def _digest(data: bytes) -> bytes:
     return sha256(data).hexdigest()[:16].encode()
 
 
+def _decoded(records: dict[bytes, bytes]) -> Iterator[tuple[Description, set[bytes]]]:
+    """Yield the descriptions among a topic's records, each with the keys under which it is stored.
+
+    Storage format 4 had the accepted types of each class in an array, under the key of the rest and a further digest.
+    """
+    for key, value in records.items():
+        with suppress(msgspec.DecodeError):
+            arrays = [other for other in records if other.startswith(key + b":")]
+            if not arrays:
+                yield msgspec.json.decode(value, type=Description), {key}
+            for other in arrays:
+                joined = msgspec.json.decode(value)
+                for side, accepted in zip(("key", "value"), msgspec.json.decode(records[other]), strict=True):
+                    joined.get(side, {})["accepted"] = accepted
+                yield msgspec.convert(joined, Description), {key, other}
+
+
 class _Stored:
-    """The descriptions that one topic has now."""
+    """The descriptions that one topic has now.
+
+    Attributes:
+        descriptions: Those of all writers, oldest first.
+        declarations: Those that come from `declare_topic`.
+    """
 
     def __init__(self, cluster: ClusterClients, topic: str, *, warns: bool = True) -> None:
         self._cluster = cluster
         self._topic = topic
         self._warns = warns
-        self.by_key: dict[bytes, Description] = {}
-        """The outlines of the descriptions, oldest first."""
-        self._details: dict[bytes, _Details] = {}
-        self.outputs: dict[bytes, OutputTypes] = {}
-        """The types of each application, by the digest of its name."""
-        self.tables: list[SourceTable] = []
+        self._prefix = f"topic:{topic}:{backend_of(cluster).topic(topic).topic_id}:".encode()
+        self._values: dict[bytes, bytes] = {}
+        """The topic's records, by their keys without the prefix."""
         self._outdated: list[bytes] = []
         """The keys that belong to deleted topics of the same name."""
-        self._prefix = f"topic:{topic}:{backend_of(cluster).topic(topic).topic_id}:".encode()
-        of_name = f"topic:{topic}:".encode()
         for key, value in self._records().items():
             if key and value and key.startswith(self._prefix):
-                with suppress(msgspec.DecodeError):
-                    if key.startswith(self._prefix + _OUTPUT):
-                        self.outputs[key.rpartition(b":")[2]] = msgspec.json.decode(value, type=OutputTypes)
-                    elif key == self._prefix + _TABLES:
-                        self.tables = msgspec.json.decode(value, type=list[SourceTable])
-                    elif value.startswith(b"["):
-                        self._details[key] = msgspec.json.decode(value, type=_Details)
-                    else:
-                        self.by_key[key] = msgspec.json.decode(value, type=Description)
-            elif key and value and key.startswith(of_name):
+                self._values[key.removeprefix(self._prefix)] = value
+            elif key and value and key.count(b":") > 1:
                 self._outdated.append(key)
+        self._entries = list(_decoded(self._values))
+        self.descriptions = [description for description, _ in self._entries]
+        self.declarations = [description for description in self.descriptions if description.is_declared]
+
+    @property
+    def outputs(self) -> dict[bytes, OutputTypes]:
+        """The types of each application, by their keys."""
+        return {
+            key: msgspec.json.decode(value, type=OutputTypes)
+            for key, value in self._values.items()
+            if key.startswith(_OUTPUT)
+        }
+
+    @property
+    def tables(self) -> list[SourceTable]:
+        """The tables that a database source copies."""
+        return msgspec.json.decode(self._values.get(_TABLES, b"[]"), type=list[SourceTable])
 
     def _records(self) -> dict[bytes | None, bytes | None]:
         try:
@@ -108,70 +118,42 @@ class _Stored:
             self._warn("read", error)
             return {}
 
-    def key_of(self, description: Description) -> bytes:
-        return self._prefix + _digest(msgspec.json.encode(description.outline()))
-
-    def records_of(self, description: Description) -> dict[bytes, bytes]:
-        """Return the records of a description. The outline is last, so that no reader finds it alone."""
-        key = self.key_of(description)
-        sides = (description.key, description.value)
-        accepted = [side.accepted if side else () for side in sides]
-        details = msgspec.json.encode(_Details(*accepted))
-        records = {b"%s:%s" % (key, _digest(details)): details} if any(accepted) else {}
-        return records | {key: msgspec.json.encode(description.outline())}
-
-    def has(self, description: Description) -> bool:
-        return self.records_of(description).keys() <= {*self.by_key, *self._details}
-
-    def descriptions(self) -> list[Description]:
-        """Return the descriptions with their accepted types, oldest first."""
-        found = []
-        for key, outline in self.by_key.items():
-            own = [
-                details.added_to(outline) for name, details in self._details.items() if name.startswith(key)
-            ]
-            found += own or [outline]
-        return found
-
-    def declarations_before(self, declaration: Description) -> list[Description]:
-        """Return the outlines that were declared before this one, or all of them if it is not stored."""
-        declaration = declaration.outline()
-        declarations = [description for description in self.by_key.values() if description.is_declared]
-        return (
-            declarations[: declarations.index(declaration)] if declaration in declarations else declarations
-        )
-
-    def write(self, added: Iterable[Description], removed: Iterable[bytes] = ()) -> bool:
-        """Remove keys, except those of `added`, and store what is new. Return whether anything was written."""
-        wanted = {key: value for description in added for key, value in self.records_of(description).items()}
-        present = [*self.by_key, *self._details]
-        prefixes = tuple(removed)
+    def write(self, added: Sequence[Description], removed: Sequence[Description] = ()) -> bool:
+        """Store the new ones of some descriptions, and then remove others. Return whether anything was written."""
+        encoded = [msgspec.json.encode(description) for description in added]
+        # Decoding gives them the form of the stored ones, in which a tuple within a default is a list.
+        added = [msgspec.json.decode(data, type=Description) for data in encoded]
         changes: dict[bytes, bytes | None] = {
-            key: None for key in present if key.startswith(prefixes) and key not in wanted
+            _digest(data): data
+            for description, data in zip(added, encoded, strict=True)
+            if description not in self.descriptions
         }
-        changes |= {key: value for key, value in wanted.items() if key not in present}
-        return self._store(changes)
+        kept = {key for own, keys in self._entries if own in added or own not in removed for key in keys}
+        # The key of an outline sorts before that of its array, so an interruption leaves no partial description.
+        unused = sorted({key for _, keys in self._entries for key in keys} - kept - changes.keys())
+        return self._store(changes | dict.fromkeys(unused))
 
     def write_outputs(self, outputs: dict[bytes, OutputTypes]) -> None:
         """Store the types of some applications, if they have changed."""
         self._store(
             {
-                self._prefix + _OUTPUT + writer: msgspec.json.encode(types)
-                for writer, types in outputs.items()
-                if types != self.outputs.get(writer, OutputTypes())
+                key: msgspec.json.encode(types)
+                for key, types in outputs.items()
+                if types != self.outputs.get(key, OutputTypes())
             }
         )
 
     def write_tables(self, tables: list[SourceTable]) -> None:
         """Store the tables of a source, if they have changed."""
         if tables != self.tables:
-            self._store({self._prefix + _TABLES: msgspec.json.encode(tables) if tables else None})
+            self._store({_TABLES: msgspec.json.encode(tables) if tables else None})
 
     def _store(self, changes: dict[bytes, bytes | None]) -> bool:
         if not changes:
             return False
+        values = {self._prefix + key: value for key, value in changes.items()}
         try:
-            write_values(self._cluster, dict.fromkeys(self._outdated) | changes, TIMEOUT_MS)
+            write_values(self._cluster, dict.fromkeys(self._outdated) | values, TIMEOUT_MS)
         except ReadOnlyError:  # a reader may share the code that declares the topics
             return False
         except (AuthorizationError, PolicyViolationError) as error:
@@ -191,17 +173,13 @@ class _Stored:
 
 def descriptions_of(cluster: ClusterClients, topic: str, *, warns: bool = True) -> list[Description]:
     """Return the description of each writer of an existing topic, oldest first."""
-    return _Stored(cluster, topic, warns=warns).descriptions()
+    return _Stored(cluster, topic, warns=warns).descriptions
 
 
 def declarations_of(cluster: ClusterClients, topic: str) -> list[Description]:
     """Return each declaration of a topic, oldest first. A topic that does not exist has none."""
     try:
-        return [
-            description
-            for description in _Stored(cluster, topic, warns=False).descriptions()
-            if description.is_declared
-        ]
+        return _Stored(cluster, topic, warns=False).declarations
     except (UnknownTopicOrPartitionError, AuthorizationError):
         return []
 
@@ -234,7 +212,7 @@ def describe(
     With `replaces_own`, it replaces the earlier descriptions of the same `source`.
     """
     stored = _Stored(cluster, topic)
-    own = [key for key, earlier in stored.by_key.items() if earlier.source == description.source != ""]
+    own = [earlier for earlier in stored.descriptions if earlier.source == description.source != ""]
     stored.write([description], own if replaces_own else ())
 
 
@@ -248,15 +226,15 @@ def describe_output(
     if is_created:
         is_needed = description.kind is not None or description.value is not None
     else:
-        stored = _Stored(cluster, topic, warns=False).by_key.values()
-        is_needed = bool(stored) and not any(earlier.is_declared for earlier in stored)
+        stored = _Stored(cluster, topic, warns=False)
+        is_needed = bool(stored.descriptions) and not stored.declarations
     if is_needed:
         describe(cluster, topic, description, replaces_own=True)
 
 
 def store_output_types(cluster: ClusterClients, topic: str, application: str, types: OutputTypes) -> None:
     """Store the types that an application writes to an existing topic, in place of its earlier ones."""
-    _Stored(cluster, topic, warns=False).write_outputs({_digest(application.encode()): types})
+    _Stored(cluster, topic, warns=False).write_outputs({_OUTPUT + _digest(application.encode()): types})
 
 
 def output_types_of(cluster: ClusterClients, topic: str) -> OutputTypes:
@@ -278,91 +256,82 @@ def source_tables_of(cluster: ClusterClients, topic: str) -> list[SourceTable]:
         stored = _Stored(cluster, topic, warns=False)
     except (UnknownTopicOrPartitionError, AuthorizationError):
         return []
-    descriptions = stored.by_key.values()
+    descriptions = stored.descriptions
     has_class = any(description.columns for description in descriptions)
     has_one_source = sum(bool(description.source) for description in descriptions) == 1
     return stored.tables if has_one_source and not has_class else []
 
 
-class Declared(NamedTuple):
-    """The place of a declaration among the others of its topic."""
+class Declaration:
+    """A call of `declare_topic` among the stored declarations of its topic.
 
-    own: Description
-    """The declaration as it is stored."""
-    merged: Description
-    earlier: Sequence[Description] = ()
-    """The declarations that were stored before it."""
-    is_new: bool = False
-    """Whether it has just been added to them."""
-    is_upgrade: bool = False
-    """Whether only its outline was stored, by an earlier release."""
-
-
-def declare(cluster: ClusterClients, topic: str, declaration: Description, *, replace: bool) -> Declared:
-    """Store the description of `declare_topic`.
+    Attributes:
+        own: Its description.
+        earlier: The declarations whose records it has yet to be checked against.
+        is_first: Whether the topic has had no declaration, so that its records can be anything.
+        merged: The combination of all declarations, including this one.
 
     Raises:
-        TopicAlreadyExistsError: It contradicts an earlier one.
+        TopicAlreadyExistsError: It contradicts an earlier declaration.
     """
-    stored = _Stored(cluster, topic)
-    if replace:
-        stored.write([declaration], stored.by_key)
-        return Declared(declaration, declaration)
-    known = [other for other in stored.descriptions() if other.is_declared]
-    declaration = _with_defaults_of(known, declaration)
-    is_new = not stored.has(declaration)
-    is_upgrade = is_new and declaration.outline() in known
-    _check(stored, topic, declaration)
-    if stored.write([declaration]):
-        # Another process may have declared the topic meanwhile. The order of the log decides between them.
-        stored = _Stored(cluster, topic)
-        _check(stored, topic, declaration)
-    outlines = [other for other in stored.by_key.values() if other.is_declared]
-    # A class that has changed may have the outline of any earlier one.
-    before = outlines if is_new and not is_upgrade else stored.declarations_before(declaration)
-    earlier = [other for other in known if other.outline() in before]
-    return Declared(declaration, merged([*outlines, declaration.outline()]), earlier, is_new, is_upgrade)
 
+    def __init__(self, cluster: ClusterClients, topic: str, own: Description, *, replaces: bool) -> None:
+        self._cluster = cluster
+        self._topic = topic
+        self._stored = _Stored(cluster, topic)
+        self._known = known = [] if replaces else self._stored.declarations
+        own = msgspec.json.decode(msgspec.json.encode(own), type=Description)
+        self.own = own = next((other for other in known if is_same_declaration(other, own)), own)
+        # A class that was stored without its accepted types is recognized by its shape.
+        untyped = [
+            other for other in known if other == own.outline() and own.value and own.value.shape != ANY
+        ]
+        self._replaced = self._stored.descriptions if replaces else untyped
+        self.is_first = not (known or replaces)
+        self.earlier = [] if own in known or untyped else known
+        self.merged = merged([*known, own])
+        if not replaces:
+            self._check(self._stored)
 
-def _with_defaults_of(known: Sequence[Description], declaration: Description) -> Description:
-    """Give a declaration the stored defaults of its own class, or else those of the newest one."""
-    same = [other for other in known if other.outline() == declaration.outline()]
-    if not known or declaration in same:
-        return declaration
-    stored = (same or known)[-1]
-    return msgspec.structs.replace(
-        declaration,
-        key=with_stored_defaults(declaration.key, stored.key),
-        value=with_stored_defaults(declaration.value, stored.value),
-    )
+    def store(self) -> None:
+        """Store the description. Raise TopicAlreadyExistsError if another process has just contradicted it."""
+        own = self.own
+        known = self._known
+        if own in known and self.merged != merged(known):  # a rollback has restored its defaults
+            copy = replace(own, repetition=1 + max(other.repetition for other in known))
+            copies = [other for other in known if other.repetition and replace(other, repetition=0) == own]
+            self._stored.write([own, copy], [*self._replaced, *copies])
+        elif self._stored.write([own], self._replaced) and (self.earlier or self.is_first):
+            self._check(_Stored(self._cluster, self._topic))  # the order of the log decides between the two
 
-
-def _check(stored: _Stored, topic: str, declaration: Description) -> None:
-    """Withdraw and reject a declaration if it contradicts an earlier one."""
-    for earlier in stored.declarations_before(declaration):
-        if difference := contradiction(earlier, declaration):
-            stored.write([], {stored.key_of(declaration)} & stored.by_key.keys())
-            raise TopicAlreadyExistsError(
-                f"topic {topic!r} was declared with {difference}; use another topic, or pass replace=True to "
-                "store the new description, which leaves the existing records as they are",
-                topic=topic,
-            )
+    def _check(self, stored: _Stored) -> None:
+        """Withdraw and reject the declaration if it contradicts one that was stored before it."""
+        for earlier in takewhile(self.own.__ne__, stored.declarations):
+            if difference := contradiction(earlier, self.own):
+                stored.write([], [self.own])
+                raise TopicAlreadyExistsError(
+                    f"topic {self._topic!r} was declared with {difference}; use another topic, or pass "
+                    "replace=True to store the new description, which leaves the existing records as they are",
+                    topic=self._topic,
+                )
 
 
 def copy_description(source: ClusterClients, topic: str, target: ClusterClients, target_topic: str) -> None:
     """Give the copy of a topic the descriptions of the original, in place of declarations that contradict them."""
     original = _Stored(source, topic)
-    descriptions = original.descriptions()
+    descriptions = original.descriptions
     if not descriptions and not original.outputs:
         return
     stored = _Stored(target, target_topic)
     stored.write_outputs(original.outputs)
     stored.write_tables(original.tables)
     replaced = [
-        key
-        for key, old in stored.by_key.items()
+        old
+        for old in stored.descriptions
         for new in descriptions
-        if (old.is_declared and new.is_declared and contradiction(old, new)) or old.source == new.source != ""
+        if (old.is_declared and new.is_declared and contradiction(old, new))
+        or old.source == new.source != ""
+        or old.repetition
     ]
     stored.write(descriptions, replaced)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from itertools import dropwhile, islice, takewhile
+from itertools import dropwhile, takewhile
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 from streamlog.client.cluster_core import runtime_of
@@ -38,8 +38,6 @@ if TYPE_CHECKING:
 
 JobState: TypeAlias = Literal["running", "waiting", "delayed"]
 STATES: Final[tuple[JobState, ...]] = ("running", "waiting", "delayed")
-SAMPLE_JOBS: Final = 2_000
-SAMPLE_BYTES: Final = 16 * 2**20
 NAMES_TIMEOUT_MS: Final = 2_000
 
 
@@ -162,25 +160,14 @@ def described_schedule(cluster: ClusterClients, job: ScheduledJob[Any, Any]) -> 
     return {"id": job.id, "topic": job.topic, "due_ms": due_ms, "overdue": overdue, "repeats": repeats}
 
 
-def sample_jobs(cluster: ClusterClients, topic: str) -> tuple[dict[str, Record], bool]:
-    """Return a topic's scheduled and failed jobs by their description, and whether there are no others."""
-    sample: dict[str, Record] = {}
-    size_bytes = 0
-    is_complete = True
+def returning_jobs(cluster: ClusterClients, topic: str) -> Iterator[tuple[str, Record]]:
+    """Yield the scheduled and failed jobs that will or may return to a topic, with a description of each."""
     for queue in queue_names(cluster, NAMES_TIMEOUT_MS):
         topics = admin_of(cluster).share_groups().topics(queue)
-        if topics and topic not in topics:  # Kafka knows none until the queue has run
-            continue
-        jobs = _stored_jobs(cluster, queue)
-        for name, record in islice(jobs, SAMPLE_JOBS):
-            if record.topic == topic:
-                sample[f"{name} of queue {queue!r}"] = record
-                size_bytes += len(record.value or b"")
-            if size_bytes > SAMPLE_BYTES:
-                return sample, False
-        if next(jobs, None) is not None:
-            is_complete = False
-    return sample, is_complete
+        if not topics or topic in topics:  # Kafka knows none until the queue has run
+            for name, record in _stored_jobs(cluster, queue):
+                if record.topic == topic:
+                    yield f"{name} of queue {queue!r}", record
 
 
 def _stored_jobs(cluster: ClusterClients, queue: str) -> Iterator[tuple[str, Record]]:

@@ -14,7 +14,7 @@ from streamlog.client.reading.log_follower import LogFollower
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import AuthorizationError, UnknownTopicOrPartitionError
 from streamlog.runtime.nonblocking import check_may_block
-from streamlog.values.accepted_types import Types, implied_by
+from streamlog.values.accepted_types import Types
 from streamlog.values.foreign_fields import may_drop_fields, with_foreign_fields
 
 if TYPE_CHECKING:
@@ -47,12 +47,12 @@ class ClassVersions:
     def merged(self, old: bytes, new: bytes) -> bytes:
         """Return a new value with the fields of the old one that this declaration does not know."""
         others = self._others(old, new).every
-        return with_foreign_fields(old, new, _types_of(self._own), others).data if others else new
+        return with_foreign_fields(old, new, self._own.types, others).data if others else new
 
     def check_replacement(self, old: bytes, new: bytes, remedy: str) -> None:
         """Warn if a new value lacks a value of the old one that only a later declaration knows."""
         later = self._others(old, new).later
-        names = with_foreign_fields(old, new, _types_of(self._own), later).valued_names if later else []
+        names = with_foreign_fields(old, new, self._own.types, later).valued_names if later else []
         if names:
             pitfalls.warn(
                 "lost-update",
@@ -77,7 +77,8 @@ class ClassVersions:
         return cached[1]
 
     def _read_others(self) -> _Others:
-        declared = [stored.value for stored in declarations_of(self._cluster, self._topic) if stored.value]
+        stored = declarations_of(self._cluster, self._topic)
+        declared = [own.value for own in stored if own.value and not own.repetition]
         # A stored description has been through JSON, which turns the tuples of its defaults into lists.
         own = msgspec.json.encode(self._own)
         others = _Others([], [])
@@ -85,10 +86,6 @@ class ClassVersions:
             if msgspec.json.encode(encoding) == own:
                 others.later.clear()
             else:
-                others.every.append(_types_of(encoding))
-                others.later.append(_types_of(encoding))
+                others.every.append(encoding.types)
+                others.later.append(encoding.types)
         return others
-
-
-def _types_of(encoding: Encoding) -> Types:
-    return encoding.accepted or [implied_by(encoding.shape)]

@@ -51,23 +51,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Allow this user to read the topic `_streamlog_flow`, and allow writers to create and write it.",
     ),
     Pitfall(
-        "new-field-without-default",
-        "The class of a declared topic has no constant default for a field that old records lack.",
-        "Give a new field a default, or keep the old name of a renamed one. "
-        "If no such records remain to be read, declare the topic once with `replace=True`.",
-    ),
-    Pitfall(
-        "class-cannot-read-topic",
-        "A topic is declared with a class that rejects some of its records, or values that an earlier class wrote.",
-        "Let the class accept the old values. "
-        "If no such records remain to be read, declare the topic once with `replace=True`.",
-    ),
-    Pitfall(
-        "declared-keys-differ",
-        "The stored keys of a topic do not have the declared format, so one key can become two rows.",
-        'Declare the format or type that they have, such as `key="json"` or `key="int64"`, once with `replace=True`.',
-    ),
-    Pitfall(
         "row-may-not-fit",
         "A query or connector wrote a row that the declared class may reject or read differently each time. Or an "
         "imported column seems to be meant for a field with another name.",

@@ -9,7 +9,7 @@ from streamlog.client.declarations.descriptions import descriptions_of
 from streamlog.client.services.internals import runtime_of
 from streamlog.errors import StreamlogError
 from streamlog.sql.execution import warn_by_name
-from streamlog.values.accepted_types import alternatives, implied_by
+from streamlog.values.accepted_types import alternatives
 from streamlog.values.descriptions import FILES, Encoding
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ class BlankCells:
         )
 
     def _requires_text(self, encoding: Encoding) -> bool:
-        types = encoding.accepted or (implied_by(encoding.shape),)
+        types = encoding.types
         return any(
             field.is_required
             and all(member.kind not in ("null", "any") for member in alternatives(field.type, types))

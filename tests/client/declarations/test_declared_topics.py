@@ -69,7 +69,7 @@ def test_declared_topic_is_written_read_and_described(kind, tmp_path):
     with cluster_of_kind(kind, tmp_path) as cluster:
         for _ in range(2):
             orders = cluster.declare_topic("orders", key=str, value=Order, partitions=2)
-        assert cluster.topic("_streamlog_flow")[0].high_watermark == 2  # the outline and the types
+        assert cluster.topic("_streamlog_flow")[0].high_watermark == 1
         position, handled = orders.write(ORDER, key="alice"), []
         cluster.consumer_group("billing", orders).run(handled.append, stop_at_end=True)
         assert pairs(handled) == pairs(orders.read()) == [("alice", ORDER)]
@@ -152,10 +152,10 @@ def test_versions_of_a_class_are_declared_in_any_order(cluster):
         assert columns(cluster, f"t{number}") == {"n": "decimal", "old": "string", "at": "timestamp"}
 
 
-def test_new_field_without_a_default_warns_until_the_advice_is_followed(cluster):
+def test_new_field_without_a_default_raises_until_the_advice_is_followed(cluster):
     cluster.declare_topic("t", value=Refund).write(Refund(1))
-    cluster.declare_topic("t", value=Order)
-    assert warned() == ["new-field-without-default"]
+    with pytest.raises(TopicAlreadyExistsError, match=r"`total`.*default.*replace=True"):
+        cluster.declare_topic("t", value=Order)
     with_default = make_dataclass("Order", [("id", int), ("total", Decimal, Decimal(0))])
     assert pairs(cluster.declare_topic("t", value=with_default).read()) == [(None, with_default(1))]
     cluster.declare_topic("t", value=Order, replace=True)

@@ -146,8 +146,8 @@ def test_a_table_that_is_declared_first_has_the_order_of_its_class(cluster):
     assert {key for _, key in stored_keys(cluster)} == {b'{"store":"x","day":%d}' % day for day in DAYS}
 
 
-def test_keys_in_several_orders_are_reported(cluster, caplog):
+def test_keys_in_several_orders_are_rejected(cluster):
     for key in (b'{"day":1,"store":"x"}', b'{"store":"x","day":2}'):
         cluster.topic("sales").write(b'{"store":"x","day":1,"n":1}', key=key)
-    cluster.declare_topic("sales", key=Key, value=Sales, table=True)
-    assert "[declared-keys-differ]" in caplog.text
+    with pytest.raises(streamlog.errors.TopicAlreadyExistsError, match="another row"):
+        cluster.declare_topic("sales", key=Key, value=Sales, table=True)

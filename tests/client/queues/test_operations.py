@@ -8,8 +8,7 @@ import pytest
 import streamlog
 import streamlog.aio
 from streamlog import Reject, connectors
-from streamlog.client.queues import listings
-from streamlog.errors import ConfigError, GroupIdNotFoundError
+from streamlog.errors import ConfigError, GroupIdNotFoundError, TopicAlreadyExistsError
 from streamlog.testing import drain, read_records
 from tests.support.backend_kinds import KINDS, cluster_of_kind, skip_without_kafka_queues
 from tests.support.named_warnings import warnings_as_errors
@@ -133,12 +132,13 @@ def store_reminder(cluster, state):
 
 @pytest.mark.parametrize("state", ["scheduled", "failed"])
 @pytest.mark.parametrize("kind", ["owner", "guest"])
-def test_job_of_a_renamed_class_is_reported_listed_and_removed(kind, tmp_path, state, caplog):
+def test_job_of_a_renamed_class_stops_the_declaration_and_can_be_removed(kind, tmp_path, state):
     with cluster_of_kind(kind, tmp_path) as cluster:
         store_reminder(cluster, state)
-        with warnings_as_errors("class-cannot-read-topic"):
-            _, jobs = deploy(cluster, Welcome | Renamed)
-        assert f"the value of the {state} job" in caplog.text
+        with pytest.raises(TopicAlreadyExistsError, match=f"the value of the {state} job"):
+            deploy(cluster, Welcome | Renamed)
+        cluster.declare_topic("tasks", key=int, value=Welcome | Renamed, replace=True)
+        _, jobs = deploy(cluster, Welcome | Renamed)
         [job] = getattr(jobs, state)()
         assert job.key == 7 and b"Remind" in job.value and "Remind" in job.decode_error
         assert jobs.cancel(job.id) if state == "scheduled" else jobs.purge(failed=True)
@@ -151,13 +151,6 @@ def test_class_without_jobs_can_be_removed(cluster, state):
         deploy(cluster, Remind | Renamed)
         jobs.purge(**{state: True})
         deploy(cluster, Renamed | make_dataclass("Other", []))
-
-
-def test_classes_are_compared_if_there_are_too_many_jobs_to_read(cluster, monkeypatch):
-    store_reminder(cluster, "scheduled")
-    monkeypatch.setattr(listings, "SAMPLE_JOBS", 0)
-    with warnings_as_errors("class-cannot-read-topic"):
-        deploy(cluster, Welcome | Renamed)
 
 
 def finish_payout(cluster, **options):
