@@ -7,7 +7,8 @@ The jobs run on closing, so that a program can first read its records and change
 Invariants:
  1. Retention and compaction each stop after about `JOB_MS`. An unfinished job stays due, and the next run
     continues with the next log, so that a backlog in one log does not starve the others.
- 2. Records expire by age only if the user has set a retention time. The default week is left to the cleaner.
+ 2. Records expire by age only if the user has set a retention time. The week of a Kafka client's topic is
+    left to the cleaner.
  3. A directory without a stored schedule is not cleaned here. An earlier release wrote it, so the options
     that its program passes are unknown.
 """

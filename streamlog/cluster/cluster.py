@@ -47,6 +47,7 @@ from streamlog.cluster.metrics import measure, measure_broker
 from streamlog.cluster.sole_broker import resume_leading
 from streamlog.cluster.store_recovery import open_stores, stamp_stopped
 from streamlog.config import ClusterConfig, TopicConfig
+from streamlog.config.cluster_config import own_options
 from streamlog.core.cluster.cluster_image import (
     CONSUMER_OFFSETS_TOPIC,
     OPEN_OPTIONS,
@@ -497,7 +498,7 @@ class BrokerCluster:
         return self.topic_config(name).dotted()
 
     def topic_overrides(self, name: str) -> dict[str, str]:
-        return dict(self.topic(name).config)
+        return own_options(self.topic(name).config)
 
     def partition(self, topic: str, number: int) -> Partition:
         """Return the leader's replica of a partition, for reading and watching."""

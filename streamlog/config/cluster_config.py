@@ -1,8 +1,8 @@
 """The cluster and topic options, which the brokers read. `streamlog.config` re-exports them.
 
 1. A topic option's effective value is the topic's override, or else the cluster's default for topics, or else
-   Kafka's default. Only `TopicConfig.with_overrides` implements this rule, and only `TOPIC_DEFAULTS` maps
-   topic options to cluster options.
+   Kafka's default, except that only the topics of Kafka clients have its retention. Only
+   `TopicConfig.with_overrides` implements this rule, and only `TOPIC_DEFAULTS` maps topic options to cluster options.
 2. Kafka leaves some queue and disk limits to the operating system. Here they are options, with names that end
    in `_max`.
 3. -1 means "no limit" for exactly the same options as in Kafka.
@@ -102,6 +102,14 @@ REMEMBERED_OPTIONS = frozenset(
 
 OFFSETS_KEPT_MINUTES = 2**31 - 1
 """The highest `offsets.retention.minutes`, about 4,000 years."""
+KAFKA_RETENTION_MS = 604_800_000
+FROM_KAFKA_CLIENT = "internal.kafka.retention"
+"""An entry in the stored options of a topic that a Kafka client has created. It gives KAFKA_RETENTION_MS as a default."""
+
+
+def own_options(stored: Mapping[str, str]) -> dict[str, str]:
+    """Return those of a topic's stored options that a user has set."""
+    return {name: value for name, value in stored.items() if name != FROM_KAFKA_CLIENT}
 
 
 class ClusterConfig(Role, frozen=True, kw_only=True):
@@ -224,8 +232,11 @@ class ClusterConfig(Role, frozen=True, kw_only=True):
         tuple[str, ...], _CLEANUP_POLICY, "Default for the topic option `cleanup.policy`."
     ] = ("delete",)
     log_retention_ms: Annotated[
-        int, _MS_OR_NEVER, "Default for the topic option `retention.ms`; -1 means no limit."
-    ] = 604_800_000
+        int | None,
+        _MS_OR_NEVER,
+        "Default for the topic option `retention.ms`; -1 means no limit. Without it, only the topics that Kafka "
+        "clients create have a limit, of seven days.",
+    ] = None
     log_retention_bytes: Annotated[
         int, Limit(), "Default for the topic option `retention.bytes`; -1 means no limit."
     ] = -1
@@ -451,6 +462,11 @@ class ClusterConfig(Role, frozen=True, kw_only=True):
         "The name or ID of a Unix group whose members may use the directory. By default, only its owner can.",
     ] = None
 
+    @property
+    def has_retention(self) -> bool:
+        """Whether the user has set `log_retention_ms`, even to -1."""
+        return self.log_retention_ms is not None
+
     def remembered(self, given: Iterable[str]) -> dict[str, str]:
         """Return the options among those named in `given` that a directory stores, under Kafka's names."""
         names = {dotted: dotted.replace(".", "_") for dotted in self.dotted_names(given)}
@@ -515,6 +531,7 @@ class TopicConfig(Role, frozen=True, kw_only=True):
             "message.format.version",
         ),
         *(
+            FROM_KAFKA_CLIENT,  # `with_overrides` applies it
             "internal.segment.bytes",
             "errors.deadletterqueue.",
             "max.decompressed.message.bytes",
@@ -532,7 +549,7 @@ class TopicConfig(Role, frozen=True, kw_only=True):
     ] = ("delete",)
     retention_ms: Annotated[
         int, _MS_OR_NEVER, "Age after which records are deleted, in whole batches; -1 means no limit."
-    ] = 604_800_000
+    ] = -1
     retention_bytes: Annotated[
         int,
         Limit(),
@@ -602,6 +619,8 @@ class TopicConfig(Role, frozen=True, kw_only=True):
         Returns:
             The effective options.
         """
+        if FROM_KAFKA_CLIENT in overrides and not defaults.has_retention:
+            overrides = {"retention.ms": str(KAFKA_RETENTION_MS), **overrides}
         return cls.inherited(defaults).with_stored(overrides)
 
     @classmethod
@@ -614,7 +633,8 @@ class TopicConfig(Role, frozen=True, kw_only=True):
         Returns:
             The effective options.
         """
-        return cls(**{name: getattr(defaults, source) for name, source in TOPIC_DEFAULTS.items()})
+        values = {name: getattr(defaults, source) for name, source in TOPIC_DEFAULTS.items()}
+        return cls(**{name: value for name, value in values.items() if value is not None})
 
     @property
     def compacts(self) -> bool:

@@ -77,6 +77,7 @@ class _IgnoredByTopics(TypedDict, total=False):
     file_delete_delay_ms: object
     message_downconversion_enable: object
     message_format_version: object
+    internal_kafka_retention: object
     internal_segment_bytes: object
     max_decompressed_message_bytes: object
     compression_gzip_level: object
@@ -136,7 +137,8 @@ class ClusterOptions(_IgnoredByClusters, total=False):
     log_cleanup_policy: Literal["delete", "compact"] | str | Collection[str]
     """Default for the topic option `cleanup.policy`."""
     log_retention_ms: Duration
-    """Default for the topic option `retention.ms`; -1 means no limit."""
+    """Default for the topic option `retention.ms`; -1 means no limit. Without it, only the topics that Kafka clients
+    create have a limit, of seven days."""
     log_retention_bytes: int
     """Default for the topic option `retention.bytes`; -1 means no limit."""
     log_cleaner_delete_retention_ms: Duration

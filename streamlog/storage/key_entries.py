@@ -1,7 +1,7 @@
 """The entries that one batch has in a key index. `key_index` describes the index and its invariants.
 
-Event stores and topics with `index=true` have separate indexes, which differ only in their slots. The layout of an
-event store's index is shared with earlier releases, and has no slots for the spellings of a key.
+Event stores and topics with `index=true` have separate indexes, which differ only in their slots. An event
+store's index has no slots for the spellings of a key.
 """
 
 from __future__ import annotations

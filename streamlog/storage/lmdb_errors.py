@@ -111,8 +111,7 @@ def named(error: Exception, path: str, data_file: str, engine: Any = None) -> Ex
         # LMDB locks the byte at its pid's offset, and processes in two containers can have the same pid.
         return StorageError(
             f"{path} is open in a process in another container that also has pid {os.getpid()}, and LMDB "
-            "identifies a writer, and readers of older streamlog versions, by pid; make the containers share "
-            "a pid namespace (docker run "
+            "identifies a writer by its pid; make the containers share a pid namespace (docker run "
             "--pid=container:NAME, or shareProcessNamespace in Kubernetes), or start one of the processes "
             "from a shell to give it another pid: sh -c '...; exit $?'",
             path=path,

@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import json
 import os
-import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -18,8 +17,6 @@ from streamlog.cli import main
 
 ROOT = Path(__file__).resolve().parents[2]
 ENVIRONMENT = {**os.environ, "PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": "1"}
-EXPIRY_NOTICE = re.compile(r"streamlog: records of the new topic .*\n")
-"""Most tests create a topic, so `cli` omits this line unless it gets `with_expiry=True`."""
 
 
 class Result(NamedTuple):
@@ -63,13 +60,13 @@ def store(tmp_path: Path) -> str:
 def cli(store: str, capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch) -> Cli:
     """Return a function that runs a command in this process. `--dir` defaults to the test's directory."""
 
-    def run(*arguments: str, stdin: bytes = b"", bare: bool = False, with_expiry: bool = False) -> Result:
+    def run(*arguments: str, stdin: bytes = b"", bare: bool = False) -> Result:
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin)))
         capsysbinary.readouterr()
         given = [*arguments] if bare or "--dir" in arguments else [*arguments, "--dir", store]
         code = main(given)
         out, err = capsysbinary.readouterr()
-        return Result(code, out, err.decode() if with_expiry else EXPIRY_NOTICE.sub("", err.decode()))
+        return Result(code, out, err.decode())
 
     return run
 

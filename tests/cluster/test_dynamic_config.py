@@ -258,7 +258,7 @@ def test_changes_persist_after_reopening_and_apply_to_read_only_openings(
         assert reader.topic("t").config["retention.ms"] == "77"
     with streamlog.open(tmp_path / "data") as cluster:
         cluster.alter_config({"log.retention.ms": None})
-        assert cluster.topic("t").config["retention.ms"] == "604800000"
+        assert cluster.topic("t").config["retention.ms"] == "-1"
 
 
 @pytest.mark.parametrize("overtaken_at", range(1, 9))

@@ -15,6 +15,7 @@ from streamlog.broker.controller.metadata import AppendMetadata, MetadataLog
 from streamlog.cli import main
 from streamlog.errors import ConfigError, DiskFullError
 from streamlog.testing import MovingClock
+from tests.support.backend_kinds import cluster_of_kind
 from tests.support.waiting import until
 
 DAY = 86_400_000
@@ -195,8 +196,10 @@ def test_offsets_expire_by_the_value_of_a_program_that_joins_later(tmp_path: Pat
         (DAY, {}, None, DAY),
         (YEAR, {"log_retention_ms": DAY}, None, YEAR),
         (DAY, {"log_retention_ms": -1}, None, -1),
-        (YEAR, {}, {}, YEAR),
-        (DAY, {}, {}, WEEK),
+        (WEEK, {}, None, WEEK),
+        (YEAR, {"log_retention_ms": WEEK}, {}, YEAR),
+        (DAY, {"log_retention_ms": WEEK}, {}, WEEK),
+        (DAY, {}, {}, -1),
         (YEAR, {}, {"retention_ms": DAY}, DAY),
     ],
 )
@@ -211,8 +214,18 @@ def test_mirror_copies_the_inherited_retention_unless_the_target_has_its_own(
         assert retention(target) == expected_ms
 
 
+@pytest.mark.parametrize(("options", "expected_ms"), [({}, -1), ({"log_retention_ms": YEAR}, YEAR)])
+def test_mirror_to_kafka_keeps_what_the_directory_keeps(
+    tmp_path: Path, options: dict, expected_ms: int
+) -> None:
+    with streamlog.open(":memory:", **options) as source, cluster_of_kind("kafka", tmp_path) as target:
+        source.create_topic("t", partitions=2)
+        streamlog.mirror(source, target)
+        assert retention(target) == expected_ms
+
+
 def test_mirror_follows_changes_of_the_inherited_retention() -> None:
-    with streamlog.open(":memory:") as source, streamlog.open(":memory:") as target:
+    with streamlog.open(":memory:") as source, streamlog.open(":memory:", log_retention_ms=WEEK) as target:
         source.create_topic("a", retention_ms=5)
         source.create_topic("t", partitions=2)
         for cluster_ms, topic_ms, expected_ms in [

@@ -13,12 +13,12 @@ from streamlog import pitfalls
 from streamlog.backends.kafka.cluster_admin import KafkaAdmin
 from streamlog.backends.kafka.connection import SCHEME, Connection
 from streamlog.backends.kafka.forking import CurrentConnection, watch
-from streamlog.backends.kafka.ignored_options import warn_of_ignored_options
 from streamlog.backends.kafka.options import (
     KafkaConsumerConfig,
     KafkaProducerConfig,
     connection_options,
 )
+from streamlog.backends.kafka.topic_defaults import topic_defaults
 from streamlog.backends.local.opening import close_all_at_exit
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.registry import registry
@@ -123,12 +123,12 @@ def connect_kafka(
                 value=url,
                 allowed="kafka://host:port[,host:port]",
             )
-    parsed = connection_options(options, config)
+    parsed, of_cluster = connection_options(options, config)
     request_ms = ConsumerConfig.from_options({"request_timeout_ms": request_timeout_ms}).request_timeout_ms
     timeout_ms = milliseconds("connect", timeout, CONNECT_MS)
     ignored = pitfalls.checked_names(ignore_warnings)
     forks.notice()
-    connection = Connection(servers, parsed, max(1, request_ms))
+    connection = Connection(servers, parsed, max(1, request_ms), topic_defaults(of_cluster))
     try:
         connection.connect(timeout_ms)
     except BaseException:
@@ -136,5 +136,4 @@ def connect_kafka(
         raise
     cluster = KafkaCluster(connection)
     pitfalls.ignore(cluster, ignored)
-    warn_of_ignored_options(cluster, url, {**(config or {}), **options})
     return cluster

@@ -39,6 +39,7 @@ from streamlog.backends.kafka.own_commits import OwnCommits
 from streamlog.backends.kafka.partitions import KafkaPartitionLog, PartitionReader
 from streamlog.backends.kafka.propagation import wait_for_options, wait_for_partitions, wait_until
 from streamlog.backends.kafka.topic import image_of, overrides_in, without_index
+from streamlog.backends.kafka.topic_defaults import PARTITIONS
 from streamlog.config import ClusterConfig, TopicConfig
 from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
 from streamlog.core.replica.replica import ReplicaState
@@ -142,17 +143,24 @@ class Connection:
     is_replicated = False  # librdkafka waits for failovers, so the client classes do not have to
 
     def __init__(
-        self, servers: str, options: Mapping[str, object], request_timeout_ms: int, cluster_id: str = ""
+        self,
+        servers: str,
+        options: Mapping[str, object],
+        request_timeout_ms: int,
+        topic_defaults: Mapping[str, str],
+        cluster_id: str = "",
     ) -> None:
         """Create the connection without contacting a broker."""
         self.cluster_id = cluster_id
         self.servers = servers
+        self._topic_defaults = topic_defaults
         self.directory = Address(SCHEME + servers)
         self.request_ms = request_timeout_ms
         self.request_seconds = request_timeout_ms / 1000
         self.runtime: Runtime = ThreadedRuntime()
         self.metrics = MetricsRegistry(self.runtime.clock)
-        self.config = ClusterConfig()
+        retention_ms = topic_defaults.get("retention.ms")
+        self.config = ClusterConfig(log_retention_ms=None if retention_ms is None else int(retention_ms))
         self.closed = False
         self.last_error: KafkaError | None = None
         self._options = dict(options)
@@ -174,7 +182,7 @@ class Connection:
 
     def for_child(self) -> Connection:
         """Return a connection with the same options that shares no client, thread or lock with this one."""
-        return Connection(self.servers, self._options, self.request_ms, self.cluster_id)
+        return Connection(self.servers, self._options, self.request_ms, self._topic_defaults, self.cluster_id)
 
     def connect(self, timeout_ms: int) -> None:
         """Wait for the first response from a broker, which has the cluster's ID.
@@ -411,7 +419,7 @@ class Connection:
     def create_topic(
         self, name: str, partitions: int, replication_factor: int, config: Mapping[str, str]
     ) -> None:
-        """Create a topic and wait until it is usable. A count of -1 selects the broker's default."""
+        """Create a topic and wait until it is usable. A count of -1 selects the default."""
         self.check_usable()
         if not isinstance(partitions, int) or isinstance(partitions, bool) or partitions < -1:
             raise InvalidPartitionsError(
@@ -419,8 +427,14 @@ class Connection:
                 topic=name,
                 value=partitions,
             )
+        # As in a directory, the topic keeps its records unless the user has set a retention.
+        options = {"retention.ms": "-1", **self._topic_defaults, **without_index(config)}
+        default_partitions = int(options.pop(PARTITIONS, -1))
         new_topic = _admin["NewTopic"](
-            name, partitions, max(replication_factor, -1), config=without_index(config)
+            name,
+            default_partitions if partitions == -1 else partitions,
+            max(replication_factor, -1),
+            config=options,
         )
         self.changes.change(
             name,

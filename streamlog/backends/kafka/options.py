@@ -7,16 +7,14 @@
 
 1. An option that works on an embedded cluster has the same meaning here, whatever librdkafka calls it.
 2. librdkafka validates its own options. A value that it rejects raises ConfigError.
-3. Options of `streamlog.open` (`sync`, `brokers`, `num.partitions`, ...) are ignored with one debug log
-   message, so that the same program runs on an embedded cluster and on Kafka, which has its own
-   configuration.
+3. Options of `streamlog.open` are accepted, so that the same program runs on an embedded cluster and on Kafka.
+   Some become the defaults of new topics (`topic_defaults`), and the others are ignored.
 
 Source: librdkafka 2.16, CONFIGURATION.md.
 """
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any, Final
 
@@ -91,12 +89,12 @@ _ASSIGNORS: Final = ("range", "roundrobin", "cooperative-sticky")
 
 def connection_options(
     options: Mapping[str, object], config: Mapping[str, object] | None
-) -> dict[str, object]:
-    """Return the options of `connect("kafka://...")` by their librdkafka names. May raise ConfigError."""
+) -> tuple[dict[str, object], dict[str, object]]:
+    """Split the options of `connect` into librdkafka's, by its names, and the cluster's. May raise ConfigError."""
     if config is not None and not isinstance(config, Mapping):
         raise ClusterConfig.not_a_mapping_error(config)
     found: dict[str, object] = {}
-    ignored: list[str] = []
+    of_cluster: dict[str, object] = {}
     for key, value in {**(config or {}), **options}.items():
         name = _BY_NAME.get(str(key).replace(".", "_"))
         if name is not None:
@@ -107,9 +105,9 @@ def connection_options(
                     "runtime= is not supported on a Kafka cluster, which runs in real time; "
                     "use streamlog.open(path, runtime=...) for simulation"
                 )
-        elif key in _OPEN_ARGUMENTS or _is_cluster_option(key):
-            ignored.append(str(key))
-        else:
+        elif _is_cluster_option(key):
+            of_cluster[key] = value
+        elif key not in _OPEN_ARGUMENTS:
             raise _unknown(key, value)
     if has_consumer_protocol(found):
         raise ConfigError(
@@ -119,12 +117,7 @@ def connection_options(
             value=found["group.protocol"],
             allowed="'classic'",
         )
-    if ignored:
-        logging.getLogger("streamlog").debug(
-            "ignoring options that have no effect on a Kafka cluster, which has its own configuration: %s",
-            ", ".join(sorted(ignored)),
-        )
-    return found
+    return found, of_cluster
 
 
 def has_consumer_protocol(options: Mapping[str, object]) -> bool:

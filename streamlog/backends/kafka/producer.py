@@ -262,7 +262,7 @@ class KafkaProducer:
             return self._connection.topic_config(topic)
         except TopicAuthorizationError:
             # Permission to write does not imply DescribeConfigs. The brokers enforce the limits anyway.
-            return TopicConfig(retention_ms=-1)
+            return TopicConfig()
 
     def _options_unless_in_loop(self, topic: str) -> TopicConfig | None:
         return None if self._is_called_by_loop else self._options_of(topic)

@@ -100,7 +100,7 @@ class DirectoryAdmin:
         return different_options(self._backend, topic, overrides)
 
     def config(self) -> dict[str, str]:
-        return self._backend.config.dotted()
+        return {"log.retention.ms": "-1", **self._backend.config.dotted()}
 
 
 class LocalAdmin(DirectoryAdmin):

@@ -20,7 +20,6 @@ from streamlog.cli.commands.connect_tables import (
     with_table_topics,
     with_tables,
 )
-from streamlog.cli.expiry import note_expiry, note_no_expiry
 from streamlog.cli.failures import LOCKED, CommandError, Terminated, UsageError
 from streamlog.cli.following import FollowedTopics
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
@@ -277,7 +276,6 @@ def _copy(
             ]
         if not arguments.follow and not is_url(arguments.dir):
             _reject_running(cluster, steps)
-        existing = set(cluster.topics)
         retry_options = {} if arguments.follow else {"errors_retry_timeout": RETRY_TIMEOUT_MS}
         with _without_secrets():
             ends = [
@@ -288,7 +286,6 @@ def _copy(
             terminal.note("streamlog: waiting for new data; press Ctrl-C to stop")
         else:
             worker.end()
-        _note_retention(cluster, worker, ends, existing, arguments, terminal)
         try:
             _wait(cluster, worker, interrupts, terminal)
             if interrupts.requested is not None:
@@ -307,30 +304,6 @@ def _copy(
         _report_skipped(ends, is_fatal=not worker.failures and not interrupts.exit_code)
         worker.check()
         return interrupts.exit_code
-
-
-def _note_retention(
-    cluster: Cluster,
-    worker: Worker,
-    ends: list[Any],
-    existing: set[str],
-    arguments: argparse.Namespace,
-    terminal: Terminal,
-) -> None:
-    """Report how long the topics that the sources have just created keep their records."""
-    from streamlog.connectors.files.file_source import FileSource
-
-    written: set[str] = set()
-    dated: set[str] = set()
-    for status, end in zip(worker.status(), ends, strict=True):
-        if status.kind == "source":
-            written.update(status.topics)
-        if isinstance(end, FileSource) and end.has_line_times:
-            dated.update(status.topics)
-    for topic in sorted(written.intersection(cluster.topics) - existing):
-        note_expiry(cluster.topic(topic), arguments, terminal)
-        if topic in dated:
-            note_no_expiry(cluster.topic(topic), arguments, terminal)
 
 
 def _reject_running(cluster: Cluster, steps: list[Step]) -> None:

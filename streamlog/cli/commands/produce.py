@@ -23,7 +23,6 @@ from streamlog.cli.arguments import (
     whole,
 )
 from streamlog.cli.commands.produce_run import Production
-from streamlog.cli.expiry import note_expiry
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.opening import config_of, reject_internal, topic_to_write, writing
@@ -150,7 +149,6 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         Interrupts() as interrupts,
     ):
         _check_topic(cluster, topic, arguments)
-        is_new = arguments.create and not any(partition.log_end_offset for partition in topic)
         maker.needs_keys = "compact" in config_of(topic)["cleanup.policy"]
         maker.encode_key, maker.encode_value = (
             encoder(cluster, arguments, is_key) for is_key in (True, False)
@@ -162,8 +160,6 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         with terminal.progress("producing", total, "bytes") as progress:
             production.run(sources, progress.advance)
         production.report()
-        if is_new:
-            note_expiry(topic, arguments, terminal)
     return interrupts.exit_code
 
 

@@ -304,10 +304,10 @@ class Production:
             return
         timestamp = records[expired[0]].timestamp
         location = group.locations[expired[0]]
-        message, remedy = describe_expired(len(expired), timestamp, self._retention_ms, now_ms)
+        message = describe_expired(len(expired), timestamp, self._retention_ms, now_ms)
         command = f"streamlog topics alter {self._topic} --config retention.ms=-1 --dir {self._arguments.dir}"
         subject = f"topic {self._topic!r}"
-        remedy = remedy or f"Run `{command}` to keep all records"
+        remedy = f"Run `{command}` to keep all records"
         message += f" (see {_describe_location(source, location)})"
         pitfalls.record(WARNING_NAME, subject, message, count=len(expired), remedy=remedy)
         if not self._has_warned:  # once per run, even if one process runs several commands

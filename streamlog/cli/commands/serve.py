@@ -14,6 +14,7 @@ from streamlog.cli.failures import Terminated, UsageError
 from streamlog.cli.interrupts import wait_for_signal
 from streamlog.cli.opening import writing
 from streamlog.cli.terminal import Terminal
+from streamlog.client.services.internals import backend_of
 from streamlog.config.cluster_config import ClusterConfig
 from streamlog.errors.wording import plural
 from streamlog.runtime import ThreadWaiter
@@ -154,7 +155,8 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         "client_ca": arguments.client_ca,
         "insecure": arguments.insecure,
     }
-    while _serve(arguments, terminal, options):
+    is_restart = False
+    while is_restart := _serve(arguments, terminal, options, is_restart):
         terminal.note("streamlog: restarting with the options of a program that opens the directory")
         try:
             _await_program(arguments.dir)
@@ -171,7 +173,9 @@ def _await_program(directory: str) -> None:
         ThreadWaiter().wait(RESTART_POLL_MS)
 
 
-def _serve(arguments: argparse.Namespace, terminal: Terminal, options: dict[str, Any]) -> bool:
+def _serve(
+    arguments: argparse.Namespace, terminal: Terminal, options: dict[str, Any], is_restart: bool
+) -> bool:
     """Serve until a signal, or return True if a program needs a restart with other options."""
     with (
         writing(arguments, create=True, owner="restarting") as cluster,
@@ -195,6 +199,11 @@ def _serve(arguments: argparse.Namespace, terminal: Terminal, options: dict[str,
                 terminal.line(f"schema registry at {registry.url}")
             if console is not None:
                 terminal.line(f"web console at {console.url}")
+            if not (is_restart or backend_of(cluster).config.has_retention):
+                terminal.note(
+                    "streamlog: topics that Kafka clients create delete their records after seven days, as in "
+                    "Kafka; to keep them, add --config log.retention.ms=-1"
+                )
         try:
             terminal.flush()
             shared = shared_directory_of(cluster)

@@ -18,7 +18,6 @@ from streamlog.cli.arguments import (
     add_sync,
     whole,
 )
-from streamlog.cli.expiry import note_expiry
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.opening import is_url, partitions_of, reading, reject_internal, topic_of, writing
 from streamlog.cli.records.offsets import END_HELP, Start, note_local_times, parse_end
@@ -150,8 +149,6 @@ def run_create(arguments: argparse.Namespace, terminal: Terminal) -> int:
                 terminal.line(
                     f"{what} topic {name} with {plural(len(topic), 'partition')} in {arguments.dir}"
                 )
-            if not existed:
-                note_expiry(topic, arguments, terminal)
         if terminal.json:
             terminal.document(created)
     return 0

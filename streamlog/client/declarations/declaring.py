@@ -12,6 +12,7 @@ from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of
 from streamlog.client.declarations.declaration_checks import check_records
 from streamlog.client.declarations.declared_reading import bound_formats
+from streamlog.client.declarations.default_retention import RETENTION, keep_records
 from streamlog.client.declarations.descriptions import Declaration
 from streamlog.client.declarations.existing_topics import check_declaration
 from streamlog.client.declarations.indexing import apply_index, check_indexable
@@ -21,6 +22,7 @@ from streamlog.client.handles import Formats
 from streamlog.client.serde import SchemaSerde, TypedSerde
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.transactions.sent_keys import declared_tables
+from streamlog.config.cluster_config import KAFKA_RETENTION_MS
 from streamlog.core.cluster.topic_changes import INDEX, validate_topic_name
 from streamlog.errors import ReadOnlyError, TopicAlreadyExistsError
 from streamlog.errors.wording import invalid_argument
@@ -30,11 +32,9 @@ from streamlog.values.descriptions import EVENTS, TABLE, Description
 if TYPE_CHECKING:
     from streamlog.client.services.cluster_clients import ClusterClients
 
-RETENTION: Final = "retention.ms"
 LIMITS: Final = (RETENTION, "retention.bytes")
 POLICY: Final = "cleanup.policy"
 EXPIRING: Final = "compact,delete"
-WEEK_MS: Final = "604800000"
 
 
 def declare_topic(
@@ -89,10 +89,9 @@ def declare_topic(
         if isinstance(codec, SchemaSerde) and codec.model is not None and codec.auto_register:
             with suppress(ReadOnlyError):  # the schema is the description of such a topic
                 codec.bind(cluster, name, key=is_key).prepare()
-    if RETENTION not in overrides and has_default_expiry(cluster, name):
-        message = "it already existed, and deletes its records after the default of seven days"
-        pitfalls.warn("declared-topic-expires", f"topic {name!r}", message, count=0)
-    elif table and existed and declaration.is_first:
+    if existed and RETENTION not in overrides:
+        keep_records(cluster, name)
+    if table and existed and declaration.is_first:
         _warn_of_expiring_rows(cluster, name, overrides)
     if wants_index is not None:
         apply_index(cluster, name, wants_index)
@@ -145,5 +144,5 @@ def _with_defaults(overrides: Mapping[str, str], is_table: bool) -> dict[str, st
 def has_default_expiry(cluster: ClusterClients, topic: str) -> bool:
     """Return whether a topic deletes its records after a week only because it was given no retention."""
     config = readable_config(cluster, topic)
-    expires = config.get(RETENTION) == WEEK_MS and "delete" in config.get(POLICY, "")
+    expires = config.get(RETENTION) == str(KAFKA_RETENTION_MS) and "delete" in config.get(POLICY, "")
     return expires and RETENTION not in cluster.topic(topic).config_overrides

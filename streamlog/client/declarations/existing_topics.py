@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from streamlog.client.cluster_core import backend_of, is_remote
+from streamlog.client.declarations.default_retention import adopt_week
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.core.cluster.topic_changes import is_event_store
 from streamlog.errors import TopicAlreadyExistsError
@@ -55,7 +56,7 @@ def check_declaration(
     if replication_factor not in (None, topic.replication_factor, original and original.replication_factor):
         change = f", or change it with cluster.reassign({name!r}, ...)"
         raise mismatch("replication_factor", replication_factor, topic.replication_factor, change)
-    if different := admin_of(cluster).different_options(name, overrides):
+    if different := admin_of(cluster).different_options(name, adopt_week(cluster, name, overrides)):
         changes = {option: overrides[option] for option, _, _ in different}
         values = {option: _literal(text) for option, text in changes.items()}
         error = mismatch(*different[0], f", or change it with {handle}.alter_config({values!r})")

@@ -1,4 +1,4 @@
-"""The warning about records that are already older than their topic's retention when they are sent.
+"""Records that are older than their topic's retention when they are sent: an error if in seconds, else a warning.
 
 Only a timestamp that the caller supplies can be that old. `TopicBuffer` validates such timestamps anyway, once for
 a record or a column, and compares their age with its `retention_ms` as it does so.
@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.errors import StreamlogError
+from streamlog.errors import InvalidTimestampError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.runtime.nonblocking import check_may_block
 
@@ -32,15 +32,17 @@ def retention_ms_of(config: TopicConfig) -> int:
     return FOREVER_MS
 
 
-def describe_expired(count: int, timestamp: int, retention_ms: int, now_ms: int) -> tuple[str, str | None]:
-    """Return the message about `count` records, one of which has `timestamp`, and any more specific remedy."""
-    message = (
+def _in_seconds(now_ms: int) -> range:
+    """Return the timestamps that are evidently in seconds."""
+    return range(_SECONDS_MIN, now_ms // 1000 + _YEAR_SECONDS + 1)
+
+
+def describe_expired(count: int, timestamp: int, retention_ms: int, now_ms: int) -> str:
+    """Return the message about `count` records, one of which has `timestamp`."""
+    return (
         f"{plural(count, 'record')} had already expired when sent, and can be deleted at any time: timestamp "
         f"{timestamp} is {_age(now_ms - timestamp)} old and retention.ms={retention_ms}"
     )
-    if _SECONDS_MIN <= timestamp <= now_ms // 1000 + _YEAR_SECONDS:
-        return message, "The timestamp seems to be in seconds; multiply it by 1000 to get milliseconds"
-    return message, None
 
 
 def _age(age_ms: int) -> str:
@@ -56,7 +58,7 @@ class ExpiredRecords:
     def __init__(self, current_config: Callable[[str], TopicConfig | None]) -> None:
         """Create the count. `current_config` looks up a topic's options, or returns None if it must not."""
         self.is_expected: Callable[[str, int], bool] = lambda topic, retention_ms: False
-        """Whether a topic's expired records need no warning. The library's own writers may replace this."""
+        """Whether a topic's expired records need no warning or error. The library's own writers may replace this."""
         self._current_config = current_config
         self._unreported: dict[str, int] = {}
 
@@ -64,15 +66,22 @@ class ExpiredRecords:
         """Count records whose `oldest` timestamp has expired by the buffer's `retention_ms`.
 
         Without a `column` of their timestamps, all `count` records have that one.
+
+        Raises:
+            InvalidTimestampError: One of them is in seconds.
         """
         topic = buffer.image.name
+        now_ms = buffer.wall_ns() // 1_000_000
+        if oldest < _in_seconds(now_ms).stop:
+            self._reject_seconds(buffer, column or [oldest], now_ms)
+        if not count:
+            return
         is_first = topic not in self._unreported
         if not is_first and column is None:
             self._unreported[topic] += count
             return
         if is_first:
             self._refresh(buffer)
-        now_ms = buffer.wall_ns() // 1_000_000
         limit_ms = now_ms - buffer.retention_ms
         if oldest >= limit_ms:
             return
@@ -82,8 +91,21 @@ class ExpiredRecords:
             self._unreported[topic] += count
             return
         self._unreported.setdefault(topic, 0)
-        message, remedy = describe_expired(count, oldest, buffer.retention_ms, now_ms)
-        pitfalls.warn(WARNING_NAME, f"topic {topic!r}", message, count=count, remedy=remedy)
+        message = describe_expired(count, oldest, buffer.retention_ms, now_ms)
+        pitfalls.warn(WARNING_NAME, f"topic {topic!r}", message, count=count)
+
+    def _reject_seconds(self, buffer: TopicBuffer, timestamps: list[int], now_ms: int) -> None:
+        timestamp = min(filter(_in_seconds(now_ms).__contains__, timestamps), default=None)
+        if timestamp is None:
+            return
+        self._refresh(buffer)
+        if now_ms - timestamp > buffer.retention_ms:
+            raise InvalidTimestampError(
+                f"topic {buffer.image.name!r}: timestamp {timestamp} is in seconds, so the retention would delete the "
+                "record immediately; multiply it by 1000 to get milliseconds",
+                topic=buffer.image.name,
+                timestamp=timestamp,
+            )
 
     def _refresh(self, buffer: TopicBuffer) -> None:
         """Update a buffer's retention, which a new cluster default or another Kafka client may have changed."""

@@ -107,7 +107,7 @@ class TopicBuffer:
                 raise InvalidTimestampError(
                     f"topic {self.image.name!r}: {problem}", topic=self.image.name, timestamp=timestamp
                 )
-            if age_ms > self.retention_ms and count and self.expired is not None:
+            if age_ms > self.retention_ms and self.expired is not None:
                 self.expired.add(self, timestamp, count, column)
         return timestamp
 

@@ -48,6 +48,7 @@ from streamlog.cluster.readonly.partitions import (
 )
 from streamlog.cluster.readonly.stores import Stores, load_image, open_stores, visible_commit
 from streamlog.config import ClusterConfig, TopicConfig
+from streamlog.config.cluster_config import own_options
 from streamlog.core.cluster.cluster_image import ClusterImage, PartitionImage, TopicImage
 from streamlog.core.replica.leadership import effective_min_isr
 from streamlog.core.replica.replica import ReplicaState
@@ -365,7 +366,7 @@ class ClusterReader:
         return self.topic_config(name).dotted()
 
     def topic_overrides(self, name: str) -> dict[str, str]:
-        return dict(self.topic(name).config)
+        return own_options(self.topic(name).config)
 
     def partition(self, topic: str, number: int) -> ReaderPartition:
         """Return a partition for reading and watching. Raises UnknownTopicOrPartitionError."""

@@ -165,11 +165,6 @@ class FileSource(Source):
         """The number of files and lines that were skipped."""
         return self._reports.count
 
-    @property
-    def has_line_times(self) -> bool:
-        """Whether the records get the times of their lines."""
-        return self._options.line_time
-
     def attach(self, destination: Destination) -> None:
         super().attach(destination)
         cluster = destination.cluster

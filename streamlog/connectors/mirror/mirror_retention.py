@@ -8,15 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.client.services.topic_options import RETENTION_OPTIONS, inherited_retention
 from streamlog.config import TopicConfig
+from streamlog.config.cluster_config import KAFKA_RETENTION_MS
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.topics.topic import Topic
     from streamlog.connectors.mirror.mirror_topics import MirroredTopic
+
+RETENTION: Final = "retention.ms"
 
 
 def cluster_retention(source: Cluster, overrides: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
@@ -30,7 +34,18 @@ def cluster_retention(source: Cluster, overrides: Mapping[str, Mapping[str, str]
         if not unknown <= own.keys():
             inherited |= inherited_retention(source.topic(name).config, own)
             unknown &= own.keys()
+    inherited.pop(RETENTION, None)
+    name = next((name for name, own in overrides.items() if RETENTION not in own), None)
+    if name is not None and not _has_default_retention(source, config := source.topic(name).config):
+        inherited[RETENTION] = config[RETENTION]
     return inherited
+
+
+def _has_default_retention(cluster: Cluster, config: Mapping[str, str]) -> bool:
+    """Return whether the retention in the options that a topic inherits was not chosen by the cluster's user."""
+    if is_remote(cluster):
+        return config.get(RETENTION) in (None, str(KAFKA_RETENTION_MS))
+    return not backend_of(cluster).config.has_retention
 
 
 def synchronized_options(topic: MirroredTopic) -> dict[str, str]:
@@ -42,7 +57,7 @@ def synchronized_options(topic: MirroredTopic) -> dict[str, str]:
 
 
 def inherited_changes(
-    copy: Topic, topic: MirroredTopic, previous: Mapping[str, str]
+    target: Cluster, copy: Topic, topic: MirroredTopic, previous: Mapping[str, str]
 ) -> dict[str, str | None]:
     """Return the changes to a copy's options. `previous` is the last result of `synchronized_options`."""
     changed = {
@@ -60,7 +75,12 @@ def inherited_changes(
                 changes[option] = new
         elif new is not None:
             present = effective.get(option, defaults[option])
-            if _keeps_more(option, new, present) or (topic.is_new and present == defaults[option]):
+            is_default = (
+                _has_default_retention(target, effective)
+                if option == RETENTION
+                else present == defaults[option]
+            )
+            if _keeps_more(option, new, present) or (topic.is_new and is_default):
                 changes[option] = new
     return changes
 

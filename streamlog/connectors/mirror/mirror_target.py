@@ -21,6 +21,7 @@ from streamlog.client.services.flow_registry import components
 from streamlog.client.services.internals import backend_of, images_of, is_remote
 from streamlog.client.services.schema_presence import TOPIC as SCHEMAS
 from streamlog.client.services.sql_exports import CATALOGUE
+from streamlog.connectors.mirror.mirror_retention import RETENTION
 from streamlog.connectors.mirror.mirror_topics import (
     MIN_REPLICAS,
     UNKNOWN_REPLICAS,
@@ -93,6 +94,10 @@ class TopicPlanner:
             topic = replace(
                 topic, left_out=(*topic.left_out, *rejected_options(created.alter_config, options))
             )
+        if RETENTION in topic.inherited and is_remote(self._target):
+            # `create_topic` has set no limit, which would count as the copy's own and keep the source's from it.
+            with suppress(errors.AuthorizationError):
+                created.alter_config({RETENTION: None})
         return replace(topic, copy_id=created.topic_id, replicas=created.replication_factor)
 
     def _replicas(self, topic: MirroredTopic) -> int:

@@ -20,6 +20,7 @@ from streamlog.client.handles import TopicList, listed, name_of
 from streamlog.client.services.derived_topics import EVENT_TIME, readable_broker_config
 from streamlog.client.services.internals import images_of, is_remote, topic_options
 from streamlog.client.services.topic_options import RETENTION_OPTIONS
+from streamlog.config.cluster_config import own_options
 from streamlog.connectors.mirror.mirror_positions import Place
 from streamlog.connectors.mirror.mirror_retention import cluster_retention, inherited_changes
 from streamlog.errors import ConfigError, InvalidPartitionsError, UnknownTopicOrPartitionError
@@ -140,7 +141,7 @@ def describe_topics(source: Cluster, target: Cluster, names: Sequence[str]) -> l
                     "",
                     count,
                     replicas,
-                    topic.config,
+                    own_options(topic.config),
                     is_new=True,
                     inherited=inherited,
                 )
@@ -163,7 +164,7 @@ def describe_topics(source: Cluster, target: Cluster, names: Sequence[str]) -> l
                 copy.topic_id,
                 count,
                 replicas,
-                topic.config,
+                own_options(topic.config),
                 is_new=False,
                 lacking=count - target_count,
                 inherited=inherited,
@@ -235,7 +236,7 @@ def apply_option_changes(
     applicable, rejected = applicable_options(target, changes, topic.replicas)
     copy = target.topic(topic.name)
     rejected += _set_options(copy, applicable)
-    rejected += _set_options(copy, inherited_changes(copy, topic, previous or {}))
+    rejected += _set_options(copy, inherited_changes(target, copy, topic, previous or {}))
     left_out = (set(topic.left_out) - set(changes)) | {
         name for name in rejected if name in topic.options | topic.inherited
     }

@@ -7,7 +7,7 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "expired-on-arrival",
-        "A record with an old timestamp, or one in seconds, is acknowledged and then deleted by retention.",
+        "A record that is older than its topic's retention is acknowledged and then deleted.",
         "To keep old records, call `alter_config(retention_ms=-1)` on the topic. To date them by their arrival, "
         "omit the timestamp.",
     ),

@@ -34,13 +34,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "event",
     ),
     Pitfall(
-        "options-ignored-on-kafka",
-        "A Kafka connection was given options that decide what a directory keeps, and the brokers have other "
-        "settings.",
-        "Pass the settings to `create_topic`, as in `partitions=4, retention_ms=-1`, or configure the "
-        "brokers.",
-    ),
-    Pitfall(
         "test-checks-other-cluster",
         "A test checks `streamlog_cluster`, but the application writes to the cluster of `streamlog_env`.",
         "Use `streamlog_session.cluster` in this test.",
@@ -61,10 +54,5 @@ PITFALLS: tuple[Pitfall, ...] = (
         "`IS NULL` or `IS NOT NULL` met an empty string, which is how an import writes a blank cell of a required `str`.",
         "Test for it too, as in `name IS NULL OR name = ''`. "
         "To get NULL, declare the field as `str | None`, and import into a new topic.",
-    ),
-    Pitfall(
-        "declared-topic-expires",
-        "`declare_topic` found an existing topic that deletes its records after the default of seven days.",
-        'Keep them with `topic.alter_config(retention_ms=-1)`, or declare the topic with `retention_ms="7d"`.',
     ),
 )

@@ -20,7 +20,7 @@ from streamlog.cluster.remote_clients.serving_clients import (
 )
 from streamlog.cluster.share_groups import group_names
 from streamlog.config import ClusterConfig, Option, TopicConfig
-from streamlog.config.cluster_config import TOPIC_DEFAULTS
+from streamlog.config.cluster_config import KAFKA_RETENTION_MS, TOPIC_DEFAULTS
 from streamlog.config.options import is_known_option
 from streamlog.config.share_config import ShareGroupConfig
 from streamlog.errors import ConfigError, InvalidRequestError, StreamlogError, UnsupportedVersionError
@@ -57,6 +57,8 @@ SUBTRACT: Final = 3
 KAFKA_TYPES: Final = {"bool": 1, "str": 2, "int": 5, "float": 6}
 """Kafka's codes for BOOLEAN, STRING, LONG and DOUBLE. Every other type is reported as LIST."""
 LIST: Final = 7
+KAFKA_DEFAULTS: Final = {"log.retention.ms": str(KAFKA_RETENTION_MS)}
+"""The defaults that apply only to the topics that Kafka clients create."""
 LISTS: Final = frozenset(
     option.dotted
     for options in (TopicConfig, ClusterConfig)
@@ -164,7 +166,7 @@ def _broker_id(name: str) -> int | None:
 
 def topic_entries(cluster: BrokerCluster, name: str) -> list[Message]:
     """Describe all options of a topic. Each inherits from a broker option, which is listed as a synonym."""
-    own = cluster.topic(name).config
+    own = cluster.topic_overrides(name)
     values = cluster.topic_config(name).dotted()
     of_brokers = _broker_synonyms(cluster, None)
     names = {option.name: option.dotted for option in ClusterConfig.options()}
@@ -190,7 +192,7 @@ def _broker_entries(exchange: Exchange, broker_id: int | None) -> list[Message]:
     """Describe a broker's options and listener addresses. For `broker_id=None`, describe the defaults."""
     cluster, of_listener = exchange.cluster, listener_values(exchange)
     stored = cluster.metadata.image.broker_configs
-    values = cluster.config_of(broker_id).dotted()
+    values = KAFKA_DEFAULTS | cluster.config_of(broker_id).dotted()
     of_brokers = _broker_synonyms(cluster, broker_id)
     entries = []
     for option in ClusterConfig.options():
@@ -239,7 +241,7 @@ def _broker_synonyms(cluster: BrokerCluster, broker_id: int | None) -> Callable[
         (DYNAMIC_BROKER_CONFIG, {} if broker_id is None else stored.get(str(broker_id), {})),
         (DYNAMIC_DEFAULT_BROKER_CONFIG, stored.get("", {})),
         (STATIC_BROKER_CONFIG, {**static, **cluster.remembered_options}),
-        (DEFAULT, defaults),
+        (DEFAULT, defaults | KAFKA_DEFAULTS),
     )
     return lambda dotted: [
         {"name": dotted, "value": level[dotted], "source": source}
@@ -339,7 +341,7 @@ def _alter(
 ) -> None:
     kind, name = resource["resource_type"], resource["resource_name"]
     if kind == TOPIC:
-        own = cluster.topic(name).config
+        own = cluster.topic_overrides(name)
         changes = changes_of(resource, own, {**own, **cluster.topic_config(name).dotted()})
         changes = _without_unknown_resets(TopicConfig, changes)
         stored_changes = TopicConfig.stored_changes(changes)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.cluster.remote_clients.access_control import ResourceType
 from streamlog.cluster.remote_clients.serving_clients import check_name
+from streamlog.config.cluster_config import FROM_KAFKA_CLIENT
 from streamlog.errors import (
     FencedLeaderEpochError,
     InvalidRequestError,
@@ -88,7 +89,7 @@ def _requested_topic(exchange: Exchange, name: str | None, topic_id: bytes, may_
             check_name(name)
         if image is None and may_create:
             try:
-                image = cluster.create_topic(name, -1, -1, {})
+                image = cluster.create_topic(name, -1, -1, {FROM_KAFKA_CLIENT: "true"})
             except TopicAlreadyExistsError:
                 pass  # another client created it first
         return _described(exchange, image or cluster.topic(name))

@@ -13,6 +13,7 @@ from streamlog.broker.partitions.min_isr import check_min_isr
 from streamlog.broker.requests.api import CreatePartitions, CreateTopic, DeleteRecords
 from streamlog.cluster.remote_clients.serving_clients import check_new_partitions, check_new_topic
 from streamlog.config import TopicConfig
+from streamlog.config.cluster_config import FROM_KAFKA_CLIENT
 from streamlog.errors import (
     InvalidRequestError,
     StreamlogError,
@@ -65,11 +66,12 @@ def _created(exchange: Exchange, topic: Message, times: int, validate_only: bool
         assignments = {
             assignment["partition_index"]: assignment["broker_ids"] for assignment in topic["assignments"]
         } or None
+        options = {entry["name"]: entry["value"] for entry in topic["configs"]}
         create = CreateTopic(
             name,
             topic["num_partitions"],
             topic["replication_factor"],
-            TopicConfig.stored({entry["name"]: entry["value"] for entry in topic["configs"]}),
+            {**TopicConfig.stored(options), FROM_KAFKA_CLIENT: "true"},
             assignments,
         )
         if validate_only:

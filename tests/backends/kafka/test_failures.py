@@ -65,7 +65,7 @@ def test_authentication_error_suggests_a_fix() -> None:
 
 
 def test_summary_that_all_brokers_are_down_does_not_hide_the_cause() -> None:
-    connection = Connection("127.0.0.1:1", {}, 1000)
+    connection = Connection("127.0.0.1:1", {}, 1000, {})
     report = connection.create_client(dict, {})["error_cb"]  # no client is created, so nothing connects
     summary, timeout = (
         KafkaError(KafkaError._ALL_BROKERS_DOWN, "1/1 are down"),

@@ -131,7 +131,7 @@ def test_lists_are_joined_with_librdkafkas_separators() -> None:
         "ssl.curves.list": "X25519:P-256",
         "sasl.oauthbearer.scope": "read write",
     }
-    assert connection_options(given, None) == KafkaProducerConfig.from_options(given).librdkafka == joined
+    assert connection_options(given, None)[0] == KafkaProducerConfig.from_options(given).librdkafka == joined
     Producer({**NOWHERE, "debug": joined["debug"], "ssl.curves.list": joined["ssl.curves.list"]})
     assert topic_overrides(
         {"cleanup.policy": ["compact", "delete"], "follower.replication.throttled.replicas": ["0:1", "1:2"]}
@@ -142,14 +142,13 @@ def test_lists_are_joined_with_librdkafkas_separators() -> None:
 
 
 def test_connection_options_accept_dots_and_underscores() -> None:
-    found = connection_options({"security_protocol": "SSL"}, {"ssl.ca.location": "/ca", "log_level": 3})
+    found, _ = connection_options({"security_protocol": "SSL"}, {"ssl.ca.location": "/ca", "log_level": 3})
     assert found == {"security.protocol": "SSL", "ssl.ca.location": "/ca", "log_level": 3}
 
 
-def test_in_process_options_are_ignored_and_logged(caplog: pytest.LogCaptureFixture) -> None:
-    with caplog.at_level(logging.DEBUG, "streamlog"):
-        assert connection_options({"sync": "off", "brokers": 3}, {"num.partitions": 4}) == {}
-    assert "brokers, num.partitions, sync" in caplog.text
+def test_in_process_options_are_not_passed_to_librdkafka() -> None:
+    given = connection_options({"sync": "off", "brokers": 3}, {"num.partitions": 4})
+    assert given == ({}, {"num.partitions": 4})
 
 
 @pytest.mark.parametrize(

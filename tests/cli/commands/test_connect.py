@@ -273,12 +273,9 @@ def test_lines_are_dated_and_labeled(cli: Any, is_configured: bool) -> None:
     )
     flags = "logs/a.log", "lines", "--line-time", "--header", "service=a=b"
     result = cli("connect", *(("run", "a.toml") if is_configured else flags))
-    assert "the new topic lines has no retention" in result.err
+    assert result.code == 0
     [record] = cli("consume", "lines", "--format", "json").text.splitlines()
     assert "1578218400000" in record and re.search(r'"service",? ?:? ?"a=b"', record)
-    [command] = re.findall(r"`streamlog (topics alter .*) --dir", result.err)
-    assert cli(*command.split()).code == 0
-    assert not cli("connect", *flags).err.count("no retention")
 
 
 def test_line_options_need_files(cli: Any) -> None:

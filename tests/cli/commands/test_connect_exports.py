@@ -179,10 +179,3 @@ def test_polars_reads_the_directory_by_a_pattern(load):
     polars = pytest.importorskip("polars")
     load("a.csv", "id,n\n1,5\n", "lake/")
     assert polars.read_parquet("lake/**/*.parquet", hive_partitioning=True)["n"].to_list() == [5]
-
-
-def test_produce_states_the_expiry_of_a_new_topic(cli):
-    Path("a.log").write_text("start\n")
-    assert "expire after 7 days" in cli("produce", "t", "a.log", "--create", with_expiry=True).err
-    assert "expire" not in cli("produce", "t", "a.log", "--create").text
-    assert "expire" not in cli("produce", "brief", "a.log", "--create", "--config", "retention.ms=60000").text

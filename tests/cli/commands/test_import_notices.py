@@ -1,6 +1,5 @@
 """The notices of commands that import files, and their remedies."""
 
-import shlex
 from pathlib import Path
 
 import pytest
@@ -13,33 +12,6 @@ def _files(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("nightly.log").write_bytes(b"started\n")
     Path("books.csv").write_text('price,shelves\n9.50,3\n4.25,"3,10"\n')
-
-
-@pytest.mark.parametrize(
-    "command",
-    ["connect ./nightly.log t", "produce t nightly.log --create", "topics create t --if-not-exists"],
-)
-def test_new_expiring_topic_is_announced_once(cli, store, command):
-    notice = cli(*command.split(), with_expiry=True).err
-    assert "topic t expire after 7 days" in notice
-    assert cli(*command.split(), with_expiry=True).err == ""
-    assert cli(*shlex.split(notice.split("`")[1])[1:]).code == 0
-    with streamlog.open(store) as cluster:
-        assert cluster.topic("t").config["retention.ms"] == "-1"
-
-
-@pytest.mark.parametrize(
-    "command",
-    [
-        "connect ./books.csv t --format csv",
-        "connect ./nightly.log t --quiet",
-        "topics create t --config retention.ms=86400000",
-        "topics create t --config cleanup.policy=compact",
-    ],
-)
-def test_other_topics_are_not_announced(cli, command):
-    result = cli(*command.split(), with_expiry=True)
-    assert result.code == 0 and "expire after" not in result.err
 
 
 @pytest.mark.parametrize(("option", "expected"), [("shelves=string", "3,10"), ("shelves=double", 3.1)])

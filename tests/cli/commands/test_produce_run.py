@@ -246,7 +246,8 @@ def test_record_older_than_retention_triggers_a_warning_before_writing(
     cli: Any, store: str, caplog: Any
 ) -> None:
     old, new = b'{"value":"old","timestamp":"2024-05-01T12:00:00Z"}\n', b'{"value":"new"}\n'
-    done = cli("produce", "logs", "--create", "--format", "json", stdin=new + old + old)
+    cli("topics", "create", "logs", "--config", "retention.ms=604800000")
+    done = cli("produce", "logs", "--format", "json", stdin=new + old + old)
     assert done.code == 0 and done.err.count("\n") == 1
     for word in ("line 2 of stdin", "retention.ms=604800000", f"retention.ms=-1 --dir {store}` to keep all"):
         assert word in done.err

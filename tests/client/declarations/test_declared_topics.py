@@ -127,10 +127,10 @@ def test_table_is_compacted_and_needs_keys(cluster):
     assert "delete" in cluster.declare_topic("u", table=True, retention_ms="1d").config["cleanup.policy"]
 
 
-def test_existing_topic_keeps_its_options_and_warns_of_the_default_week(cluster):
+def test_existing_topic_keeps_its_options(cluster):
     cluster.create_topic("t")
     topic = cluster.declare_topic("t")
-    assert (topic.config_overrides, warned()) == ({}, ["declared-topic-expires"])
+    assert (topic.config_overrides, warned()) == ({}, [])
     cluster.declare_topic("t", retention_ms="7d")
     topic.alter_config(retention_ms=-1)
     cluster.declare_topic("t")

@@ -57,14 +57,6 @@ def test_first_expired_record_is_reported_at_once_and_the_total_later(
     assert " 5 records " in total
 
 
-def test_timestamp_in_seconds_is_recognized(cluster: Any, caplog: Any) -> None:
-    cluster.create_topic("t", partitions=2)
-    with cluster.producer() as producer:
-        producer.send("t", b"v", timestamp=int(time.time()))
-    (warning,) = warnings_in(caplog)
-    assert "multiply it by 1000" in warning
-
-
 @pytest.mark.parametrize(
     ("config", "expires"),
     [
@@ -78,7 +70,7 @@ def test_timestamp_in_seconds_is_recognized(cluster: Any, caplog: Any) -> None:
 def test_warning_is_logged_exactly_if_retention_deletes_the_record(
     cluster: Any, caplog: Any, config: dict[str, Any], expires: bool
 ) -> None:
-    topic = cluster.create_topic("t", partitions=2, config=config)
+    topic = cluster.create_topic("t", partitions=2, config={"retention.ms": "7d", **config})
     with cluster.producer() as producer:
         producer.send("t", b"v", b"k", partition=1, timestamp=days_ago(8))
     cluster.clean()
@@ -140,7 +132,7 @@ def test_mirror_warns_only_if_the_copy_expires_before_the_original(
 def test_asyncio_counts_deferred_records_once(caplog: Any) -> None:
     async def main() -> None:
         async with (
-            streamlog.aio.open(":memory:", auto_create_topics=True) as cluster,
+            streamlog.aio.open(":memory:", auto_create_topics=True, log_retention_ms="7d") as cluster,
             cluster.producer() as producer,
         ):
             for _ in range(2):  # the topic must be created first, so these are deferred
@@ -156,7 +148,7 @@ def test_asyncio_counts_deferred_records_once(caplog: Any) -> None:
 
 def test_record_that_process_forwards_is_counted_once(cluster: Any, caplog: Any) -> None:
     cluster.create_topic("t", partitions=2, retention_ms=-1)
-    cluster.create_topic("out")
+    cluster.create_topic("out", retention_ms="7d")
     with cluster.producer() as producer:
         producer.send("t", b"v", timestamp=days_ago(30))
     cluster.process(cluster.consumer_group("g", ["t"]), lambda record: record, to="out", stop_at_end=True)

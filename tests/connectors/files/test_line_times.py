@@ -175,7 +175,7 @@ def test_only_a_new_topic_has_no_retention(cluster, caplog):
     copy(cluster)
     assert cluster.topic("t").config["retention.ms"] == "-1" and not caplog.messages
     cluster.topic("t").delete()
-    cluster.create_topic("t")
+    cluster.create_topic("t", retention_ms="7d")
     copy(cluster)
     assert cluster.topic("t").config["retention.ms"] != "-1" and "[expired-on-arrival]" in caplog.text
 

@@ -26,9 +26,9 @@ def change(
 
 
 def test_topic_configs_report_their_source(cluster: streamlog.Cluster, client: WireClient) -> None:
-    assert described(client, TOPIC, "orders", "retention.ms") == {"retention.ms": ("604800000", 5)}
+    assert described(client, TOPIC, "orders", "retention.ms") == {"retention.ms": ("-1", 5)}
     assert change(client, TOPIC, "orders", ("retention.ms", 0, "1000"), validate_only=True) == 0
-    assert described(client, TOPIC, "orders", "retention.ms")["retention.ms"] == ("604800000", 5)
+    assert described(client, TOPIC, "orders", "retention.ms")["retention.ms"] == ("-1", 5)
     assert change(client, TOPIC, "orders", ("retention.ms", 0, "1000"), ("cleanup.policy", 2, "compact")) == 0
     found = described(client, TOPIC, "orders")
     assert (found["retention.ms"], found["cleanup.policy"][0]) == (("1000", 1), "delete,compact")
@@ -52,7 +52,7 @@ def test_legacy_alter_configs_resets_omitted_options(client: WireClient) -> None
     }
     assert client.call("AlterConfigs", 2, resources=[resource])["responses"][0]["error_code"] == 0
     found = described(client, TOPIC, "orders", "retention.ms", "max.message.bytes")
-    assert found == {"retention.ms": ("604800000", 5), "max.message.bytes": ("5000", 1)}
+    assert found == {"retention.ms": ("-1", 5), "max.message.bytes": ("5000", 1)}
 
 
 def test_only_the_delete_operation_accepts_a_null_value(client: WireClient) -> None:
