@@ -32,6 +32,7 @@ if _TYPE_CHECKING:
     from streamlog.client.events.event_store import EventStore, History
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.groups.error_policy import Reject, Retry
+    from streamlog.client.handles import DELETE
     from streamlog.client.partition import Partition
     from streamlog.client.producing.producer import Producer
     from streamlog.client.queues.job import FailedJob, Job, QueuedJob, QueueStatus, ScheduledJob
@@ -74,6 +75,7 @@ __all__ = [  # noqa: RUF022 (grouped by subject)
     "open",
     # Topics and records
     "Columns",
+    "DELETE",
     "OffsetAndMetadata",
     "OffsetAndTimestamp",
     "Partition",
@@ -143,6 +145,7 @@ _LAZY_IMPORTS = {
     "Columns": "streamlog.columns",
     "Consumer": "streamlog.client.consuming.consumer",
     "ConsumerGroup": "streamlog.client.groups.consumer_group",
+    "DELETE": "streamlog.client.handles",
     "EventStore": "streamlog.client.events.event_store",
     "History": "streamlog.client.events.event_store",
     "FailedJob": "streamlog.client.queues.job",

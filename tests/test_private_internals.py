@@ -63,7 +63,6 @@ MAY_USE_BYTECODE = {
 }
 MAY_USE_CODE_METADATA = {
     "client/suggestions.py",
-    "client/topics/missing_returns.py",
     "streams/rows/signatures.py",
     "streams/rows/step_names.py",
     "values/function_sources.py",

@@ -46,6 +46,8 @@ from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.handles import (
     DEFAULT_BYTES,
     DEFAULT_JSON,
+    OMITTED,
+    Deletion,
     Formats,
     Handle,
     K,
@@ -77,7 +79,7 @@ from streamlog.client.suggestions import SuggestsNames
 from streamlog.client.topic_metadata import TopicInfo
 from streamlog.client.topics.topic import Topic as BlockingTopic
 from streamlog.client.topics.topic import records_of
-from streamlog.client.topics.topic_reading import DecodingPolicy, check_follow
+from streamlog.client.topics.topic_reading import DecodingPolicy, check_selection
 from streamlog.metrics import Metrics
 from streamlog.record import HeadersLike, Record, RecordMetadata
 from streamlog.runtime.nonblocking import NeedsThread, attempt
@@ -751,7 +753,7 @@ class Topic(TopicInfo[K, V]):
     """The asyncio version of `streamlog.Topic`.
 
     Get one from `cluster.topic()` or `cluster.create_topic()`. `topic[0]` is the first partition, and
-    `len(topic)` is the number of partitions.
+    `len(topic)` is the number of partitions, unless the topic is a table.
     """
 
     __slots__ = ("_adopt", "_blocking", "_make_partition", "_workers")
@@ -780,6 +782,7 @@ class Topic(TopicInfo[K, V]):
         return self._make_partition(self._blocking[number].number)
 
     def __iter__(self) -> Iterator[Partition]:
+        self._check_sequence("iteration")
         return iter(self.partitions)
 
     def __contains__(self, item: object) -> bool:
@@ -789,7 +792,7 @@ class Topic(TopicInfo[K, V]):
     @property
     def partitions(self) -> tuple[Partition, ...]:
         """The topic's partitions, in order."""
-        return tuple(self[number] for number in range(len(self)))
+        return tuple(map(self._make_partition, range(len(self._image().partitions))))
 
     async def write(
         self,
@@ -815,7 +818,7 @@ class Topic(TopicInfo[K, V]):
     def read(
         self,
         *,
-        key: K | None = None,
+        key: K = OMITTED,
         since: datetime | timedelta | str | int | None = None,
         last: int | None = None,
         follow: Literal[True],
@@ -825,7 +828,7 @@ class Topic(TopicInfo[K, V]):
     def read(
         self,
         *,
-        key: K | None = None,
+        key: K = OMITTED,
         since: datetime | timedelta | str | int | None = None,
         until: datetime | timedelta | str | int | Record[Any, Any] | tuple[int, int, int] | None = None,
         last: int | None = None,
@@ -835,7 +838,7 @@ class Topic(TopicInfo[K, V]):
     def read(
         self,
         *,
-        key: K | None = None,
+        key: K = OMITTED,
         since: datetime | timedelta | str | int | None = None,
         until: datetime | timedelta | str | int | Record[Any, Any] | tuple[int, int, int] | None = None,
         last: int | None = None,
@@ -849,7 +852,7 @@ class Topic(TopicInfo[K, V]):
 
         An `on_error` function runs in the event loop, and may be a coroutine function.
         """
-        check_follow(follow, until)
+        check_selection(key, follow, until)
         arguments = key, since, until, last, on_error
         prepare = partial(records_of(self._blocking).reading, *arguments)
         if follow:
@@ -898,7 +901,9 @@ class Topic(TopicInfo[K, V]):
     async def update(
         self: Handle[Any, RowT | None],
         key: K,
-        function: Callable[[RowT | None], Awaitable[RowT | NoneT] | RowT | NoneT],
+        function: Callable[
+            [RowT | None], Awaitable[RowT | Deletion[NoneT] | NoneT] | RowT | Deletion[NoneT] | NoneT
+        ],
         default: None = None,
         *,
         renew: bool | None = None,
@@ -907,7 +912,7 @@ class Topic(TopicInfo[K, V]):
     async def update(
         self: Handle[Any, RowT | None],
         key: K,
-        function: Callable[[RowT], Awaitable[RowT | NoneT] | RowT | NoneT],
+        function: Callable[[RowT], Awaitable[RowT | Deletion[NoneT]] | RowT | Deletion[NoneT]],
         default: RowT,
         *,
         renew: bool | None = None,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeAlias
 
 from typing_extensions import Never, TypeVar
 
@@ -19,6 +19,29 @@ NoneT = TypeVar("NoneT", bound=None, default=Never)
 """None if the function of an update can delete its row. With an overload for that, mypy infers Any for a lambda."""
 K = TypeVar("K", default=Any)
 V = TypeVar("V", default=Any)
+
+
+class Deletion(Generic[NoneT]):
+    """The class of `DELETE`. Its type parameter lets a type checker infer that `update` can return None."""
+
+    def __reduce__(self) -> str:
+        return "DELETE"
+
+    def __repr__(self) -> str:
+        return "streamlog.DELETE"
+
+
+DELETE: Final[Deletion[None]] = Deletion()
+"""The result with which the function of `Topic.update` deletes its row."""
+
+
+class _Omitted:
+    def __repr__(self) -> str:
+        return "<omitted>"
+
+
+OMITTED: Final[Any] = _Omitted()
+"""The default of an argument whose omission selects everything. None may be a missing value, and must not do that."""
 
 
 class Formats(NamedTuple):

@@ -17,6 +17,7 @@ from streamlog.errors import (
     StoreForkedError,
     UnknownTopicOrPartitionError,
 )
+from streamlog.errors.schemas import as_mistake
 from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
@@ -65,7 +66,17 @@ class TopicInfo(Handle[K, V]):
         return self.name.__hash__()
 
     def __len__(self) -> int:
+        self._check_sequence("len()")
         return len(self._image().partitions)
+
+    def _check_sequence(self, operation: str) -> None:
+        """Raise TypeError for a table. Its `in` tests keys, so the operation would seem to be about its rows."""
+        if self._formats is not None and self._formats.is_table:
+            message = (
+                f"{operation} of the table {self.name!r} is ambiguous; use its items() for the rows, or its "
+                "attribute partitions"
+            )
+            raise as_mistake(TypeError(message))
 
     def __bool__(self) -> bool:
         return True
@@ -125,12 +136,14 @@ class PartitionedTopic(TopicInfo[K, V]):
         return f"; to look up a row, call get({key!r:.80})" if is_table else ""
 
     def __iter__(self) -> Iterator[Partition]:
+        self._check_sequence("iteration")
         return iter(self.partitions)
 
     @property
     def partitions(self) -> tuple[Partition, ...]:
         """The partitions, in order of their numbers."""
-        return tuple(Partition(self._backend, self.name, number) for number in range(len(self)))
+        numbers = range(len(self._image().partitions))
+        return tuple(Partition(self._backend, self.name, number) for number in numbers)
 
     def alter_config(self, config: Mapping[str, Any] | None = None, **options: Any) -> None:
         """Change options of the topic. A value of `None` resets an option to its default.

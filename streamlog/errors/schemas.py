@@ -59,4 +59,10 @@ def is_mistake(error: BaseException) -> bool:
 
     It ends a run without a retry. The record is not committed, and a job does not use an attempt.
     """
-    return isinstance(error, StreamlogError) and "is_mistake" in error.facts
+    return "is_mistake" in vars(error)
+
+
+def as_mistake(error: Exception) -> Exception:
+    """Mark an existing error of any class as a mistake in the program, and return it."""
+    vars(error)["is_mistake"] = True
+    return error

@@ -257,7 +257,9 @@ def sql(*statements):
 
 def sql_restart(scene):
     """Keep the items in the buffer of a join, whose other side arrives after the query has been stopped."""
-    signals = scene.cluster.declare_topic("signals", key=str, value=str, partitions=len(scene.source))
+    signals = scene.cluster.declare_topic(
+        "signals", key=str, value=str, partitions=len(scene.source.partitions)
+    )
     scene.run_sql(
         f"CREATE STREAM copies AS SELECT {COLUMNS} FROM items i JOIN signals s WITHIN 1 HOUR ON i.shop = s.key"
     )

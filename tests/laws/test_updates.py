@@ -6,11 +6,11 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from streamlog import Topic, aio
+from streamlog import DELETE, Topic, aio
 from streamlog.aio.waiting import Workers
 from streamlog.client.services.appender import Appender
 from streamlog.client.topics.row_update import RowUpdate
-from streamlog.errors import IllegalStateError
+from streamlog.errors import ConfigError, IllegalStateError
 from tests.laws.cells import cells
 from tests.laws.rivals import (
     KEY,
@@ -264,20 +264,18 @@ def test_process_keeps_a_field_that_was_added_to_its_class(cluster):
 
 
 @cells(retention={"unlimited": -1, "limited": "1d"}, where=in_a_directory)
-def test_unchanged_row_is_written_only_to_renew_it(cluster, warned, retention):
+def test_unchanged_row_is_written_only_to_renew_it(cluster, retention):
     table = declare(cluster, retention_ms=retention)
-    assert table.update(KEY, lambda holder: None) is None
     assert table.update(KEY, lambda holder: holder, default=1) == 1
-    assert (
-        table.update(KEY, lambda holder: holder or 2, renew=False) == 1
-    )  # this follows the warning's advice
-    assert ([record.value for record in table.read()], warned.take()) == ([1], [])
-    assert table.update(KEY, lambda holder: holder or 2) == 1
     if retention == -1:
-        assert [record.value for record in table.read()] == [1]
-        return
-    assert [record.value for record in table.read()] == [1, 1]
-    assert "[update-renews-row]" in warned.take()[0]
+        assert table.update(KEY, lambda holder: holder or 2) == 1
+    else:
+        with pytest.raises(ConfigError, match=r"renew=True.*renew=False"):
+            table.update(KEY, lambda holder: holder or 2)
+    assert table.update(KEY, lambda holder: holder or 2, renew=False) == 1
+    assert [record.value for record in table.read()] == [1]
+    assert table.update(KEY, lambda holder: holder or 2, renew=True) == 1
+    assert len(list(table.read())) == (1 if retention == -1 else 2)
     assert table.update(KEY, increment) == 2
 
 
@@ -331,7 +329,7 @@ def test_new_row_and_tombstone_get_the_current_time_without_renewal(cluster):
     table.write(10, key=KEY, timestamp=1_600_000_000_000)
     table.write(10, key=8, timestamp=1_600_000_000_000)
     now_ms = table.write(0, key=9).timestamp
-    table.update(8, lambda _: None, renew=False)
+    table.update(8, lambda _: DELETE, renew=False)
     table.alter_config(cleanup_policy="compact,delete", retention_ms="1d")
     assert table.update(KEY, increment, default=0, renew=False) == table.get(KEY) == 1
     assert next(table.read(key=8, last=1)).timestamp >= now_ms

@@ -22,10 +22,10 @@ import itertools
 from collections import ChainMap, defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, nullcontext
-from functools import partial
+from functools import cached_property, partial
 from operator import itemgetter
 from types import GeneratorType
-from typing import TYPE_CHECKING, Any, Final, get_origin
+from typing import TYPE_CHECKING, Any, Final, cast, get_origin
 from weakref import WeakKeyDictionary
 
 from streamlog.client.consuming.consumer import Consumer, engine_of
@@ -67,11 +67,11 @@ from streamlog.values.foreign_types import is_pydantic
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
-    from streamlog.client.cluster_core import ClusterCore
     from streamlog.client.groups.error_policy import ErrorPolicy
     from streamlog.client.producing.producer import Producer
     from streamlog.client.producing.topic_buffer import TopicBuffer
     from streamlog.client.reading.record_decoder import Spelling
+    from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.client.services.letters import DeadLetters
     from streamlog.client.services.offset_history import OffsetHistory
     from streamlog.client.services.record_sizes import OutputSizes
@@ -117,7 +117,7 @@ class ProcessRun(GroupRun):
         make_sizes: Callable[[ProducerConfig, Iterable[str]], OutputSizes],
         producer_options: Mapping[str, Any],
         options: Mapping[str, Any],
-        cluster: ClusterCore,
+        cluster: ClusterClients,
         history: OffsetHistory,
     ) -> None:
         isolation = {"isolation_level": "read_committed"} if exactly_once else {}
@@ -125,6 +125,7 @@ class ProcessRun(GroupRun):
         serializers: dict[str, Any] = {name: options.pop(name) for name in SERIALIZERS if name in options}
         super().__init__(backend, group, handler, workers, policy, options)
         self._backend = backend
+        self._cluster = cluster
         self._to = to
         self.to = name_of(to)
         self.exactly_once = exactly_once
@@ -148,9 +149,8 @@ class ProcessRun(GroupRun):
                 self._key_class = class_of(formats.key)
                 self._value_class = cls
         self._table_results: TableResults | None = None
-        if (formats := formats_of(to)) and formats.is_table:
-            subject = f"group {group.group_id!r} on topic {self.to!r}"
-            self._table_results = TableResults(subject, _is_value, self._fits_topic)
+        if self.to is not None and (formats := formats_of(to)) and formats.is_table:
+            self._table_results = TableResults(self.to, _is_value, self._fits_topic, self._has_row)
 
     def _run_workers(self) -> None:
         forget_reads()
@@ -275,6 +275,23 @@ class ProcessRun(GroupRun):
         except SerializationError:
             return False
         return True
+
+    @cached_property
+    def _table(self) -> Iterable[object]:
+        """The default output as a blocking handle of this cluster, whatever `to` is a handle of."""
+        return self._cluster.topic(cast(str, self._to))
+
+    def _has_row(self, record: Record) -> bool:
+        """Return whether the default output table has a row with the key that a value for a record would get."""
+        assert self._to is not None
+        check_may_block()
+        key = record.key
+        if self._passed_keys is not None:
+            key = self._passed_keys.converted(record, self._to, self._serializer.for_topic(self._to)[1])
+        try:
+            return key in self._table
+        except SerializationError:
+            return False
 
     def _checked(self, buffer_of: BufferOf, read: Record, result: Any) -> tuple[str | None, Output]:
         """Serialize and validate one output, and return it with its topic (None if it has none).

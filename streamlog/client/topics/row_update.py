@@ -23,14 +23,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.broker.requests.update_batches import OUTDATED, RowCondition, update_batch
 from streamlog.client.cluster_core import component_of, runtime_of
+from streamlog.client.handles import DELETE
 from streamlog.client.producing.producer import backend_of, place_alone
 from streamlog.client.producing.watched_topics import Write, report, watchers
 from streamlog.client.services.appender import Appender
 from streamlog.client.services.record_sizes import explained
-from streamlog.client.topics.missing_returns import omits_a_result, returns_nothing
 from streamlog.client.topics.stored_rows import Found
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.errors import ConfigError, RecordTooLargeError, StreamlogTimeoutError, VersionConflictError
@@ -88,7 +87,6 @@ class RowUpdate:
         self._basis: CurrentRow | None = None
         """The row that the function was last given."""
         self._proposed: Record | None = None
-        self._argument: Any = None
         self._attempt_ms = self._waited_ms = 0
         self._has_claimed = False
         self._partitions = self._rows.updated_partitions
@@ -127,9 +125,18 @@ class RowUpdate:
                 return self.value
 
     def propose(self, value: Any) -> None:
-        """Accept the function's result."""
-        self._argument = self.value
-        self.value = value
+        """Accept the function's result. Raise ConfigError for None, unless the function was given no row."""
+        assert self._basis is not None
+        if value is None and (self._basis.row is not None or self._default is not None):
+            raise ConfigError(
+                f"the function of update() returned None for the row {self._given_key!r:.80} of "
+                f"{self._rows.topic!r}, so nothing was written; return the row, or streamlog.DELETE to delete it",
+                option="function",
+                value=repr(self._function),
+                allowed="a function that returns the new value or streamlog.DELETE",
+                is_mistake=True,
+            )
+        self.value = None if value is DELETE else value
         self._proposed = None
         self._has_claimed = False
 
@@ -143,8 +150,6 @@ class RowUpdate:
         basis = self._basis
         if self.needs_call:
             assert basis is not None
-            if self.value is None and self._argument is not None:
-                self._check_deletion(basis)
             record = self._records.serialized(self.value, self._given_key, None)
             self._proposed = self._rows.with_foreign_fields(basis.row, record)
             self._attempt_ms = self._runtime.clock.monotonic_ms() - self._called_ms
@@ -171,32 +176,8 @@ class RowUpdate:
     def _value_of(self, current: CurrentRow) -> Any:
         return _fresh(self._default) if current.row is None else self._rows.value_of(current.row)
 
-    def _check_deletion(self, basis: CurrentRow) -> None:
-        """Raise ConfigError if the function has returned None by accident."""
-        if returns_nothing(self._function, self._argument):
-            is_accident = self._has_changed_argument(basis)
-        elif omits_a_result(self._function, self._argument):
-            is_accident = basis.row is not None or self._has_changed_argument(basis)
-        else:
-            is_accident = False
-        if is_accident:
-            raise ConfigError(
-                f"the function of update() ended without a result for the row {self._given_key!r:.80} of "
-                f"{self._rows.topic!r}, so nothing was written; return the row, or write `return None` to delete it",
-                option="function",
-                value=repr(self._function),
-                allowed="a function that returns the new value",
-            )
-
-    def _has_changed_argument(self, basis: CurrentRow) -> bool:
-        if self._argument is self._default:
-            return False
-        before = self._records.serialized(self._value_of(basis), self._given_key, None)
-        after = self._records.serialized(self._argument, self._given_key, None)
-        return bool(before.value != after.value)
-
     def _needs_write(self, current: CurrentRow) -> bool:
-        """Return whether storing the proposed record has an effect. Warn if it only postpones the row's expiry."""
+        """Return whether storing the proposed record has an effect, if only on the row's expiry."""
         assert self._proposed is not None
         stored_value = None if current.latest is None else current.latest.value
         if self._proposed.value != stored_value:
@@ -209,8 +190,13 @@ class RowUpdate:
         if self._renew is False or not limits.expired_times(current.found.views):
             return False
         if self._renew is None:  # renewing a session and failing to take a lock look the same
-            message = f"update() left the row {self._given_key!r:.80} unchanged, but restarted its retention"
-            pitfalls.warn("update-renews-row", f"topic {self._rows.topic!r}", message, count=0)
+            raise ConfigError(
+                f"update() left the row {self._given_key!r:.80} of {self._rows.topic!r} unchanged, and that "
+                "table's rows expire; pass renew=True to restart the row's retention, or renew=False to keep its expiry",
+                option="renew",
+                allowed="True or False",
+                is_mistake=True,
+            )
         return True
 
     def _send(self, current: CurrentRow, *, is_outdated: bool) -> bool:

@@ -6,15 +6,24 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast, overload
 
-from streamlog import pitfalls
-from streamlog.client.handles import DEFAULT_BYTES, DEFAULT_JSON, Formats, Handle, K, NoneT, RowT, T, V
+from streamlog.client.handles import (
+    DEFAULT_BYTES,
+    DEFAULT_JSON,
+    OMITTED,
+    Deletion,
+    Formats,
+    Handle,
+    K,
+    NoneT,
+    RowT,
+    T,
+    V,
+)
 from streamlog.client.partition import PartitionInfo
 from streamlog.client.topic_metadata import PartitionedTopic
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
-from streamlog.errors import (
-    SerializationError,
-    UnsupportedOperationError,
-)
+from streamlog.errors import SerializationError, UnsupportedOperationError
+from streamlog.errors.schemas import as_mistake
 from streamlog.record import HeadersLike, Record, RecordMetadata
 
 if TYPE_CHECKING:
@@ -53,7 +62,7 @@ def record_counts(topic: Topic) -> dict[int, int]:
 
     backend = cast("LogBackend", topic._backend)
     has_transactions = TRANSACTION_STATE_TOPIC in backend.topics
-    hosted = [(number, backend.partition(topic.name, number)) for number in range(len(topic))]
+    hosted = [(number, backend.partition(topic.name, number)) for number in range(len(topic.partitions))]
     return {
         number: count_records(
             backend.leader_of(partition).reader, partition, has_transactions=has_transactions
@@ -66,7 +75,8 @@ class Topic(PartitionedTopic[K, V]):
     """A topic, which behaves as a sequence of its partitions.
 
     Get one from `Cluster.declare_topic`, which gives it formats, or from `Cluster.create_topic` or `Cluster.topic`.
-    `topic[0]` is the first partition, and `len(topic)` is the number of partitions.
+    `topic[0]` is the first partition, and `len(topic)` is the number of partitions. For a table, `len` and iteration
+    raise TypeError: use `items()` or `partitions`.
 
     Attributes:
         name (str): The topic name.
@@ -101,19 +111,14 @@ class Topic(PartitionedTopic[K, V]):
         return topic_html(self)
 
     def __contains__(self, item: object) -> bool:
-        """Return whether `item` is one of the partitions, or a key that has a row in this table."""
+        """Return whether `item` is one of the partitions, or a key that has a row. Raise the errors of `get`."""
         if isinstance(item, PartitionInfo):
             return item in self.partitions
         try:
             return records_of(self).rows.contains(item)
-        except (
-            SerializationError,
-            UnsupportedOperationError,
-        ) as error:  # as for a dict, `in` accepts any object
-            pitfalls.warn(
-                "key-never-matches", f"topic {self.name!r}", f"`in` is always false: {error}", count=0
-            )
-            return False
+        except (SerializationError, UnsupportedOperationError) as error:
+            as_mistake(error)
+            raise
 
     def write(
         self,
@@ -147,7 +152,7 @@ class Topic(PartitionedTopic[K, V]):
     def read(
         self,
         *,
-        key: K | None = None,
+        key: K = OMITTED,
         since: datetime | timedelta | str | int | None = None,
         until: datetime | timedelta | str | int | Record[Any, Any] | tuple[int, int, int] | None = None,
         last: int | None = None,
@@ -157,7 +162,8 @@ class Topic(PartitionedTopic[K, V]):
         """Iterate over the committed records that the topic has now. Those of each partition are in order.
 
         Args:
-            key: Read only the records with this key. Without `index=True`, this scans the keys of all partitions.
+            key: Read only the records with this key, which cannot be None. Without `index=True`, this scans the
+                keys of all partitions.
             since: Read only the records with this timestamp or a later one. It is an aware `datetime`, milliseconds
                 since the epoch, or a duration before now, as a `timedelta` or a string such as `"15m"`.
             until: Read only the records before a time, given like `since`, or before a record or its
@@ -178,9 +184,9 @@ class Topic(PartitionedTopic[K, V]):
             SerializationError: `key` does not have the declared type.
             ConfigError: Another argument is invalid, or both `until` and `follow` are given.
         """
-        from streamlog.client.topics.topic_reading import check_follow
+        from streamlog.client.topics.topic_reading import check_selection
 
-        check_follow(follow, until)
+        check_selection(key, follow, until)
         reading = records_of(self).reading(key, since, until, last, on_error)
         if not follow:
             return reading.records()
@@ -237,7 +243,7 @@ class Topic(PartitionedTopic[K, V]):
     def update(
         self: Handle[Any, RowT | None],
         key: K,
-        function: Callable[[RowT | None], RowT | NoneT],
+        function: Callable[[RowT | None], RowT | Deletion[NoneT] | NoneT],
         default: None = None,
         *,
         renew: bool | None = None,
@@ -246,7 +252,7 @@ class Topic(PartitionedTopic[K, V]):
     def update(
         self: Handle[Any, RowT | None],
         key: K,
-        function: Callable[[RowT], RowT | NoneT],
+        function: Callable[[RowT], RowT | Deletion[NoneT]],
         default: RowT,
         *,
         renew: bool | None = None,
@@ -261,21 +267,20 @@ class Topic(PartitionedTopic[K, V]):
 
         Args:
             key: The key, of the declared type.
-            function: Takes the current value, and returns the new one, or None to delete the row. It is called
-                again if the row has changed meanwhile, so it should have no side effects. If it raises an
+            function: Takes the current value, and returns the new one, or `streamlog.DELETE` to delete the row. It
+                is called again if the row has changed meanwhile, so it should have no side effects. If it raises an
                 exception, nothing is written. Nor is an unchanged row, unless that renews it.
             default: The function gets a copy of this if the key has no row.
             renew: With False, an existing row keeps its timestamp, and so its expiry. With True, its retention
-                restarts, even if it is unchanged. The default does the same, but warns of an unchanged row.
+                restarts, even if it is unchanged. By default, a change restarts it.
 
         Returns:
-            The new value.
+            The new value, or None if the key has no row now.
 
         Raises:
-            UnsupportedOperationError: The topic was not declared with `table=True`, the cluster is on `kafka://`,
-                or the directory's owner runs a version without `update`.
-            ConfigError: The function returns None, and its source shows that it has omitted a result. Or `renew`
-                is False, and the table uses `LogAppendTime`.
+            UnsupportedOperationError: The topic was not declared with `table=True`, or the cluster is on `kafka://`.
+            ConfigError: The function returns None for a row or a default. Or it leaves a row that expires
+                unchanged, and `renew` is omitted. Or `renew` is False, and the table uses `LogAppendTime`.
             IllegalStateError: The caller's own open transaction has written to the key.
             StreamlogTimeoutError: The delivery timeout of two minutes has passed. If the error is `indefinite`,
                 the new value may have been stored.
@@ -381,7 +386,12 @@ class Topic(PartitionedTopic[K, V]):
 
         make_consumer = partial(self._make_consumer, **_VIEW_CONSUMER_OPTIONS)
         return TopicView(
-            self.name, make_consumer, len(self), *arguments, cluster=self._cluster, formats=self._formats
+            self.name,
+            make_consumer,
+            len(self.partitions),
+            *arguments,
+            cluster=self._cluster,
+            formats=self._formats,
         )
 
     def delete(self) -> None:

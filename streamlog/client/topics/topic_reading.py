@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog import pitfalls
 from streamlog.client.cluster_core import check_open, component_of, runtime_of
+from streamlog.client.handles import OMITTED
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
@@ -20,6 +21,7 @@ from streamlog.client.reading.time_floors import TimeFloors
 from streamlog.columns import FIELDS, Columns
 from streamlog.config.durations import AWARE_DATETIME, parse_duration, timestamp_ms
 from streamlog.errors import DeserializationError
+from streamlog.errors.schemas import as_mistake
 from streamlog.errors.wording import invalid_argument
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import INFO, Logger
@@ -106,7 +108,7 @@ class TopicReading:
             if isinstance(time, int) and 0 < time < SECONDS_MAX
         ]
         """The arguments that may be in seconds instead of milliseconds."""
-        self._keys = None if key is None else [decoder.canonical_key(key)]
+        self._keys = None if key is OMITTED else [decoder.canonical_key(key)]
         now_ms = 0 if since is None and until is None else runtime_of(cluster).clock.wall_ms()
         self._since_ms = 0 if since is None else _time_ms("since", since, now_ms)
         self._until = None if until is None else _position(until, now_ms)
@@ -312,8 +314,11 @@ def decoded_singly(decoder: RecordDecoder, records: Iterable[Record], remedy: st
     yield decoded
 
 
-def check_follow(follow: object, until: object) -> None:
-    """Raise ConfigError unless the argument `follow` of `Topic.read` is valid."""
+def check_selection(key: object, follow: object, until: object) -> None:
+    """Raise ConfigError for the invalid arguments of `Topic.read` that can be recognized without blocking."""
+    if key is None:
+        expected = "a key; to read the records of all keys, omit the argument"
+        raise as_mistake(invalid_argument("key", key, expected, allowed="a key", call="read"))
     if not isinstance(follow, bool):
         raise invalid_argument("follow", follow, "True or False")
     if follow and until is not None:

@@ -43,17 +43,6 @@ PITFALLS: Final = (
         "read",
     ),
     Pitfall(
-        "result-is-not-a-row",
-        "A `process` handler that fills a table returns `None` for a tombstone, which deletes nothing, or a list of "
-        "values, which replace each other.",
-        "Return `(record.key, row)`, with `None` as the row to delete it. To keep the row, return `[]`.",
-    ),
-    Pitfall(
-        "update-renews-row",
-        "In a table whose rows expire, `update` restarts the retention of a row that it leaves unchanged.",
-        "Pass `renew=False` to keep the row's expiry, or `renew=True` to restart it.",
-    ),
-    Pitfall(
         "expired-rows-kept",
         "A view, store, join or sink keeps the rows of a table after they have expired, because that writes no "
         "tombstone.",

@@ -248,9 +248,9 @@ class Twins:
         elif action == "clean":
             self.cluster.clean()
             replica_of(self.cluster, "p").close()  # it would keep a row that a resent copy has replaced
-        elif len(self.topics[0]) < 5:
+        elif len(self.topics[0].partitions) < 5:
             for topic in self.topics:
-                topic.add_partitions(len(topic) + 1)
+                topic.add_partitions(len(topic.partitions) + 1)
 
     def results(self, topic):
         """Return all lookups, and the warnings that SQL attaches to its own."""

@@ -11,6 +11,7 @@ import pytest
 
 import streamlog
 from streamlog import pitfalls
+from streamlog.client.handles import OMITTED
 from tests.support.backend_kinds import committed
 from tests.support.named_warnings import warnings_as_errors
 from tests.support.sharing import open_guest
@@ -108,7 +109,7 @@ class Model:
 
     def add_partition(self):
         self.written.alter_config(delete_retention_ms="1d")
-        self.written.add_partitions(len(self.written) + 1)
+        self.written.add_partitions(len(self.written.partitions) + 1)
         self.has_moved_keys = True
         pitfalls.ignore(self, frozenset({"tombstones-miss-values"}))
         self.resources.callback(pitfalls.stop_ignoring, self)
@@ -148,9 +149,9 @@ class Model:
             assert (sorted(row.version for row in found), found.warnings) == (sorted(expected), ())
         times = sorted(record.timestamp for record in committed(self.owner, "t"))
         since, last = self.random.randint(0, self.version), self.random.randint(1, 5)
-        for only in (None, key):
+        for only in (OMITTED, key):
             changes = [self.changes[time] for time in times if time >= since]
-            changes = [change for change in changes if only in (None, change[0])]
+            changes = [change for change in changes if only in (OMITTED, change[0])]
             records = sorted(table.read(key=only, since=since), key=lambda record: record.timestamp)
             assert [(record.key, record.value) for record in records] == changes
             assert list(table.read(key=only, since=since, last=last)) == records[-last:]

@@ -8,7 +8,6 @@ import pytest
 
 import streamlog
 from streamlog import aio
-from streamlog.broker.partitions import producing
 from streamlog.broker.requests.api import Produce
 from streamlog.broker.requests.update_batches import RowCondition, update_batch
 from streamlog.broker.turns.pending import Pending
@@ -40,7 +39,7 @@ def increment(count):
     return count + 1
 
 
-def test_none_deletes_and_a_failure_writes_nothing(cluster):
+def test_delete_removes_the_row_and_a_failure_writes_nothing(cluster):
     table = declare(cluster, str, max_message_bytes=1_000)
     assert [table.update("a", lambda old, new=new: old or new) for new in "xy"] == ["x", "x"]
     for key, function, error in [
@@ -54,7 +53,7 @@ def test_none_deletes_and_a_failure_writes_nothing(cluster):
     ]:
         with pytest.raises(error):
             table.update(key, function)
-    assert table.update("a", lambda _: None) is None and "a" not in table
+    assert table.update("a", lambda _: streamlog.DELETE) is None and "a" not in table
     assert [record.value for record in table.read()] == ["x", None]
     with pytest.raises(UnsupportedOperationError, match="table=True"):
         cluster.topic("t").update(b"a", bytes)
@@ -114,18 +113,6 @@ def test_read_only_cluster(tmp_path):
         declare(owner)
     with streamlog.open(tmp_path, mode="r") as reader, pytest.raises(ReadOnlyError):
         declare(reader).update("a", increment)
-
-
-@pytest.mark.parametrize("brokers", [1, 2])
-def test_owner_that_knows_only_event_stores_writes_nothing(tmp_path, monkeypatch, brokers):
-    monkeypatch.setattr(producing, "is_update", lambda batch: False)
-    with cluster_of_kind("guest", tmp_path, brokers=brokers) as cluster:
-        table = declare(cluster, cleanup_policy="delete")
-        table.write(1, key="a")
-        with pytest.raises(UnsupportedOperationError, match=r"0\.2\.0"):
-            table.update("a", increment)
-        monkeypatch.undo()
-        assert table.update("a", increment) == 2
 
 
 @pytest.mark.exclusive("it puts a request into the broker's inbox")

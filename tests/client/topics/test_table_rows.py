@@ -80,12 +80,39 @@ def test_deleted_table_is_freed_when_another_is_loaded(cluster):
     assert table_replica.replica_of(cluster, "other")._rows is None
 
 
-@pytest.mark.parametrize(("is_table", "key"), [(True, "7"), (False, 7)])
-def test_in_warns_if_it_cannot_be_true(cluster, is_table, key):
-    topic = cluster.declare_topic("t", key=int, value=int, table=is_table)
+@pytest.mark.parametrize(
+    ("is_table", "key", "error"), [(True, "7", SerializationError), (False, 7, UnsupportedOperationError)]
+)
+def test_in_raises_what_get_raises(cluster, is_table, key, error):
+    topic = cluster.declare_topic("t", key=int, value=int, table=is_table, partitions=2)
     topic.write(1, key=7)
-    with warnings_as_errors("key-never-matches"):
-        assert key not in topic
+    for lookup in topic.get, topic.__contains__:
+        with pytest.raises(error):
+            lookup(key)
+    with pytest.raises(error):
+        cluster.consumer_group("g", [topic]).run(lambda _: key in topic, on_error="skip", stop_at_end=True)
+    assert topic[1] in topic
+
+
+@pytest.mark.parametrize("operation", [len, iter, list, reversed, sorted])
+def test_table_is_no_sequence(cluster, operation):
+    async def main():
+        async with aio.open(":memory:") as other:
+            check(await other.declare_topic("t", table=True, partitions=2))
+
+    def check(table):
+        with pytest.raises(TypeError, match=r"items\(\).*partitions"):
+            operation(table)
+        assert table and [partition.number for partition in table.partitions] == [0, table[1].number]
+
+    asyncio.run(main())
+    check(table := cluster.declare_topic("t", table=True, partitions=2))
+    assert len(cluster.topic("t")) == 2
+    table.write(b"1", key=b"a")
+    with pytest.raises(TypeError):
+        cluster.consumer_group("g", [table]).run(
+            lambda _: operation(table), on_error="skip", stop_at_end=True
+        )
 
 
 def test_imported_rows_are_read_through_their_class(cluster):
@@ -315,7 +342,7 @@ def test_memory_of_a_row(cluster):
 def test_expired_rows_are_freed(cluster):
     table = declare(cluster, value=bytes, retention_ms="1d")
     for start in range(0, 5000, 500):
-        for partition in table:
+        for partition in table.partitions:
             partition.delete_records(-1)
         fill(cluster, range(start, start + 500), b"x" * 1000)
         assert len(table.items()) == 500

@@ -13,6 +13,7 @@ import pytest
 
 import streamlog
 from streamlog import aio
+from streamlog.client.handles import OMITTED
 from streamlog.client.reading import time_floors
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.errors import ConfigError, UnknownTopicOrPartitionError
@@ -52,7 +53,7 @@ def small_blocks(monkeypatch):
     monkeypatch.setattr(time_floors, "BLOCK_OFFSETS", 8)
 
 
-@pytest.mark.parametrize("key", [None, "a"])
+@pytest.mark.parametrize("key", [OMITTED, "a"], ids=["all", "a"])
 @pytest.mark.parametrize("kind", [*KINDS, "indexed"])
 def test_pages_neither_skip_nor_repeat_records_of_equal_time(kind, key, tmp_path):
     with cluster_of_kind(kind.replace("indexed", "owner"), tmp_path) as cluster:
@@ -81,7 +82,7 @@ def test_pages_neither_skip_nor_repeat_records_that_are_out_of_order(kind, disor
     with cluster_of_kind(kind.replace("indexed", "owner"), tmp_path) as cluster:
         topic = declare(cluster, index=kind == "indexed")
         fill(cluster, topic, [START_MS + DISORDERS[disorder](number, choose) for number in range(60)])
-        for key, size in (None, 7), ("a", 4):
+        for key, size in (OMITTED, 7), ("a", 4):
             pages, cursor = [], (sys.maxsize, 0, 0)
             while page := list(topic.read(key=key, last=size, until=cursor)):
                 pages, cursor = page + pages, page[0]

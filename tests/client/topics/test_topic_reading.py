@@ -98,6 +98,7 @@ def test_asyncio_awaits_on_error():
 def test_invalid_arguments_are_rejected_by_the_call(cluster):
     topic = cluster.declare_topic("t", key=int, value=int)
     for option, value in [
+        ("key", None),
         ("last", -1),
         ("last", "3"),
         ("since", datetime(2026, 1, 1)),

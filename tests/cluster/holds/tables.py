@@ -35,7 +35,7 @@ class Prices:
 
     def seal(self):
         """Write to every partition, because the newest batch is not compacted."""
-        for number in range(len(self.table)):
+        for number in range(len(self.table.partitions)):
             self.table.write(0, key=f"last-{number}", partition=number)
 
     def wait(self, duration="25h"):

@@ -217,9 +217,10 @@ def table_rows(cluster: streamlog.Cluster) -> None:
     assert_type(stock.get("tea", 0), int)
     assert_type(stock.items(on_error="skip"), list[tuple[str, int]])
     assert_type(stock.update("tea", lambda count: count - 1, default=0), int)
-    assert_type(stock.update("tea", lambda count: count - 1 or None, default=0), int | None)
+    assert_type(stock.update("tea", lambda count: count - 1 or streamlog.DELETE, default=0), int | None)
     assert_type(seats.update("12A", lambda holder: holder or "alice"), str)
-    assert_type(seats.update("12A", lambda holder: None), str | None)
+    assert_type(seats.update("12A", lambda holder: streamlog.DELETE), str | None)
+    assert_type(seats.update("12A", lambda holder: holder.upper() if holder else None), str | None)
 
 
 async def table_rows_in_asyncio(cluster: streamlog.aio.Cluster) -> None:

@@ -58,7 +58,9 @@ class Office:
 
     def compact(self):
         self.cluster.clean()
-        assert len(read_records(self.cluster, "entries")) < sum(part.high_watermark for part in self.entries)
+        assert len(read_records(self.cluster, "entries")) < sum(
+            part.high_watermark for part in self.entries.partitions
+        )
 
     def selected(self, least):
         return {row.id: row.hours for row in self.rows.values() if row.hours > least}
