@@ -167,10 +167,9 @@ class Topic(PartitionedTopic[K, V]):
             since: Read only the records with this timestamp or a later one. It is an aware `datetime`, milliseconds
                 since the epoch, or a duration before now, as a `timedelta` or a string such as `"15m"`.
             until: Read only the records before a time, given like `since`, or before a record or its
-                `(timestamp, offset, partition)`. Pass the first record of a page to get the page before it. `last`
-                then takes the newest of all earlier records, even if timestamps are out of order.
-            last: Take this many matching records from the end of each partition, and yield as many of the newest
-                among them. They are ordered by timestamp, oldest first. Skipped records count too.
+                `(timestamp, offset, partition)`. Pass the first record of a page to get the page before it.
+            last: Read only this many of the newest matching records, in the order of their
+                `(timestamp, offset, partition)`. Records that `on_error` passes over do not count.
             follow: Continue with the records that are committed after this call, until the iterator or the cluster
                 is closed. Any thread may close it. With `last=0`, yield only those records.
             on_error: The policy for a record that cannot be decoded: `"raise"`, `"skip"`, or a function that is
@@ -182,7 +181,7 @@ class Topic(PartitionedTopic[K, V]):
         Raises:
             DeserializationError: A record does not have the declared type, and `on_error` is `"raise"`.
             SerializationError: `key` does not have the declared type.
-            ConfigError: Another argument is invalid, or both `until` and `follow` are given.
+            ConfigError: Another argument is invalid, as is a time in seconds, or both `until` and `follow` are given.
         """
         from streamlog.client.topics.topic_reading import check_selection
 

@@ -5,25 +5,22 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from inspect import iscoroutine
-from itertools import chain, repeat
-from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog import pitfalls
 from streamlog.client.cluster_core import check_open, component_of, runtime_of
 from streamlog.client.handles import OMITTED
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
+from streamlog.client.reading.pages import Page, Position, position_of, records_before
 from streamlog.client.reading.record_decoder import RecordDecoder, records_in
-from streamlog.client.reading.stale_copies import LogPosition
-from streamlog.client.reading.time_floors import TimeFloors
+from streamlog.client.reading.time_bounds import Blocks, TimeBounds
 from streamlog.columns import FIELDS, Columns
 from streamlog.config.durations import AWARE_DATETIME, parse_duration, timestamp_ms
 from streamlog.errors import DeserializationError
 from streamlog.errors.schemas import as_mistake
 from streamlog.errors.wording import invalid_argument
-from streamlog.record import Record, TopicPartition
+from streamlog.record import NO_TIMESTAMP, Record, TopicPartition
 from streamlog.runtime import INFO, Logger
 
 if TYPE_CHECKING:
@@ -33,13 +30,12 @@ if TYPE_CHECKING:
 POLL_SECONDS: Final = 1.0
 BATCH_RECORDS: Final = 160
 """The number of records that are decoded together. Their objects are too few to start a garbage collection."""
+RETRIED_RECORDS_MAX: Final = 10_000
+"""The limit of the growing pages in which `last` searches past unreadable records."""
 SECONDS_MAX: Final = 10**10
 """Above any present time in seconds, and below any in milliseconds."""
 Batch = list[Record] | DeserializationError
 """Decoded records, or the error of the record that comes next."""
-Position = tuple[int, int, int]
-"""A record's timestamp, offset and partition, by which `last` sorts and `until` compares."""
-_ORDER: Final = attrgetter("timestamp", "offset", "partition")
 
 
 class DecodingPolicy:
@@ -53,6 +49,7 @@ class DecodingPolicy:
             )
         self._method = method
         self._on_error = on_error
+        self.raises = on_error == "raise"
 
     def records(self, batches: Iterable[Batch]) -> Generator[Record, None, None]:
         """Yield the decoded records, and apply the policy to the others."""
@@ -70,7 +67,7 @@ class DecodingPolicy:
         if callable(self._on_error):
             assert error.record is not None
             return self._on_error(error.record, error)
-        if self._on_error == "raise":
+        if self.raises:
             raise error
         message = "%s() skipped record %s of %s-%s: %s"
         Logger("streamlog.topics").log(
@@ -107,15 +104,35 @@ class TopicReading:
             for name, time in (("since", since), ("until", until))
             if isinstance(time, int) and 0 < time < SECONDS_MAX
         ]
-        """The arguments that may be in seconds instead of milliseconds."""
+        """The arguments that are times in early 1970, until the topic has shown a record of such a time."""
         self._keys = None if key is OMITTED else [decoder.canonical_key(key)]
         now_ms = 0 if since is None and until is None else runtime_of(cluster).clock.wall_ms()
         self._since_ms = 0 if since is None else _time_ms("since", since, now_ms)
         self._until = None if until is None else _position(until, now_ms)
-        self._has_cursor = isinstance(until, (Record, tuple, list))
         self._start: tuple[str, Sequence[ReplicaState]] | None = None
+        if self._in_seconds:
+            with closing(LogFollower(cluster, self.topic)) as follower:
+                spans = stable_ranges(follower.views()[1]).items()
+                self._check_unit(follower.read_spans(spans, frozenset({"timestamp"})))
         if last != 0:
             check_pending_outputs(cluster, decoder.topic, self._keys, decoder.spelling, self._since_ms)
+
+    def _check_unit(self, parts: Iterable[Columns]) -> None:
+        """Raise ConfigError if there are records, and their times show that an argument must be in seconds."""
+        has_records = False
+        for part in filter(len, parts):
+            if min(part.timestamps or ()) < SECONDS_MAX:
+                self._in_seconds = []
+                return
+            has_records = True
+        if has_records:
+            expected = (
+                f"milliseconds since the epoch, but this is a time in 1970, before every record of {self.topic!r}; "
+                "multiply seconds by 1000, or pass an aware datetime or a duration such as '1h'"
+            )
+            raise as_mistake(
+                invalid_argument(*self._in_seconds[0], expected, allowed="milliseconds", call="read")
+            )
 
     def fix_start(self) -> tuple[str, Sequence[ReplicaState]]:
         """Return the topic's ID and the offsets that it had at the first call. `batches` then ends at those."""
@@ -135,7 +152,7 @@ class TopicReading:
             if self._last is None:
                 yield from self.decoded(self._all(follower), records_max)
             elif self._last:
-                yield from self._one_by_one(self._newest(follower, self._last))
+                yield from self._last_readable(follower, self._last)
 
     def decoded(self, parts: Iterable[Columns], records_max: int = BATCH_RECORDS) -> Iterator[Batch]:
         """Yield the matching records among some stored ones."""
@@ -156,28 +173,30 @@ class TopicReading:
     def _first_offsets(self, follower: LogFollower, numbers: Iterable[int], time_ms: int) -> dict[int, int]:
         """Return the offset of the first record at or after a time, for each of these partitions that has one."""
         partitions = [TopicPartition(self.topic, number) for number in numbers]
-        firsts = follower.consumer.offsets_for_times(dict.fromkeys(partitions, time_ms))
+        firsts = follower.consumer.offsets_for_times(dict.fromkeys(partitions, time_ms)) if partitions else {}
         return {tp.partition: first.offset for tp, first in firsts.items() if first is not None}
 
-    def _trimmed(self, follower: LogFollower, ranges: dict[int, range]) -> dict[int, range]:
-        """Shorten the ranges of a scan by the offsets at which all records are after `until`."""
-        if self._until is None or self._in_seconds:  # the warning needs to see a record
-            return ranges
+    def _blocks(self, follower: LogFollower, number: int) -> Blocks:
         topic_id, views = self.fix_start()
-        floors = component_of(self.cluster, TimeFloors, self.topic)
-        trimmed = {}
-        for number, offsets in ranges.items():
-            view = views[number]
-            end = LogPosition(topic_id, view.leader_epoch, view.high_watermark)
-            trimmed[number] = offsets and floors.trimmed(
-                follower, number, offsets, view.log_start_offset, end, self._until[0]
-            )
-        return trimmed
+        return component_of(self.cluster, TimeBounds, self.topic).blocks(
+            follower, topic_id, number, views[number]
+        )
 
-    def _indexed(self, unread: dict[int, range], tails: dict[int, list[Record]] | None) -> Iterator[Columns]:
+    def _trimmed(
+        self, follower: LogFollower, ranges: dict[int, range], until: Position | None
+    ) -> dict[int, range]:
+        """Shorten the ranges of a scan by the offsets at which all records are after `until`."""
+        if until is None:
+            return ranges
+        return {
+            number: offsets and self._blocks(follower, number).trimmed(offsets, until[0])
+            for number, offsets in ranges.items()
+        }
+
+    def _indexed(self, unread: dict[int, range], newest: int | None = None) -> Iterator[Columns]:
         """Yield the key's records from the topic's index, and remove from `unread` what that has covered.
 
-        With `tails`, which the caller fills, each partition is read backward until its tail is complete.
+        With `newest`, each partition is read backward, that many records first, until the caller empties its range.
         """
         forms = self._decoder.spelling.forms
         if forms is None or self._keys is None:
@@ -193,10 +212,10 @@ class TopicReading:
             unread.pop(number, None)
 
         def pages_of(number: int) -> Iterator[Columns]:
-            for page, rest in index.pages(topic_id, number, unread[number], search, self._last):
+            for part, rest in index.pages(topic_id, number, unread[number], search, newest):
                 unread[number] = rest
-                yield page
-                if tails is not None and len(tails[number]) == self._last:
+                yield part
+                if not unread[number]:
                     break
             del unread[number]
 
@@ -208,9 +227,9 @@ class TopicReading:
         has_fixed_end = self._start is not None or self._until is not None
         ranges = self._ranges(follower)
         unread = dict(ranges)
-        yield from self._indexed(unread, None)
+        yield from self._indexed(unread)
         if has_fixed_end or unread != ranges:
-            yield from follower.read(self._trimmed(follower, unread))
+            yield from follower.read(self._trimmed(follower, unread, self._until))
             return
         # A consumer alternates between the partitions, so that the records are roughly in the order of time.
         consumer = follower.consumer
@@ -220,80 +239,91 @@ class TopicReading:
         while ranges and not consumer.at_end:
             yield from consumer.poll_columns(POLL_SECONDS, fields=FIELDS)
 
-    def _newest(self, follower: LogFollower, count: int) -> list[Record]:
-        """Return the newest `count` among the last `count` matching records of each partition.
+    def _last_readable(self, follower: LogFollower, count: int) -> Iterator[Batch]:
+        """Yield the newest `count` records that can be decoded, and the errors of the others among them."""
+        page = Page(count, None)
+        if self.policy.raises:
+            yield from self._one_by_one(self._newest(follower, page))
+            return
+        found: list[Batch] = []
+        while True:
+            records = self._newest(follower, page)
+            for batch in self._one_by_one(reversed(records)):
+                if isinstance(batch, list):
+                    found += [batch[:count][::-1]] if batch else []
+                    count -= min(count, len(batch))
+                elif page.end is None:
+                    found.append(batch)
+                else:
+                    yield batch  # there can be any number of these, so they are not kept in order
+                if not count:
+                    break
+            if not count or len(records) < page.size:
+                break
+            page = Page(max(count, min(2 * page.size, RETRIED_RECORDS_MAX)), position_of(records[0]))
+        yield from reversed(found)
 
-        Before a cursor, they are the newest among all matching records. The next page ends at the first of them,
-        and so would skip a newer record that was left out.
-        """
-        tails = self._tails(follower, count)
-        page = sorted(chain.from_iterable(tails.values()), key=_ORDER)[-count:]
-        ends = {number: tail[0].offset for number, tail in tails.items() if len(tail) == count}
-        if self._has_cursor and ends:
-            unread = self._ranges_after(follower, page[0], ends)
-            for part in self._stored(follower, unread):
-                page = sorted(page + records_in(self._matching(part)), key=_ORDER)[-count:]
-        return page
-
-    def _ranges_after(self, follower: LogFollower, record: Record, ends: dict[int, int]) -> dict[int, range]:
-        """Return the offsets below `ends` that can have a record which sorts after this one.
-
-        There are none if timestamps never decrease within a partition.
-        """
-        later = self._first_offsets(follower, ends, record.timestamp + 1)
-        not_earlier = self._first_offsets(follower, ends, max(0, record.timestamp))
-        ranges = {}
-        for number, end in ends.items():
-            # A record of the same time sorts after this one only if its offset is at least as high.
-            same_time_start = max(not_earlier.get(number, end), record.offset)
-            start = min(later.get(number, end), same_time_start)
-            if start < end:
-                ranges[number] = range(start, end)
-        return ranges
-
-    def _stored(self, follower: LogFollower, ranges: dict[int, range]) -> Iterator[Columns]:
-        """Yield the records at these offsets, or only those of the key if the topic has an index."""
-        unread = dict(ranges)
-        yield from self._indexed(unread, None)
-        yield from follower.read(unread)
-
-    def _tails(self, follower: LogFollower, count: int) -> dict[int, list[Record]]:
-        """Return the last `count` matching records of each partition."""
+    def _newest(self, follower: LogFollower, page: Page) -> list[Record]:
+        """Fill a page. Each partition is read backward, until the time index shows that its rest is older."""
         unread = self._ranges(follower)
-        tails: dict[int, list[Record]] = {number: [] for number in unread}
-
-        def add(parts: Iterable[Columns]) -> None:
-            for part in filter(len, map(self._matching, parts)):
-                records = tails[part.partition] + records_in(part.between(-count, len(part)))
-                tails[part.partition] = sorted(records, key=attrgetter("offset"))[-count:]
-
-        add(self._indexed(unread, tails))
-        unread = self._trimmed(follower, unread)
-        step = count
-        while unread:
-            add(follower.read({number: offsets[-step:] for number, offsets in unread.items()}))
-            unread = {
-                number: offsets[:-step]
-                for number, offsets in unread.items()
-                if len(offsets) > step and len(tails[number]) < count
-            }
+        for part in self._indexed(unread, page.size):
+            page.add(self._matching(part))
+            unread |= self._narrowed(follower, {part.partition: unread[part.partition]}, page.start)
+        unread = self._trimmed(follower, unread, page.end or self._until)
+        step = page.size
+        while unread := {number: offsets for number, offsets in unread.items() if offsets}:
+            if step > page.size and self._keys is None:
+                self._search_blocks(follower, unread, step, page)
+            else:
+                for part in follower.read({number: offsets[-step:] for number, offsets in unread.items()}):
+                    page.add(self._matching(part))
+                unread = {number: offsets[:-step] for number, offsets in unread.items()}
+            unread = self._narrowed(follower, unread, page.start)
             step *= 8
-        return tails
+        return page.records()
+
+    def _search_blocks(self, follower: LogFollower, unread: dict[int, range], step: int, page: Page) -> None:
+        """Remove the last blocks from `unread`, and read those that can improve a page, the most promising first."""
+        end = page.end or self._until
+        times = range(page.start[0] if page.start else NO_TIMESTAMP, end[0] + 1 if end else 2**63)
+        candidates = []
+        for number, offsets in unread.items():
+            blocks, unread[number] = self._blocks(follower, number).last(offsets, step, times)
+            candidates += [((highest, block[-1], number), block) for highest, block in blocks]
+        for bound, block in sorted(candidates, reverse=True):
+            if page.start is not None and bound < page.start:
+                break
+            for part in follower.read({bound[2]: block}):
+                page.add(self._matching(part))
+
+    def _narrowed(
+        self, follower: LogFollower, ranges: dict[int, range], start: Position | None
+    ) -> dict[int, range]:
+        """Return the part of each range that can have a record after a position. Only late records leave any."""
+        if start is None:
+            return ranges
+        time_ms, offset, _ = start
+        later = self._first_offsets(follower, [number for number in ranges if ranges[number]], time_ms + 1)
+        stops = {
+            number: min(later.get(number, offsets.stop), offsets.stop) for number, offsets in ranges.items()
+        }
+        # A record of the same time sorts after the position only if its offset is at least as high.
+        may_tie = [number for number in ranges if ranges[number] and offset < stops[number]]
+        for number, first in self._first_offsets(follower, may_tie, max(0, time_ms)).items():
+            stops[number] = min(stops[number], max(first, offset))
+        return {
+            number: range(max(stops[number], offsets.start), offsets.stop)
+            for number, offsets in ranges.items()
+        }
 
     def _matching(self, part: Columns) -> Columns:
-        is_recent = self._in_seconds and min(part.timestamps or [0]) > SECONDS_MAX
-        for name, time in self._in_seconds if is_recent else ():
-            verb = "starts" if name == "since" else "ends"
-            message = f"read({name}={time}) {verb} in 1970, because a number counts milliseconds from then"
-            pitfalls.warn("since-in-seconds", f"topic {self.topic!r}", message, count=0)
+        if self._in_seconds:  # the topic was empty at first
+            self._check_unit([part])
         if self._keys is not None:
             part = self._decoder.spelling.select(part, self._keys)
         if self._since_ms > 0:  # timestamps can be out of order
             part = selected_records(part, [time >= self._since_ms for time in part.timestamps or ()])
-        if self._until is not None and max(part.timestamps or [self._until[0]]) >= self._until[0]:
-            positions = zip(part.timestamps or (), part.offsets, repeat(part.partition))
-            part = selected_records(part, [position < self._until for position in positions])
-        return without_duplicates(part, self.cluster.consumer)
+        return without_duplicates(records_before(part, self._until), self.cluster.consumer)
 
     def _one_by_one(self, records: Iterable[Record]) -> Iterator[Batch]:
         return decoded_singly(self._decoder, records, 'to skip it, pass on_error="skip"')
@@ -339,7 +369,7 @@ def _time_ms(name: str, time: object, now_ms: int, others: str = "") -> int:
 def _position(until: object, now_ms: int) -> Position:
     """Return the position before which `until` selects the records."""
     if isinstance(until, Record):
-        until = _ORDER(until)
+        until = position_of(until)
     if isinstance(until, (tuple, list)) and len(until) == 3 and all(type(field) is int for field in until):
         return until[0], until[1], until[2]
     return _time_ms("until", until, now_ms, "a record, (timestamp, offset, partition), "), -1, -1

@@ -13,11 +13,6 @@ PITFALLS: Final = (
         "Use a key of the declared type, on a topic that was declared with `table=True`.",
     ),
     Pitfall(
-        "since-in-seconds",
-        "`read` yields all records or none, because `since` or `until` is in seconds instead of milliseconds.",
-        'Pass a duration such as `since="1h"`, or an aware `datetime`.',
-    ),
-    Pitfall(
         "query-reads-current-rows",
         "A query needs a table's history, as for LAG or FOR SYSTEM_TIME AS OF, but reads one row for each key.",
         "For the history, write `FROM TOPIC 'topic'`.",

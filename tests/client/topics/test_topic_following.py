@@ -3,7 +3,6 @@
 import asyncio
 import gc
 import random
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 from itertools import islice
@@ -14,7 +13,7 @@ import pytest
 import streamlog
 from streamlog import aio
 from streamlog.client.handles import OMITTED
-from streamlog.client.reading import time_floors
+from streamlog.client.reading import time_bounds
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.errors import ConfigError, UnknownTopicOrPartitionError
 from tests.support.backend_kinds import KINDS, cluster_of_kind
@@ -50,7 +49,7 @@ def open_consumers(cluster):
 
 @pytest.fixture(autouse=True)
 def small_blocks(monkeypatch):
-    monkeypatch.setattr(time_floors, "BLOCK_OFFSETS", 8)
+    monkeypatch.setattr(time_bounds, "BLOCK_OFFSETS", 8)
 
 
 @pytest.mark.parametrize("key", [OMITTED, "a"], ids=["all", "a"])
@@ -71,6 +70,9 @@ def test_pages_neither_skip_nor_repeat_records_of_equal_time(kind, key, tmp_path
 DISORDERS = {
     "concurrent writers": lambda number, choose: number // 3 + choose.randrange(5),
     "backfill": lambda number, choose: 1_000 + number if number < 10 else number,
+    "backdated last": lambda number, choose: number if number < 15 else number - 1_000,
+    "newest first": lambda number, choose: -number,
+    "shuffled": lambda number, choose: choose.randrange(1_000),
     "few distinct times": lambda number, choose: choose.randrange(3),
 }
 
@@ -83,10 +85,45 @@ def test_pages_neither_skip_nor_repeat_records_that_are_out_of_order(kind, disor
         topic = declare(cluster, index=kind == "indexed")
         fill(cluster, topic, [START_MS + DISORDERS[disorder](number, choose) for number in range(60)])
         for key, size in (OMITTED, 7), ("a", 4):
-            pages, cursor = [], (sys.maxsize, 0, 0)
+            pages, cursor = [], None
             while page := list(topic.read(key=key, last=size, until=cursor)):
                 pages, cursor = page + pages, page[0]
             assert pages == sorted(topic.read(key=key), key=position)
+
+
+@pytest.mark.parametrize("disorder", ["backdated last", "newest first"])
+def test_last_does_not_read_a_backfill_again(cluster, disorder, monkeypatch):
+    def counted(follower, spans, *fields):
+        spans = list(spans)
+        sizes.extend(len(offsets) for _, offsets in spans)
+        return read_spans(follower, spans, *fields)
+
+    topic, sizes, read_spans = declare(cluster), [], LogFollower.read_spans
+    fill(cluster, topic, [START_MS + DISORDERS[disorder](number, None) for number in range(990)])
+    expected = sorted(topic.read(), key=position)[-3:]
+    assert list(topic.read(last=3)) == expected
+    monkeypatch.setattr(LogFollower, "read_spans", counted)
+    assert list(topic.read(last=3)) == expected
+    assert sum(sizes) < 60
+
+
+@pytest.mark.parametrize("kind", [*KINDS, "indexed"])
+def test_unreadable_records_do_not_count_toward_a_page(kind, tmp_path):
+    with cluster_of_kind(kind.replace("indexed", "owner"), tmp_path) as cluster:
+        topic, readable = declare(cluster, index=kind == "indexed"), [0, 1, 2, 3, 30, 31, 33, 34, 35]
+        with cluster.producer() as producer:
+            for number in range(40):
+                value = b"%d" % number if number in readable else b"x"
+                producer.send("t", value, b"a", partition=number % 2, timestamp=START_MS + number)
+        page = list(topic.read(key="a", last=4, on_error="skip"))
+        assert values(page) == readable[-4:]
+        pages, failed, cursor = [], [], None
+        while page := list(
+            topic.read(last=4, until=cursor, on_error=lambda record, _: failed.append(record))
+        ):
+            pages, cursor = [values(page), *pages], page[0]
+        assert pages == [readable[:1], readable[1:5], readable[5:]]
+        assert len(set(map(position, failed))) == len(failed) == 31
 
 
 @pytest.mark.parametrize("has_index", [False, True])
@@ -98,11 +135,9 @@ def test_until_finds_records_that_are_out_of_order(cluster, has_index):
         for time in range(START_MS - 70, START_MS + 90, 9):
             earlier = [record for record in records if record.timestamp < time]
             assert sorted(topic.read(key="a", until=time), key=position) == sorted(earlier, key=position)
-            tails = [[record for record in earlier if record.partition == number][-3:] for number in (0, 1)]
-            assert (
-                list(topic.read(key="a", until=time, last=3))
-                == sorted(tails[0] + tails[1], key=position)[-3:]
-            )
+            assert list(topic.read(key="a", until=time, last=3)) == sorted(earlier, key=position)[-3:]
+            earlier = sorted(topic.read(until=time), key=position)
+            assert list(topic.read(until=time, last=3)) == earlier[-3:]
 
 
 @pytest.mark.parametrize("kind", [*KINDS, "indexed"])
@@ -129,8 +164,6 @@ def test_until_takes_what_since_takes(cluster):
     for time in "1h", timedelta(hours=1), now, next(topic.read(last=1)).timestamp:
         assert values(topic.read(until=time)) == [3, 2]
         assert values(topic.read(since="150m", until=time)) == [2]
-    with warnings_as_errors("since-in-seconds"):
-        assert values(topic.read(until=int(now.timestamp()))) == []
     for options in {"until": (1, 2)}, {"until": True}, {"until": now, "follow": True}, {"follow": 1}:
         with pytest.raises(ConfigError, match=next(iter(options))):
             topic.read(**options)
@@ -141,7 +174,7 @@ def test_page_does_not_read_the_older_pages(cluster, step_ms):
     topic = declare(cluster)
     fill(cluster, topic, [START_MS + number * step_ms for number in range(600)])
     with mock.patch.object(LogFollower, "_fetch", autospec=True, side_effect=LogFollower._fetch) as fetch:
-        assert len(list(topic.read(last=2, until=(sys.maxsize, 0, 0)))) == 2
+        assert len(list(topic.read(last=2))) == 2
     assert sum(call.args[3] - call.args[2] for call in fetch.call_args_list) < 80
 
 

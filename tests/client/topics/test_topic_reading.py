@@ -9,7 +9,6 @@ import pytest
 from streamlog import aio, serde
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from tests.support.backend_kinds import KINDS, cluster_of_kind
-from tests.support.named_warnings import warnings_as_errors
 
 
 def values(records):
@@ -25,7 +24,7 @@ def test_filters_combine(kind, tmp_path):
             topic.write(time, key=key, partition=partition, timestamp=time)
         assert sorted(values(topic.read(key="a"))) == [4, 5, 9]
         assert sorted(values(topic.read(since=5))) == [5, 7, 9]
-        assert values(topic.read(last=2)) == [5, 7]  # 9 is not among the last two of its partition
+        assert values(topic.read(last=2)) == [7, 9]
         assert values(topic.read(last=2, key="a")) == [5, 9]
         assert values(topic.read(last=9, key="b", since=3)) == [7]
         assert values(topic.read(last=0)) == values(topic.read(key="c", last=1)) == []
@@ -34,13 +33,31 @@ def test_filters_combine(kind, tmp_path):
             assert values(topic.read(since=since)) == [100]
 
 
-def test_since_in_seconds_gets_a_warning(cluster):
-    topic, now = cluster.declare_topic("t", value=int, partitions=2), datetime.now(timezone.utc)
-    topic.write(1, timestamp=now - timedelta(days=1))
-    with warnings_as_errors():
-        assert (values(topic.read(since="1h")), values(topic.read(since=0))) == ([], [1])
-    with warnings_as_errors("since-in-seconds"):
-        assert values(topic.read(since=int(now.timestamp()) - 3600)) == [1]
+@pytest.mark.parametrize("argument", ["since", "until"])
+@pytest.mark.parametrize("options", [{}, {"last": 1}, {"key": "b"}], ids=str)
+def test_time_in_seconds_is_rejected(cluster, argument, options):
+    topic, now = cluster.declare_topic("t", key=str, value=int, partitions=2), datetime.now(timezone.utc)
+    seconds = int(now.timestamp()) - 3600
+    assert values(topic.read(**{argument: seconds}, **options)) == []
+    topic.write(1, key="a", timestamp=now - timedelta(days=1))
+    with pytest.raises(ConfigError, match=f"{argument}=.*multiply seconds by 1000"):
+        topic.read(**{argument: seconds}, **options)
+    assert values(topic.read(**{argument: seconds * 1000})) == [1] * (argument == "until")
+    assert (
+        values(topic.read(since=0))
+        == values(topic.read(since=datetime.fromtimestamp(5, timezone.utc)))
+        == [1]
+    )
+    topic.write(2, key="a", timestamp=5)  # the topic does have such times
+    assert values(topic.read(**{argument: seconds})) == [1 if argument == "since" else 2]
+
+
+def test_time_in_seconds_is_rejected_at_the_first_record_that_is_followed(cluster):
+    topic = cluster.declare_topic("t", value=int, partitions=2)
+    records = topic.read(since=1_700_000_000, follow=True)
+    topic.write(1)
+    with pytest.raises(ConfigError, match="1970"):
+        next(records)
 
 
 def test_only_the_results_are_decoded(cluster):
@@ -89,7 +106,7 @@ def test_asyncio_awaits_on_error():
             topic = await cluster.declare_topic("t", key=str, value=int, partitions=2)
             for value in (b"1", b"x", b"3"):
                 await cluster.topic("t").write(value, key=b"a")
-            assert [record.value async for record in topic.read(key="a", last=2, on_error=note)] == [3]
+            assert [record.value async for record in topic.read(key="a", last=2, on_error=note)] == [1, 3]
         assert failed == [b"x"]
 
     asyncio.run(main())
