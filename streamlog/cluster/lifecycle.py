@@ -241,6 +241,12 @@ def start(cluster: BrokerCluster, broker_id: int) -> None:
         peers.lost_tails.pop(broker_id, None)
     # Register first, so that all of the broker's messages carry its new broker epoch.
     metadata.call(RegisterBroker(broker_id, cluster.incarnation, broker_id in peers.crashed), CONTROL_WAIT_MS)
+    if tails:
+        metadata.truncated_leaders |= {
+            (image.log_id, image.leader_epoch)
+            for _, _, image in metadata.image.partitions()
+            if image.log_id in tails and image.last_known_leader == broker_id
+        }
     _join(cluster, broker)
     for listener in list(cluster.listeners):
         if broker_id in listener.endpoints:

@@ -417,8 +417,8 @@ class ClusterConfig(Role, frozen=True, kw_only=True):
         bool,
         Flag(),
         "Let replicas that left an ISR below `min.insync.replicas` become leader, and prefer them to a broker"
-        " that has crashed (KIP-966). Kafka enables this for new clusters since 4.1.",
-    ] = False
+        " that has crashed (KIP-966). False gives the elections of Kafka before 4.1.",
+    ] = True
     auto_leader_rebalance_enable: Annotated[
         bool, Flag(), "Move leadership back to the preferred replicas automatically."
     ] = True

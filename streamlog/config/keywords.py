@@ -245,7 +245,7 @@ class ClusterOptions(_IgnoredByClusters, total=False):
     """Time without a heartbeat after which a broker is fenced."""
     eligible_leader_replicas: bool
     """Let replicas that left an ISR below `min.insync.replicas` become leader, and prefer them to a broker that has
-    crashed (KIP-966). Kafka enables this for new clusters since 4.1."""
+    crashed (KIP-966). False gives the elections of Kafka before 4.1."""
     auto_leader_rebalance_enable: bool
     """Move leadership back to the preferred replicas automatically."""
     leader_imbalance_check_interval_seconds: Duration

@@ -22,7 +22,8 @@ ELECTIONS = "kafka.controller:type=ControllerStats,name="
 @contextmanager
 def opened(path=":memory:", seed=0, is_enabled=True, min_isr=2):
     simulation = Simulation(seed)
-    options = {"eligible_leader_replicas": is_enabled, "min_insync_replicas": min_isr, "flush_ms": 3_600_000}
+    options = {"min_insync_replicas": min_isr, "flush_ms": 3_600_000}
+    options |= {} if is_enabled else {"eligible_leader_replicas": False}
     with streamlog.open(path, brokers=3, sync="off", runtime=simulation, **options) as cluster:
         yield cluster, simulation
 
@@ -92,6 +93,35 @@ def test_partition_without_a_leader_names_the_replica_to_start():
         assert cluster.metrics().value(ELECTIONS + "ElectionFromEligibleLeaderReplicasPerSec") == 2
         assert cluster.metrics().value(ELECTIONS + "UncleanLeaderElectionsPerSec") == 0
         assert not any("unclean" in event.message for event in cluster.events())
+
+
+@pytest.mark.parametrize("lose_unsynced", [False, True])
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)])
+@pytest.mark.parametrize("min_isr", [1, 2])
+def test_return_of_the_last_leader_is_unclean_only_if_it_has_lost_records(min_isr, order, lose_unsynced):
+    with opened(min_isr=min_isr) as (cluster, simulation):
+        commit_and_stop_followers(cluster, simulation)
+        cluster.brokers[1].start()
+        simulation.sleep(5)
+        cluster.brokers[1].crash()
+        cluster.brokers[0].crash(lose_unsynced=lose_unsynced)
+        for broker_id in order:
+            cluster.brokers[broker_id].start()
+        assert {leader for leader, _, _ in states(cluster)} == {0}
+        assert cluster.metrics().value(ELECTIONS + "UncleanLeaderElectionsPerSec") == 2 * lose_unsynced
+        assert any("unclean" in event.message for event in cluster.events()) == lose_unsynced
+
+
+@pytest.mark.parametrize("min_isr", [1, 2])
+def test_reader_has_all_acknowledged_records_after_every_broker_has_crashed(tmp_path, min_isr):
+    with opened(tmp_path, min_isr=min_isr) as (cluster, _):
+        cluster.create_topic("t", 2, 3)
+        for value in COMMITTED[0]:
+            send(cluster, value)
+        for broker in cluster.brokers:
+            broker.crash()
+    with streamlog.open(tmp_path, mode="r") as reader:
+        assert values(reader) == COMMITTED
 
 
 def test_paused_follower_stays_eligible_and_a_crash_is_forgotten_after_a_clean_stop():

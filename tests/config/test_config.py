@@ -178,7 +178,7 @@ ROWS: dict[str, tuple[object, object, object, object, tuple[object, ...]]] = {
     "cluster.replica_selector_class": (None, "rack-aware", "rack-aware", 1, ("nearest",)),
     "cluster.broker_heartbeat_interval_ms": (2_000, 1, 1, None, (0, INT32)),
     "cluster.broker_session_timeout_ms": (9_000, 2_001, 2_001, None, (0, INT32)),
-    "cluster.eligible_leader_replicas": (False, "true", True, None, ("x",)),
+    "cluster.eligible_leader_replicas": (True, "false", False, None, ("x",)),
     "cluster.auto_leader_rebalance_enable": (True, False, False, None, ("x",)),
     "cluster.leader_imbalance_check_interval_seconds": (300, 1, 1, None, (0, INT32)),
     "cluster.leader_imbalance_per_broker_percentage": (10, 0, 0, None, (-1, 101)),

@@ -22,14 +22,14 @@ MANUAL = Path(__file__).parents[2] / "docs" / "differences-from-kafka.md"
 def cases(*, own_clients: bool):
     """Yield the scenarios, each with and without eligible leader replicas.
 
-    A run through the listener takes real time, so there the option is only tried where it can matter.
+    A run through the listener takes real time, so there they are only disabled where it can matter.
     """
     for name, scenario in SCENARIOS.items():
         if own_clients and scenario.needs_protocol:
             continue
-        yield pytest.param(scenario, False, id=name)
+        yield pytest.param(scenario, True, id=name)
         if own_clients or scenario.falls_below_min_isr:
-            yield pytest.param(scenario, True, id=f"{name}-eligible")
+            yield pytest.param(scenario, False, id=f"{name}-not-eligible")
 
 
 @pytest.mark.parametrize(("scenario", "eligible"), list(cases(own_clients=False)))

@@ -39,7 +39,7 @@ def test_deleted_values_are_in_no_file(tmp_path, brokers):
             "users": compact,
             "one-batch": compact,
             "trimmed": {},
-            "expired": {},
+            "expired": {"retention.ms": "7d"},
             "gone": {},
         }.items():
             cluster.create_topic(name, 2, brokers, config)

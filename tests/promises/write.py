@@ -28,6 +28,7 @@ from tests.promises.files import start_files
 from tests.promises.imports import start_imports
 from tests.promises.indexed_topics import start_indexed_topics
 from tests.promises.jobs import start_jobs, start_periodic_jobs
+from tests.promises.offline_partitions import start_offline_partitions
 from tests.promises.positions import start_positions
 from tests.promises.queries import start_queries
 from tests.promises.uuid_keys import start_uuid_keys
@@ -64,6 +65,7 @@ def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
         "imports": start_imports,
         "indexed-topics": start_indexed_topics,
         "jobs": start_jobs,
+        "offline-partitions": start_offline_partitions,
         "periodic-jobs": start_periodic_jobs,
         "positions": start_positions,
         "queries": partial(start_queries, release not in WITHOUT_NESTED_QUERIES),

@@ -87,7 +87,7 @@ def leader_below_the_minimum(cluster, table):
 def only_a_stale_replica(cluster, table):
     _, first, second = table[0].replicas
     leader_below_the_minimum(cluster, table)
-    cluster.brokers[second].crash()
+    cluster.brokers[second].stop()
     cluster.brokers[first].start()
     return second
 

@@ -36,6 +36,7 @@ from streamlog.core.cluster.cluster_image import (
     ClusterImage,
     ConfigChanged,
     MetadataRecord,
+    PartitionImage,
     TopicConfigChanged,
     TopicCreated,
     TopicImage,
@@ -158,6 +159,8 @@ class MetadataLog(RequestHandler):
         """Called outside the turn when dynamic options have changed."""
         self.controller_counts: ControllerCounts | None = None
         self.events: EventLog | None = None
+        self.truncated_leaders: set[tuple[int, int]] = set()
+        """The log ID and leader epoch of each offline partition whose last leader has lost unsynced records."""
         self._load()
 
     def __repr__(self) -> str:
@@ -185,6 +188,12 @@ class MetadataLog(RequestHandler):
             controller = Controller(self, self._config)
             self._controller = controller
         return controller
+
+    def _is_unclean(self, before: PartitionImage, leader: int) -> bool:
+        """Return whether an elected replica may lack committed records. The last leader has all that it has synced."""
+        if leader == before.last_known_leader:
+            return (before.log_id, before.leader_epoch) in self.truncated_leaders
+        return leader not in before.isr + before.elr
 
     def min_isr_for_elr(self, topic: TopicImage) -> int | None:
         """Return a topic's `min.insync.replicas`, or None if eligible leader replicas are disabled."""
@@ -379,9 +388,9 @@ class MetadataLog(RequestHandler):
             return
         state, records = turn.partition_drafts[METADATA_LOG_ID]
         if self.controller_counts is not None:
-            self.controller_counts.applying(self.image, records, turn)
+            self.controller_counts.applying(self.image, records, turn, self._is_unclean)
         if self.events is not None:
-            record_changes(self.events, self.image, records)
+            record_changes(self.events, self.image, records, self._is_unclean)
         for record in records:
             self.image.apply(record)
         if __debug__ and len(self.image.topics) < 64:

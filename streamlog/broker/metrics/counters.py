@@ -21,6 +21,7 @@ from streamlog.errors.wording import plural
 from streamlog.metrics import Histogram, Meter, Reading, Timer, WindowedRate
 
 if TYPE_CHECKING:
+    from streamlog.broker.metrics.events import IsUnclean
     from streamlog.broker.turns.turn import Pending, Turn
     from streamlog.runtime.activity import EventLog
     from streamlog.runtime.clock import Clock
@@ -241,7 +242,9 @@ class ControllerCounts:
         self.queue_times = Histogram()
         self.processing_times = Histogram()
 
-    def applying(self, image: ClusterImage, records: Sequence[Any], turn: Turn) -> None:
+    def applying(
+        self, image: ClusterImage, records: Sequence[Any], turn: Turn, is_unclean: IsUnclean
+    ) -> None:
         """Count records just before they change the image. Records that are already applied add nothing."""
         elected = False
         for record in records:
@@ -251,16 +254,18 @@ class ControllerCounts:
                 for change in record.changes:
                     topic = image.topics.get(change.name)
                     if topic is not None and change.number < len(topic.partitions):
-                        elected = self._elected(topic.partitions[change.number], change.partition) or elected
+                        elected |= self._elected(
+                            topic.partitions[change.number], change.partition, is_unclean
+                        )
         if elected:
             posted = [pending.posted_us for pending, _, _ in turn.replies if pending.posted_us]
             took_us = self._clock_us() - posted[0] if posted else 0
             self.elections.update(took_us / 1_000)
 
-    def _elected(self, before: PartitionImage, after: PartitionImage) -> bool:
+    def _elected(self, before: PartitionImage, after: PartitionImage, is_unclean: IsUnclean) -> bool:
         if after.leader < 0 or after.leader == before.leader:
             return False
-        self.unclean_elections.count += after.leader not in before.isr + before.elr
+        self.unclean_elections.count += is_unclean(before, after.leader)
         self.elr_elections.count += after.leader in before.elr
         return True
 

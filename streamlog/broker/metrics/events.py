@@ -5,7 +5,7 @@ One decision can change thousands of partitions, so its changes are grouped into
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.core.cluster import cluster_image
@@ -22,13 +22,18 @@ _OFFLINE: Final = "no leader is available for {partitions}"
 _JOINED: Final = "broker {broker} joined the ISR of {partitions}"
 _LEFT: Final = "broker {broker} left the ISR of {partitions}"
 
+IsUnclean = Callable[[cluster_image.PartitionImage, int], bool]
+"""Tells from a partition and its new leader whether that election may lose committed records."""
 
-def record_changes(events: EventLog, image: ClusterImage, records: Sequence[Any]) -> None:
+
+def record_changes(
+    events: EventLog, image: ClusterImage, records: Sequence[Any], is_unclean: IsUnclean
+) -> None:
     """Add the events for records that are about to change the image. Applied records add nothing."""
     for record in records:
         match record:
             case cluster_image.PartitionsChanged(changes):
-                _record_partitions(events, image, changes)
+                _record_partitions(events, image, changes, is_unclean)
             case cluster_image.ControllerElected(broker, epoch) if epoch > image.controller_epoch:
                 events.add("controller", f"broker {broker} became the controller", broker=broker)
             case cluster_image.BrokerFenced(broker) if not _is_fenced(image, broker):
@@ -58,7 +63,9 @@ def _is_fenced(image: ClusterImage, broker: int) -> bool:
     return broker not in image.brokers or image.brokers[broker].fenced
 
 
-def _record_partitions(events: EventLog, image: ClusterImage, changes: Sequence[PartitionChange]) -> None:
+def _record_partitions(
+    events: EventLog, image: ClusterImage, changes: Sequence[PartitionChange], is_unclean: IsUnclean
+) -> None:
     found: dict[tuple[str, str, int | None], list[TopicPartition]] = {}
     for change in changes:
         topic = image.topics.get(change.name)
@@ -69,11 +76,7 @@ def _record_partitions(events: EventLog, image: ClusterImage, changes: Sequence[
         keys: list[tuple[str, str, int | None]] = []
         if after.leader != before.leader:
             message = (
-                _OFFLINE
-                if after.leader < 0
-                else _ELECTED
-                if after.leader in before.isr + before.elr
-                else _UNCLEAN
+                _OFFLINE if after.leader < 0 else _UNCLEAN if is_unclean(before, after.leader) else _ELECTED
             )
             keys.append(("election", message, None if after.leader < 0 else after.leader))
         keys += [("isr", _LEFT, broker) for broker in before.isr if broker not in after.isr]

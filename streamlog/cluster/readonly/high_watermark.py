@@ -6,7 +6,7 @@ than what was acknowledged. The next owner recovers it when its followers fetch.
 the in-sync replicas instead, which are all in the same directory and no longer change.
 
 Invariant: every batch below the result is identical on all in-sync replicas, and there are enough of those
-replicas. No later owner can therefore truncate it.
+replicas. If the ISR is empty, it is identical on all eligible replicas. No later owner can therefore truncate it.
 
 Source: the log matching property (Raft, 5.3): logs that have a batch with the same offset and epoch are equal
 up to that batch.
@@ -40,13 +40,14 @@ def replicated_end(
     untrusted: Collection[int] = (),
 ) -> int:
     """Compute the high watermark from the stores. `snapshot` and `state` are those of `leader_id`."""
+    replicas = image.isr or image.electable  # without an ISR, the next leader is an eligible replica
     if (
-        len(image.isr) < effective_min_isr(min_insync_replicas, len(image.replicas))
-        or leader_id not in image.isr
+        0 < len(image.isr) < effective_min_isr(min_insync_replicas, len(image.replicas))
+        or leader_id not in replicas
     ):
         return state.high_watermark
     end_offset = state.log_end_offset
-    for broker_id in image.isr:
+    for broker_id in replicas:
         if broker_id != leader_id and broker_id not in untrusted:
             with stores.broker(broker_id).snapshot() as other:
                 end_offset = min(

@@ -637,7 +637,7 @@ class ClusterReader:
                 return state
             now = self._refresh(stores)  # options may have changed since the partition was looked up
             enough = self._topic_config_in(now, now.topic(partition.topic)).min_insync_replicas
-            untrusted = set(image.isr).difference(stores.audit(self.directory).good_replicas(image))
+            untrusted = set(image.electable).difference(stores.audit(self.directory).good_replicas(image))
             mark = replicated_end(stores, snapshot, image, partition.leader_id, state, enough, untrusted)
             marked = msgspec.structs.replace(state, high_watermark=mark)
             self._marked[image.log_id] = state, marked

@@ -66,6 +66,7 @@ def draw(seed: int) -> Options:
             "transaction_state_log_num_partitions": 2,
             "auto_leader_rebalance_enable": rng.random() < 0.5,
             "leader_imbalance_check_interval_seconds": 10,
+            "eligible_leader_replicas": False,
         },
         rng.choice(("off", "off", "normal", "full")),
         rng.choice((500, 1_000, 3_000)),

@@ -174,7 +174,7 @@ def test_leaderless_partition_is_unavailable_until_its_last_in_sync_replica_retu
     for number in (1, 2, 0):
         cluster.brokers[number].crash()
     assert cluster.topic("t")[0].leader is None
-    with pytest.raises(LeaderNotAvailableError, match=r"none of the in-sync replicas .* is running"):
+    with pytest.raises(LeaderNotAvailableError, match=r"none of the eligible replicas .* is running"):
         cluster.topic("t")[0].read()
     with cluster.producer(retries=0) as producer:
         future = producer.send("t", b"x")

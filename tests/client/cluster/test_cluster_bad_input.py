@@ -194,7 +194,9 @@ def test_calls_fail_while_all_replicas_are_down_and_recover_after_restart(
             broker.crash()
         with pytest.raises(IllegalStateError, match="is not running"):
             cluster.brokers[0].crash()
-        with pytest.raises(LeaderNotAvailableError, match=r"t-0.*none of the in-sync replicas .* is running"):
+        with pytest.raises(
+            LeaderNotAvailableError, match=r"t-0.*none of the eligible replicas .* is running"
+        ):
             cluster.topic("t")[0].read()
         begun_ms = simulation.now_ms
         with pytest.raises((NotControllerError, InvalidReplicationFactorError)):
@@ -204,7 +206,7 @@ def test_calls_fail_while_all_replicas_are_down_and_recover_after_restart(
         for broker in cluster.brokers:
             broker.start()
         producer.send("t", b"b").result(30)
-    assert [record.value for record in cluster.topic("t")[0].read()] == [b"a", b"b"] and len(last) == 1
+    assert [record.value for record in cluster.topic("t")[0].read()] == [b"a", b"b"] and last == ()
 
 
 def test_elections_without_a_candidate_fail(cluster: Any) -> None:
