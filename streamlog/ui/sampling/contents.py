@@ -54,10 +54,12 @@ class Letter(msgspec.Struct, frozen=True):
 
 
 class LetterGroup(msgspec.Struct):
-    """The pending dead letters with the same error, apart from numbers."""
+    """The pending dead letters of one reader with the same error, apart from numbers."""
 
     error: str
     pattern: str
+    reader: str
+    """The group or queue that has failed, if the letters name it. Several can share a dead-letter topic."""
     positions: list[tuple[int, int]] = []
     examples: list[Letter] = []
     newest_ms: int = 0
@@ -101,16 +103,14 @@ def traceback_of(record: Record) -> str:
 
 def read_letters(cluster: Cluster, topic: str) -> Letters:
     """Group the pending dead letters of a topic by their error, largest group first."""
-    groups: dict[tuple[str, str], LetterGroup] = {}
+    groups: dict[tuple[str, str, str], LetterGroup] = {}
     pending, count = iter(connectors.pending_letters(cluster, topic)), 0
     for record in islice(pending, LETTERS_MAX):
         facts = error_facts(record)
         error = visible(facts.get("exception", "Unknown error").rpartition(".")[2], 80)
         message = visible(connectors.without_passwords(facts.get("message", "")[:2_000]), 400)
-        pattern = _VARIABLE.sub("…", message)
-        group = groups.get((error, pattern)) or groups.setdefault(
-            (error, pattern), LetterGroup(error, pattern)
-        )
+        kind = error, _VARIABLE.sub("…", message), facts.get("group", "")
+        group = groups.get(kind) or groups.setdefault(kind, LetterGroup(*kind))
         group.positions.append((record.partition, record.offset))
         group.newest_ms = max(group.newest_ms, record.timestamp)
         if len(group.examples) < EXAMPLES_MAX:

@@ -3,6 +3,8 @@
 
 const POLL_MS = 1000;
 const TOAST_MS = 6000;
+const DOUBLE_CLICK_MS = 600;
+const DOUBLE_CLICK_PIXELS = 8;
 const byId = (id) => document.getElementById(id);
 
 function element(name, text, className = "") {
@@ -107,6 +109,21 @@ async function poll() {
 function closeMenus(except) {
   for (const menu of document.querySelectorAll(".menu[open]")) if (menu !== except) menu.open = false;
 }
+
+// An action can finish between the two clicks of a double click. The second one would then hit whatever has moved
+// under the pointer, such as the next job's Cancel button, so it is dropped. `detail` is 0 for the keyboard.
+let actionClick;
+document.addEventListener("click", (event) => {
+  if (!event.detail) return;
+  const isNear = actionClick && Math.hypot(event.clientX - actionClick.clientX, event.clientY - actionClick.clientY) < DOUBLE_CLICK_PIXELS;
+  if (isNear && (event.detail > 1 || event.timeStamp - actionClick.timeStamp < DOUBLE_CLICK_MS)) {
+    event.preventDefault();
+    event.stopImmediatePropagation();
+    actionClick = event;
+  } else {
+    actionClick = event.target.closest("form[method=post] button") && event;
+  }
+}, { capture: true });
 
 document.addEventListener("submit", async (event) => {
   const form = event.target;

@@ -37,19 +37,27 @@ EVENTS_SHOWN: Final = 30
 PARTITIONS_SHOWN: Final = 8
 LANES_MAX: Final = 12
 STORE_BYTES: Final = "kafka.log:type=LogManager,name=StoreBytes"
-FAULTS: Final[dict[str, tuple[str, Callable[[BrokerHandle], None]]]] = {
-    "crash": ("crash()", lambda broker: broker.crash()),
-    "power-loss": ("crash(lose_unsynced=True)", lambda broker: broker.crash(lose_unsynced=True)),
-    "stop": ("stop()", lambda broker: broker.stop()),
-    "start": ("start()", lambda broker: broker.start()),
-    "pause": ("pause()", lambda broker: broker.pause()),
-    "resume": ("resume()", lambda broker: broker.resume()),
-    "fill-disk": ("fill_disk()", lambda broker: broker.fill_disk()),
-    "free-disk": ("fill_disk(False)", lambda broker: broker.fill_disk(False)),
-    "slow-disk": ("slow_disk(100)", lambda broker: broker.slow_disk(100)),
-    "fast-disk": ("slow_disk(0)", lambda broker: broker.slow_disk(0)),
+FAULTS: Final[dict[str, tuple[str, Callable[[BrokerHandle], None], str]]] = {
+    "crash": ("crash()", lambda broker: broker.crash(), "Crashed broker {}."),
+    "power-loss": (
+        "crash(lose_unsynced=True)",
+        lambda broker: broker.crash(lose_unsynced=True),
+        "Crashed broker {} and dropped its unsynced data.",
+    ),
+    "stop": ("stop()", lambda broker: broker.stop(), "Shut down broker {}."),
+    "start": ("start()", lambda broker: broker.start(), "Started broker {}."),
+    "pause": ("pause()", lambda broker: broker.pause(), "Paused broker {}."),
+    "resume": ("resume()", lambda broker: broker.resume(), "Resumed broker {}."),
+    "fill-disk": ("fill_disk()", lambda broker: broker.fill_disk(), "Filled the disk of broker {}."),
+    "free-disk": ("fill_disk(False)", lambda broker: broker.fill_disk(False), "Freed the disk of broker {}."),
+    "slow-disk": ("slow_disk(100)", lambda broker: broker.slow_disk(100), "Slowed the disk of broker {}."),
+    "fast-disk": (
+        "slow_disk(0)",
+        lambda broker: broker.slow_disk(0),
+        "Restored the disk speed of broker {}.",
+    ),
 }
-"""Each fault of one broker, as Python source and as a function."""
+"""Each fault of one broker, as Python source, as a function and as its confirmation."""
 
 blueprint = Blueprint("brokers", __name__)
 
@@ -175,17 +183,18 @@ def fault() -> str:
     site, kind = current_site(), choice("fault", ("", "heal", "cut-off", *FAULTS))
     if kind == "heal":
         site.cluster.network.heal()
-        source = "cluster.network.heal()"
+        source, text = "cluster.network.heal()", "Healed the network."
     elif not kind or (broker_id := integer("broker")) is None:
         raise BadRequest("A fault and a broker are required.")
     elif kind == "cut-off":
-        source = _cut_off(site.cluster.brokers[broker_id].id)
+        source, text = _cut_off(site.cluster.brokers[broker_id].id), f"Cut off broker {broker_id}."
     else:
-        FAULTS[kind][1](site.cluster.brokers[broker_id])
-        source = f"cluster.brokers[{broker_id}].{FAULTS[kind][0]}"
+        call, inject, confirmation = FAULTS[kind]
+        inject(site.cluster.brokers[broker_id])
+        source, text = f"cluster.brokers[{broker_id}].{call}", confirmation.format(broker_id)
     site.faults.append(source)
     site.sampler.refresh(site.sampler.partitions, site.sampler.events)
-    return back("/brokers")
+    return confirmed(text, back("/brokers"))
 
 
 @action(blueprint, "/brokers/elect", needs=None)
@@ -197,7 +206,7 @@ def elect() -> str:
         cluster.elect_leaders()
     site.faults.append("cluster.elect_leaders()")
     site.sampler.refresh(site.sampler.partitions, site.sampler.events)
-    return back("/brokers")
+    return confirmed("Elected the preferred leaders.", back("/brokers"))
 
 
 @action(blueprint, "/brokers/add")

@@ -11,7 +11,17 @@ from streamlog.connectors import without_passwords
 from streamlog.errors import ReadOnlyError
 from streamlog.ui.formatting import visible
 from streamlog.ui.views import health
-from streamlog.ui.views.pages import action, back, choice, current_site, page, paged, render, sorted_by
+from streamlog.ui.views.pages import (
+    action,
+    back,
+    choice,
+    confirmed,
+    current_site,
+    page,
+    paged,
+    render,
+    sorted_by,
+)
 
 blueprint = Blueprint("connectors", __name__)
 
@@ -63,4 +73,5 @@ def control() -> str:
         with site.changing() as cluster:
             getattr(cluster.connectors, verb)(name)
     site.sampler.refresh(site.sampler.components)
-    return back("/connectors")
+    done = {"pause": "Paused", "resume": "Resumed", "restart": "Restarted"}[verb]
+    return confirmed(f"{done} connector {visible(name)}.", back("/connectors"))

@@ -13,6 +13,7 @@ from streamlog.ui.formatting import count_of
 from streamlog.ui.sampling.contents import LetterGroup, Letters
 from streamlog.ui.views.pages import (
     action,
+    back,
     changing,
     confirmed,
     current_site,
@@ -30,7 +31,7 @@ blueprint = Blueprint("letters", __name__)
 
 
 def _group_id(group: LetterGroup) -> str:
-    text = f"{group.error}\n{group.pattern}".encode()
+    text = f"{group.error}\n{group.pattern}\n{group.reader}".encode()
     return f"{crc32(text):08x}{crc32(text[::-1]):08x}"
 
 
@@ -39,6 +40,7 @@ def _described(group: LetterGroup) -> dict[str, Any]:
         "id": _group_id(group),
         "error": group.error,
         "pattern": group.pattern if len(group.positions) > 1 else group.examples[0].message,
+        "reader": group.reader,
         "count": len(group.positions),
         "newest_ms": group.newest_ms,
         "examples": group.examples,
@@ -63,10 +65,13 @@ def letters() -> Response:
     chosen = None if topic is None else _find(topic)
     if chosen is not None and chosen.topic_id:
         note_topics({chosen.topic: chosen.topic_id})
-    groups, paging = paged([] if chosen is None else chosen.groups, GROUPS_SHOWN)
+    queue = request.args.get("queue")
+    listed = [group for group in (chosen.groups if chosen else ()) if queue in (None, group.reader)]
+    groups, paging = paged(listed, GROUPS_SHOWN)
     data = {
         "topics": {name: letters.count for name, letters in by_topic.items()},
         "topic": topic,
+        "queue": queue,
         "is_complete": chosen is None or chosen.is_complete,
         "groups": [_described(group) for group in groups],
         "paging": paging,
@@ -79,10 +84,10 @@ def letters() -> Response:
 def resend() -> str:
     site, form = current_site(), request.form
     topic, offsets = _find(form.get("topic", "")).topic, None
-    if form.get("letter"):
+    if "letter" in form:
         number, _, offset = form["letter"].partition("@")
         offsets = [(parse_integer("partition", number), parse_integer("offset", offset))]
-    elif form.get("group"):
+    elif "group" in form:
         offsets = [
             position
             for group in _find(topic).groups
@@ -96,4 +101,6 @@ def resend() -> str:
     site.sampler.refresh(site.sampler.partitions, site.sampler.contents)
     sent = [f"{count_of(count, 'letter')} to {name}" for name, count in resent.topics.items()]
     text = f"Resent {', '.join(sent)}." if sent else "There was nothing left to resend."
-    return confirmed(text, url("/letters", topic=topic))
+    if sent and form.get("letter"):
+        text = f"Resent letter {topic}-{form['letter']} to {', '.join(resent.topics)}."
+    return confirmed(text, back(url("/letters", topic=topic)))

@@ -60,7 +60,11 @@ def find_record(topic: TopicSample, position: str) -> Record:
     number, offset = int(found[1]), int(found[2])
     check_online(topic, number)
     with suppress(OffsetOutOfRangeError):
-        for record in current_site().cluster.topic(topic.name)[number].read(offset, 1):
+        for record in (
+            current_site()
+            .cluster.topic(topic.name)[number]
+            .read(offset, 1, isolation_level="read_uncommitted")
+        ):
             if record.offset == offset:
                 return record
     raise NotFound(f"{topic.name}-{number} has no record at offset {offset}. It may have been deleted.")
@@ -91,6 +95,19 @@ def _schema(schema_id: int, subject: str) -> dict[str, Any]:
     return {"id": schema_id, "subject": None, "version": None}
 
 
+def record_parts(record: Record) -> dict[str, Any]:
+    """Describe the key, value and headers of a record in full."""
+    cluster = current_site().cluster
+    return {
+        "key": _described(decode(cluster, record, is_key=True), f"{record.topic}-key"),
+        "value": _described(decode(cluster, record), f"{record.topic}-value"),
+        "headers": [
+            (visible(name, 80), None if value is None else preview(decode_plain(value), 400))
+            for name, value in record.headers[:HEADERS_MAX]
+        ],
+    }
+
+
 def record_detail(topic: TopicSample, position: str) -> dict[str, Any]:
     """Describe one record. If it has been deleted, the result has only `position` and `missing`."""
     site = current_site()
@@ -98,10 +115,6 @@ def record_detail(topic: TopicSample, position: str) -> dict[str, Any]:
         record = find_record(topic, position)
     except NotFound as error:
         return {"position": position, "missing": error.description}
-    headers = [
-        (visible(name, 80), None if value is None else preview(decode_plain(value), 400))
-        for name, value in record.headers[:HEADERS_MAX]
-    ]
     committed = [
         group.name
         for group in site.sampler.groups.result.values()
@@ -115,10 +128,8 @@ def record_detail(topic: TopicSample, position: str) -> dict[str, Any]:
         "position": position,
         "missing": None,
         "timestamp": record.timestamp,
-        "key": _described(decode(site.cluster, record, is_key=True), f"{topic.name}-key"),
+        **record_parts(record),
         "key_hex": f"0x{record.key.hex()}" if has_short_key else None,
-        "value": _described(decode(site.cluster, record), f"{topic.name}-value"),
-        "headers": headers,
         "header_count": len(record.headers),
         "traceback": traceback_of(record),
         "committed_by": committed,

@@ -167,8 +167,9 @@ def readers(name: str) -> Response:
     rows, paging = paged(health.readers(sampler, name))
     window = shown.of(sampler.groups.history, 30)
     charts = [sparkline(window.values(("lag", row.group, name)), row.color) for row in rows]
+    queues = [report for report in sampler.queues.result if name in report.topics]
     held_by = describe_holds(current_site().cluster, [name]).get(name, [])
-    data = {"topic": heading(topic), "readers": rows, "held_by": held_by, "paging": paging}
+    data = {"topic": heading(topic), "readers": rows, "queues": queues, "held_by": held_by, "paging": paging}
     return render("topic_readers.html", data, charts=charts, period=shown)
 
 

@@ -57,3 +57,48 @@ def test_retry_cancel_and_purge() -> None:
             console.post("/queue/purge", name="mailers", kind=kind, confirm="mailers")
         queue = console.json("/queue?name=mailers")["queue"]
         assert [queue[name] for name in ("waiting", "running", "delayed", "failed")] == [0, 4, 0, 0]
+
+
+def test_every_listed_job_opens_in_full(cluster) -> None:
+    with busy_queue(cluster), client_of(cluster) as console:
+        long_value = b"x" * 30_000
+        cluster.share_group("mailers", "emails").schedule("emails", long_value, id=MARKUP, delay="2h")
+        shown = console.json("/queue?name=mailers")
+        jobs = [
+            *shown["failed"],
+            *shown["scheduled"],
+            *(job for own in shown["jobs"].values() for job in own),
+        ]
+        assert len(jobs) == 18
+        for job in jobs:
+            assert "<img" not in console.page(job["url"], f'class="wrap">{job["value"][:100]}')
+        assert console.http.get(shown["scheduled"][-1]["url"] + "&part=value").data == long_value
+
+
+def test_queues_that_share_dead_letters_are_kept_apart(cluster) -> None:
+    emails = cluster.declare_topic("emails", value=str, partitions=2)
+    queues = [cluster.share_group(name, [emails], dead_letters="dead") for name in ("mailers", "printers")]
+    for number in range(120):
+        emails.write(f"mail {number}")
+
+    def reject(job):
+        raise streamlog.Reject("no paper")
+
+    for queue in queues:
+        queue.run(reject, stop_at_end=True)
+    with client_of(cluster, allow_changes=True) as console:
+        pages = [console.json(f"/queue?name=mailers&failed={number}") for number in (1, 2, 9)]
+        assert [page["has_more_failed"] for page in pages] == [True, True, False]
+        listed = [job["name"] for page in pages for job in page["failed"]]
+        assert listed == [job.name for job in queues[0].failed()]
+
+        assert "/letters?topic=dead&amp;queue=mailers" in console.page("/queue?name=mailers")
+        assert 'action="/queue/retry"' in console.page("/letters?topic=dead&queue=mailers")
+        [group] = console.json("/letters?topic=dead&queue=mailers")["groups"]
+        assert (group["reader"], group["count"]) == ("mailers", 120)
+        console.post("/letters/resend", topic="dead", group=group["id"])
+        assert [queue.status().failed for queue in queues] == [0, 120]
+
+        readers = console.json("/topics/emails/readers")["queues"]
+        assert [reader["queue"] for reader in readers] == ["mailers", "printers"]
+        assert "/queue?name=printers" in console.page("/topics/emails/readers")
