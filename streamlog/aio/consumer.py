@@ -17,7 +17,7 @@ from streamlog.client.consuming.offsets import (
     Partitions,
     listed_partitions,
 )
-from streamlog.client.handles import TopicList
+from streamlog.client.handles import OMITTED, TopicList
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import milliseconds
 from streamlog.record import K_co, OffsetAndTimestamp, Record, TopicPartition, V_co
@@ -248,7 +248,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
         """
         await self._calls.run(lambda consumer: consumer.seek(partition, offset))
 
-    async def seek_to_beginning(self, partitions: Partitions | None = None) -> None:
+    async def seek_to_beginning(self, partitions: Partitions = OMITTED) -> None:
         """Seek to the first available offset of each partition.
 
         Args:
@@ -259,7 +259,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
         """
         await self._calls.run(lambda consumer: consumer.seek_to_beginning(partitions))
 
-    async def seek_to_end(self, partitions: Partitions | None = None) -> None:
+    async def seek_to_end(self, partitions: Partitions = OMITTED) -> None:
         """Seek to the end of each partition, so that only new records are read.
 
         Args:

@@ -23,6 +23,7 @@ from streamlog.client.groups.consumer_group import prepare_outputs, stoppable
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.groups.worker import GroupWorker, Run
 from streamlog.client.handles import (
+    OMITTED,
     Handle,
     TopicList,
 )
@@ -165,7 +166,7 @@ class ConsumerGroup(Generic[K_co, V_co]):
         self,
         to: str | int | datetime | Mapping[TopicPartition, int] = "earliest",
         *,
-        topics: TopicList | None = None,
+        topics: TopicList = OMITTED,
         dry_run: bool = False,
     ) -> dict[TopicPartition, int]:
         """Reset the group's committed offsets. The group must have no live members.

@@ -16,6 +16,7 @@ from streamlog.client import signatures
 from streamlog.client.groups.consumer_group import stoppable
 from streamlog.client.groups.error_policy import BACKOFF
 from streamlog.client.handles import (
+    OMITTED,
     Handle,
     name_of,
 )
@@ -167,8 +168,7 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
         jobs: str
         | FailedJob[Any, Any]
         | Iterable[str | FailedJob[Any, Any]]
-        | AsyncIterable[str | FailedJob[Any, Any]]
-        | None = None,
+        | AsyncIterable[str | FailedJob[Any, Any]] = OMITTED,
     ) -> int:
         """Enqueue all failed jobs again, or those given as items of `failed()`, names or IDs. Return their number."""
         chosen = [job async for job in jobs] if isinstance(jobs, AsyncIterable) else jobs
@@ -177,10 +177,10 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
     async def purge(
         self,
         *,
-        waiting: bool | None = None,
+        waiting: bool = OMITTED,
         scheduled: bool = False,
         failed: bool = False,
-        jobs: ChosenJob | Iterable[ChosenJob] | AsyncIterable[ChosenJob] | None = None,
+        jobs: ChosenJob | Iterable[ChosenJob] | AsyncIterable[ChosenJob] = OMITTED,
     ) -> int:
         """Discard the waiting jobs, those of the chosen kinds, or the chosen `jobs`. Return their number."""
         chosen = [job async for job in jobs] if isinstance(jobs, AsyncIterable) else jobs

@@ -482,7 +482,8 @@ class ShareGroupOptions(ShareConsumerOptions, total=False):
     delivery_count_limit: int | None
     """Maximum number of attempts for a job."""
     dead_letters: str | None
-    """The topic for jobs that are rejected or reach the delivery limit."""
+    """The topic for jobs that are rejected or reach the delivery limit. Unless it is given, streamlog's consumers set
+    it to `NAME.failed`. An explicit `None` drops those jobs."""
     record_lock_duration_ms: Duration | None
     """Time after which an unacknowledged job is delivered again."""
     partition_max_record_locks: int | None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar
 
+from msgspec.structs import replace
 from typing_extensions import Self
 
 from streamlog.config import ISOLATION_LEVEL, OFFSET_RESET, ConsumerConfig
@@ -13,6 +14,13 @@ from streamlog.config.options import Role
 
 ATTEMPTS_MAX = 10_000
 _POSITIVE = Integer(1, INT32_MAX)
+
+
+class _LetterTopic(Maybe, frozen=True):
+    """A topic or none. As in Kafka, the empty string stores the choice of none."""
+
+    def parse(self, value: object) -> object:
+        return "" if value == "" else super().parse(value)
 
 
 class ShareGroupConfig(Role, frozen=True, kw_only=True):
@@ -36,7 +44,10 @@ class ShareGroupConfig(Role, frozen=True, kw_only=True):
         int, Integer(1, ATTEMPTS_MAX), "Maximum number of attempts for a job."
     ] = 5
     dead_letters: Annotated[
-        str | None, Maybe(Name()), "The topic for jobs that are rejected or reach the delivery limit."
+        str | None,
+        _LetterTopic(Name()),
+        "The topic for jobs that are rejected or reach the delivery limit. Unless it is given, streamlog's consumers "
+        "set it to `NAME.failed`. An explicit `None` drops those jobs.",
     ] = None
     record_lock_duration_ms: Annotated[
         int, Integer(100, INT32_MAX), "Time after which an unacknowledged job is delivered again."
@@ -68,6 +79,9 @@ class ShareGroupConfig(Role, frozen=True, kw_only=True):
         "Delete the finished start of each partition, except records that another group has yet to read.",
     ] = False
 
+    def _resolve_conflicts(self, stored: frozenset[str]) -> Self:
+        return replace(self, dead_letters=None) if self.dead_letters == "" else self
+
     def _checked(self, given: frozenset[str]) -> Self:
         if self.auto_offset_reset == "none":
             raise self.conflict(
@@ -77,7 +91,7 @@ class ShareGroupConfig(Role, frozen=True, kw_only=True):
             raise self.conflict(
                 "heartbeat_interval_ms", f"< session_timeout_ms = {self.session_timeout_ms}", "decrease it"
             )
-        return self
+        return self._resolve_conflicts(given)
 
 
 class ShareConsumerConfig(Role, frozen=True, kw_only=True):

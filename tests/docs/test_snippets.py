@@ -30,7 +30,10 @@ from tests.docs.snippets import (
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 
 
-SUBSCRIBE = "import streamlog; streamlog.open(':memory:').consumer_group('g', ['missing']).consumer()"
+MISS_A_RECORD = (
+    "import streamlog; c = streamlog.open(':memory:'); t = c.create_topic('t'); g = c.consumer_group('g', [t]); "
+    "g.reset_offsets(); t.write(b''); t.write(b''); t[0].delete_records(1); g.run(id, stop_at_end=True)"
+)
 ALL = [section for page in PAGES for section in sections(str(page.relative_to(ROOT)), page.read_text())]
 
 
@@ -70,9 +73,9 @@ def test_there_are_snippets() -> None:
         "```console\n$ echo one\ntwo\n```\n",
         "```console\n$ echo one\n$ true\n```\n",
         "```console\n$ false\n```\n",
-        f"```python\n{SUBSCRIBE}\n```\n",
-        f'```console\n$ python -c "{SUBSCRIBE}"\n```\n',
-        "<!-- warns: topic-missing -->\n```python\nx = 1\n```\n",
+        f"```python\n{MISS_A_RECORD}\n```\n",
+        f'```console\n$ python -c "{MISS_A_RECORD}"\n```\n',
+        "<!-- warns: records-missed -->\n```python\nx = 1\n```\n",
         "```python\n# one.py\nprint(1)\n```\n```console\n$ python one.py\n2\n```\n",
         "<!-- background -->\n```console\n$ echo up\nup\n```\n```console\n$ false\n```\n",
         "```python\nx = 1\n```\n# Other\n```python\nx\n```\n",
@@ -90,7 +93,7 @@ def test_incorrect_snippet_fails(text: str, tmp_path: Path) -> None:
     [
         "# A\n```python\nx = 1\n```\n```python\nprint(x)\n```\n\n```text\n1\n```\n",
         "```python\nprint('at', 1700000000000)\n```\n```text\nat ...\n```\n",
-        f'<!-- warns: topic-missing -->\n```console\n$ python -c "{SUBSCRIBE}"\n```\n',
+        f'<!-- warns: records-missed -->\n```console\n$ python -c "{MISS_A_RECORD}"\n```\n',
         "```console\n$ streamlog --version\nstreamlog ...\n```\n",
         "```python\nprint(1)\n```\nbut never\n```text\n2\n```\n",
     ],

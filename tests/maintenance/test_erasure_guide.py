@@ -156,20 +156,3 @@ def test_vacuum_removes_job_that_was_cancelled_without_a_worker(tmp_path) -> Non
         assert jobs.cancel(job_id)
     streamlog.vacuum(tmp_path)
     assert not [path for path in tmp_path.rglob("*") if path.is_file() and b"Elm Street" in path.read_bytes()]
-
-
-def test_reset_of_a_queue_warns_and_its_remedies_work() -> None:
-    with streamlog.open(":memory:") as cluster:
-        mailers(cluster)
-        kept = cluster.declare_topic("kept", value=str, partitions=2)
-        kept.write("finished")
-        pitfalls.take()
-        cluster.consumer_group("billing").reset_offsets("latest", topics=[kept])
-        assert pitfalls.take() == []
-        cluster.consumer_group("mailers").reset_offsets("latest", topics=[kept])
-        [warning] = pitfalls.take()
-        assert warning.endswith("[reset-misses-queue]")
-        jobs = cluster.share_group("mailers", [kept])
-        jobs.purge()
-        assert jobs.run(id, stop_at_end=True).records == 0
-        assert cluster.share_group("mailers-2", [kept]).run(id, stop_at_end=True).records == 1

@@ -24,7 +24,6 @@ from streamlog.backends.kafka.share_membership import KafkaShareMembership
 from streamlog.backends.kafka.share_pool import SharePool
 from streamlog.backends.kafka.share_progress import ShareProgress
 from streamlog.client.queues.job import Job, QueueStatus
-from streamlog.client.scheduling.index import find_topic
 from streamlog.client.services.derived_topics import missing_brokers
 from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
 from streamlog.core.group.group_events import DeleteGroup
@@ -45,7 +44,6 @@ if TYPE_CHECKING:
     from streamlog.backends.kafka.forking import CurrentConnection
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.queues.backend import EnqueuedJob, Place, QueueProgress
-    from streamlog.core.share.share_events import Discarded
     from streamlog.record import TopicPartition
 
 LIMIT: Final = ShareGroupConfig.DOTTED["delivery_count_limit"]
@@ -221,7 +219,7 @@ class KafkaShareGroups:
     def states(self, group_id: str, places: Collection[Place]) -> dict[Place, str]:
         raise _unchoosable_error()
 
-    def discard(self, group_id: str, places: Collection[Place]) -> Discarded:
+    def discard(self, group_id: str, places: Collection[Place]) -> int:
         raise _unchoosable_error()
 
     def purge(self, group_id: str) -> int:
@@ -280,7 +278,7 @@ class KafkaShareGroups:
             is_first = pool.members == 1
         try:
             if is_first:
-                self._warn_of_missing_topics(pool)
+                self._warn_of_missing_brokers(pool)
             with pool.lock:
                 pool.deliveries_max, records_max = group_config.delivery_count_limit, config.max_poll_records
                 attempts = max(pool.deliveries_max, self._attempts.get(group_id, 0))
@@ -292,13 +290,9 @@ class KafkaShareGroups:
         is_empty = partial(self._progress(group_id).is_empty, pool) if config.stop_at_end else None
         return KafkaShareMembership(pool, is_worker, is_empty, partial(self._leave, key))
 
-    def _warn_of_missing_topics(self, pool: SharePool) -> None:
+    def _warn_of_missing_brokers(self, pool: SharePool) -> None:
         if problem := missing_brokers(self._cluster, STATE_TOPIC, STATE_OPTIONS):
             pool.log.warn("missing brokers", "no job can be delivered: %s", problem)
-        for topic in pool.topics:
-            if find_topic(self._cluster, topic) is None:
-                message = "subscribed to %r, which does not exist; jobs will arrive once it is created"
-                pool.log.warn("missing topics", message, topic)
 
     def _leave(self, key: object) -> None:
         with self._lock:

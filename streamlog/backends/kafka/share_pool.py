@@ -22,7 +22,6 @@ import msgspec
 from confluent_kafka import KafkaError, KafkaException
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.backends.kafka import handles
 from streamlog.backends.kafka.connection import LOGGER
 from streamlog.backends.kafka.failures import kafka_error_of
@@ -268,10 +267,11 @@ class SharePool:
         delivery = (*place_of(held.job), held.deliveries + 1)
         self._released[delivery] = known
         if held.deliveries > self.deliveries_max:
-            place = describe_job(held.job)
-            message = f"{place} is dropped without a dead letter, because Kafka will not deliver it again"
-            remedy = "Increase record_lock_duration_ms, and allow the group to write copies to the topic"
-            pitfalls.warn("jobs-dropped", f"share group {self.group_id!r}", message, remedy=remedy)
+            message = (
+                "%s is dropped without a dead letter, because Kafka will not deliver it again; increase "
+                "record_lock_duration_ms, and allow the group to write copies to the topic"
+            )
+            self.log.error("dropped jobs", message, describe_job(held.job))
         self.finish(held, RELEASE)
 
     def delay(self, held: Held, delay_ms: int, *, may_shorten: bool) -> None:

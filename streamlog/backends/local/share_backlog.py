@@ -10,11 +10,13 @@ from bisect import bisect_left, bisect_right
 from contextlib import suppress
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.consuming.assigned_partition import read_block
 from streamlog.client.groups.resent_copies import original_of, record_for
 from streamlog.client.retrying import retried
+from streamlog.cluster.remote_clients.share_reading import pieces_of
 from streamlog.core.share.share_state import Span
 from streamlog.errors import CorruptRecordError, OffsetOutOfRangeError
 from streamlog.format.batch import parse_header
@@ -31,11 +33,17 @@ if TYPE_CHECKING:
     from streamlog.record import TopicPartition
 
 COUNTED_BYTES: Final = 1024 * 1024
-"""The part of a partition's backlog in which records are counted, rather than offsets."""
+"""The part of a partition's backlog in which records are read. The rest is counted from the batch headers."""
+SEGMENT_OFFSETS: Final = 1024
+"""The count of each aligned range of this size is kept, so that a health check does not scan a backlog each time."""
 BLOCK_BYTES_MIN: Final = 4 * 1024
 BLOCK_BYTES_MAX: Final = 256 * 1024
 _first_of: Final = attrgetter("first")
 _offset_of: Final = attrgetter("offset")
+_segment_counts: Final[WeakKeyDictionary[object, dict[object, tuple[object, dict[int, int]]]]] = (
+    WeakKeyDictionary()
+)
+"""By backend, and by partition and isolation level: a version of the log, and the count of each segment."""
 
 
 class Figures(NamedTuple):
@@ -107,13 +115,13 @@ class Backlog:
         yield from self.records(max(span.first, self._start), span.end)
 
     def state_of(self, offset: int) -> str | None:
-        """Return the state of the job at an offset, or None if there is no unfinished one."""
+        """Return the state of the job at an offset, or None if the log does not reach that offset."""
         for state, spans in self.spans.items():
             index = bisect_right(spans, offset, key=_first_of) - 1
             if index >= 0 and offset < spans[index].end:
                 is_job = state == "running" or next(self.records(offset, offset + 1), None) is not None
-                return state if is_job else None
-        return None
+                return state if is_job else "finished"
+        return "finished" if offset < self._new.end else None
 
     def _load(self, offset: int) -> None:
         """Read one batch. While the reads are consecutive, read more each time."""
@@ -168,8 +176,39 @@ class Backlog:
             if span is spans[0] or (span is self._new and span.first >= block_end):
                 block, block_end = self._read(span.first, COUNTED_BYTES)
             found += _within(block, span.first, span.end)
-            unread += max(0, span.end - max(span.first, block_end))
+            unread += self.count_unread(max(span.first, block_end), span.end)
         return len(found) + unread, found
+
+    @retried
+    def count_unread(self, first: int, end: int) -> int:
+        """Return the number of offsets in a range that are neither transaction markers nor aborted."""
+        if first >= end:
+            return 0
+        partition = self._backend.partition(*self._tp)
+        view, snapshot = self._backend.leader_of(partition).reader.open(partition)
+        with snapshot:
+            if partition.producers is None:  # it has never had a transaction
+                return end - first
+            known = _segment_counts.setdefault(self._backend, {})
+            version = partition.topic_id, view.leader_epoch, view.truncation_count
+            known_version, counts = known.get((self._tp, self._isolation_level), (None, {}))
+            is_same = known_version == version
+            counts = {start: count for start, count in counts.items() if is_same and start >= self._start}
+            total = 0
+            while first < end:
+                stop = min(end, first - first % SEGMENT_OFFSETS + SEGMENT_OFFSETS)
+                is_whole = stop - first == SEGMENT_OFFSETS and stop <= view.last_stable_offset
+                count = counts.get(first) if is_whole else None
+                if count is None:
+                    count = _visible(
+                        first, pieces_of(snapshot, partition, first, stop, self._isolation_level)
+                    )
+                    if is_whole:
+                        counts[first] = count
+                total += count
+                first = stop
+            known[self._tp, self._isolation_level] = version, counts
+        return total
 
     def _enqueued_ms(self, record: Record) -> int:
         """Return the time at which a record was written.
@@ -186,6 +225,15 @@ class Backlog:
             if marker_ms is not None:
                 return marker_ms
         return record.timestamp
+
+
+def _visible(offset: int, pieces: Iterator[tuple[int, memoryview | None]]) -> int:
+    """Return the number of offsets in the visible pieces of a range that starts at `offset`."""
+    count = 0
+    for end, batch in pieces:
+        count += 0 if batch is None else end - offset
+        offset = end
+    return count
 
 
 def _marker_ms(batches: Iterator[tuple[int, memoryview]]) -> int | None:

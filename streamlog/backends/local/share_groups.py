@@ -196,13 +196,13 @@ class LocalShareGroups:
                 found[place] = state
         return found
 
-    def discard(self, group_id: str, places: Collection[Place]) -> events.Discarded:
+    def discard(self, group_id: str, places: Collection[Place]) -> int:
         offsets: dict[TopicPartition, list[int]] = {}
         for topic, partition, offset in places:
             offsets.setdefault(TopicPartition(topic, partition), []).append(offset)
         ranges = self._ranges(group_id, offsets)
         event = events.DiscardJobs([(log, offsets[log.partition]) for log in ranges])
-        discarded: events.Discarded = call(self._brokers, group_id, event)
+        discarded: int = call(self._brokers, group_id, event)
         return discarded
 
     @retried
@@ -221,7 +221,7 @@ class LocalShareGroups:
             # A job that only waits for its dead letter has already failed, and stays.
             dead = sum(len(span) for span in waiting if span.cause)
             # The jobs from the start of an open transaction on are past the end of the range, and stay too.
-            hidden = sum(span.end - max(span.first, log.end) for span in waiting if span.end > log.end)
+            hidden = sum(backlog.count_unread(max(span.first, log.end), span.end) for span in waiting)
             count += figures.waiting + figures.delayed - dead - hidden
         call(self._brokers, group_id, events.SkipJobs(ranges))
         return count

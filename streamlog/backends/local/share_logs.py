@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.consuming.assigned_partition import FIRST_FETCH_BYTES, read_block
-from streamlog.client.consuming.assignment import warn_of_missing
 from streamlog.client.retrying import UNAVAILABLE_ERRORS
 from streamlog.cluster.share_groups import log_range, state_partition
 from streamlog.errors import ClosedError, OffsetNotAvailableError, StreamlogTimeoutError
@@ -81,7 +80,6 @@ class ShareLogs:
         self._state_partition = state_partition(cluster, group_id)
         self._watches: list[Watch] = []
         self._versions: object = None
-        warn_of_missing([topic for topic in topics if topic not in cluster.topics])
 
     def ranges(self, isolation_level: str) -> list[LogRange]:
         """Return the bounds of the available logs. Any later change ends the watcher's next wait."""

@@ -18,6 +18,7 @@ from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.opening import reading, topic_of, writing
 from streamlog.cli.records.offsets import Start, note_local_times, parse_start
 from streamlog.cli.terminal import Terminal, show
+from streamlog.client.handles import OMITTED
 from streamlog.client.services.internals import backend_of
 from streamlog.core.group.lag import partition_lag
 from streamlog.errors.wording import closest, plural
@@ -196,13 +197,16 @@ def _total(lags: dict[TopicPartition, int]) -> int | None:
 
 
 def run_reset(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    from streamlog.client.services.queue_names import reject_queue_reset
+
     note_local_times(terminal, arguments.to)
     opening = reading if arguments.dry_run else writing
     with opening(arguments) as cluster:
         known = arguments.group in cluster.groups
         if not known and not arguments.topic:
+            reject_queue_reset(cluster, arguments.group)
             _require_group(cluster, arguments.group, arguments.dir)
-        topics = [topic_of(cluster, name, arguments.dir).name for name in arguments.topic or ()] or None
+        topics = [topic_of(cluster, name, arguments.dir).name for name in arguments.topic or ()] or OMITTED
         group = cluster.consumer_group(arguments.group)
         before = group.offsets()
         to = _target(arguments.to, arguments.shift_by)

@@ -82,7 +82,7 @@ def add_parser(commands: Commands) -> None:
         metavar="JOB",
         nargs="+",
         action="extend",
-        help="discard only these waiting, delayed or failed jobs, or none if one is running or is not found",
+        help="discard only these waiting, delayed or failed jobs, and skip those that have started or finished",
     )
     delete = add_command(
         queues,

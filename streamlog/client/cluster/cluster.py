@@ -397,7 +397,7 @@ class Cluster(
         from streamlog.client.groups.consumer_group import ConsumerGroup
         from streamlog.client.services.letters import open_outputs
         from streamlog.client.services.offset_history import OffsetHistory
-        from streamlog.client.services.queue_names import warn_of_queue_reset
+        from streamlog.client.services.queue_names import reject_queue_reset
 
         self._check_open()
         if not isinstance(group_id, str) or not group_id:
@@ -421,7 +421,7 @@ class Cluster(
             partial(open_outputs, self),
             lambda: OffsetHistory(self, group_id).forget(),
             lambda: self._consumers.runs,
-            partial(warn_of_queue_reset, self),
+            partial(reject_queue_reset, self),
             self,
         )
 

@@ -131,9 +131,10 @@ def _queues(cluster: Cluster) -> list[Component]:
 
     def describe(name: str) -> Component:
         group = cluster.share_group(name)
-        return Component(
-            kind="queue", name=name, inputs=tuple(group.topics), dead_letters=group.config.dead_letters
-        )
+        letters = group.config.dead_letters
+        if letters not in cluster.topics:  # the default topic is created for its first letter
+            letters = None
+        return Component(kind="queue", name=name, inputs=tuple(group.topics), dead_letters=letters)
 
     try:
         queues = [describe(name) for name in queue_names(cluster, _QUEUES_TIMEOUT_MS)]

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from re import Pattern
 from typing import TYPE_CHECKING, TypeAlias
 
-from streamlog import pitfalls
 from streamlog.broker.coordinators.read_history import Start, history_of
 from streamlog.client.handles import TopicList, listed, name_of
 from streamlog.client.stored_ends import wait_for_stored_ends
@@ -26,6 +25,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.record import TopicPartition
+from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.assigned_partition import AssignedPartition
@@ -56,13 +56,18 @@ def checked_topics(topics: Topics) -> tuple[str, ...] | Pattern[str]:
     return names
 
 
-def warn_of_missing(names: list[str]) -> None:
-    """Log Kafka's UNKNOWN_TOPIC_OR_PARTITION warning: the topic is misspelled or not created yet."""
-    for name in names:
-        message = (
-            "a consumer has subscribed to it, but it does not exist; records will arrive once it is created"
+def check_missing(reader: str, missing: Sequence[str], stops_at_end: bool) -> None:
+    """Raise for subscribed topics that do not exist if the reader stops at their end. Otherwise log that it waits."""
+    for name in missing:
+        if stops_at_end:
+            raise UnknownTopicOrPartitionError(
+                f"{reader} cannot read topic {name!r} to its end, because it does not exist; check the name, or "
+                "declare the topic first if it may be absent",
+                topic=name,
+            )
+        Logger("streamlog.consumer").log(
+            WARNING, "%s waits for topic %r, which does not exist yet", reader, name
         )
-        pitfalls.warn("topic-missing", f"topic {name!r}", message, count=0)
 
 
 def _invalid_topics(topics: object) -> ConfigError:
@@ -153,7 +158,8 @@ class Assignment:
                     engine.cluster.topic_for_client(name)
             existing = engine.cluster.topics
             if not engine.cluster.config.auto_create_topics:
-                warn_of_missing([name for name in wanted if name not in existing])
+                missing = [name for name in wanted if name not in existing]
+                check_missing(f"group {engine.config.group_id!r}", missing, engine.config.stop_at_end)
             history_of(engine.cluster).add_topics(engine.config.group_id, wanted, existing)
             self.topics = tuple(sorted(set(wanted)))
             self.pattern = None

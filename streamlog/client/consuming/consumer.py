@@ -16,7 +16,7 @@ from streamlog.client.consuming.offsets import (
     listed_partitions,
 )
 from streamlog.client.consuming.polled_list import PolledList
-from streamlog.client.handles import formats_of, has_formats, listed
+from streamlog.client.handles import OMITTED, formats_of, has_formats, listed
 from streamlog.client.retrying import retried
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import milliseconds
@@ -268,6 +268,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         Raises:
             InvalidGroupIdError: The consumer has no `group_id`.
             InvalidTopicError: A topic name is invalid.
+            UnknownTopicOrPartitionError: `stop_at_end` is set, and a topic does not exist.
             IllegalStateError: Partitions were assigned with `assign()`. Call `unsubscribe()` first.
         """
         if others:
@@ -385,7 +386,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         self._engine.seek(assigned, offset)
 
     @retried
-    def seek_to_beginning(self, partitions: Partitions | None = None) -> None:
+    def seek_to_beginning(self, partitions: Partitions = OMITTED) -> None:
         """Seek to the first available offset of each partition.
 
         Args:
@@ -398,7 +399,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
             self._engine.seek(assigned, self._engine.offsets.beginning_offset(assigned.partition))
 
     @retried
-    def seek_to_end(self, partitions: Partitions | None = None) -> None:
+    def seek_to_end(self, partitions: Partitions = OMITTED) -> None:
         """Seek to the end of each partition, so that only new records are read.
 
         Args:
@@ -541,8 +542,8 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
             )
         return assigned
 
-    def _several(self, partitions: Partitions | None) -> list[AssignedPartition]:
-        if partitions is None:
+    def _several(self, partitions: Partitions) -> list[AssignedPartition]:
+        if partitions is OMITTED:
             self._engine.check_usable()
             return list(self._engine.assigned.values())
         return [self._assigned(tp) for tp in checked_partitions(partitions)]

@@ -15,9 +15,10 @@ from streamlog.broker.coordinators.read_history import history_of
 from streamlog.client import signatures
 from streamlog.client.consuming.assignment import Topics, checked_topics
 from streamlog.client.consuming.consumer import Consumer
-from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
+from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy, reject_argument
 from streamlog.client.groups.group_offsets import GroupOffsets
 from streamlog.client.handles import (
+    OMITTED,
     Handle,
     TopicList,
     listed,
@@ -298,12 +299,11 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         with self._backend.together():
             return self._offsets.lag(self.topics)
 
-    @retried
     def reset_offsets(
         self,
         to: str | int | datetime | Mapping[TopicPartition, int] = "earliest",
         *,
-        topics: TopicList | None = None,
+        topics: TopicList = OMITTED,
         dry_run: bool = False,
     ) -> dict[TopicPartition, int]:
         """Change the committed offsets. The group must have no live members.
@@ -323,12 +323,23 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
 
         Raises:
             NonEmptyGroupError: The group has live members.
-            ConfigError: `to` is invalid.
+            GroupIdNotFoundError: A job queue has this name, and no consumer group does.
+            ConfigError: `to` or `topics` is invalid.
         """
         self._backend.check_usable()
+        if topics is None:
+            reject_argument("topics", topics, "one or several topics", "; to reset all, omit the argument")
+        self._before_reset(self.group_id)
+        return self._reset(
+            to, None if topics is OMITTED else {name_of(topic) for topic in listed(topics)}, dry_run
+        )
+
+    @retried
+    def _reset(
+        self, to: Position | datetime, chosen: set[str] | None, dry_run: bool
+    ) -> dict[TopicPartition, int]:
         if not dry_run:
             self._backend.check_may_write("resetting the offsets of a group")
-        self._before_reset(self.group_id)
         with self._backend.together():
             members = self.members()
             if members and not dry_run:
@@ -338,7 +349,6 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
                     group_id=self.group_id,
                     members=len(members),
                 )
-            chosen = None if topics is None else {name_of(topic) for topic in listed(topics)}
             target = self._offsets.target(to, self.topics, chosen)
             if target and not dry_run:
                 self._offsets.store(target, RESET if self.group_id.startswith(SINK_PREFIX) else "")
@@ -410,6 +420,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
 
         Raises:
             ConfigError: An argument is invalid, or the group has no topics.
+            UnknownTopicOrPartitionError: `stop_at_end` is set, and a topic does not exist.
             CommitFailedError: One record took longer than `max_poll_interval_ms`, and `on_error` is
                 `"raise"`.
 
@@ -517,6 +528,13 @@ def check_letters_unread(
             value=dead_letters,
             allowed="a topic that the group does not read",
         )
+
+
+def copy_offsets(
+    group: ConsumerGroup, offsets: Mapping[TopicPartition, int], dry_run: bool
+) -> dict[TopicPartition, int]:
+    """Reset the offsets of a group that exists in another cluster, even if only a queue has its name in this one."""
+    return group._reset(offsets, None, dry_run)
 
 
 def committed_with_metadata(

@@ -32,7 +32,7 @@ BACKOFF_SECONDS_LIMIT: Final = 86_400
 SECONDS_MAX: Final = 2**62 // 1_000_000
 """Keeps a time in microseconds within 64 bits."""
 LETTER_BYTES_MAX: Final = 16 * 1024 * 1024
-"""The size limit of a dead letter: enough for the largest record plus the error headers."""
+"""The size limit of a sink's dead letter."""
 _SECONDS_TEXT: Final = r"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)"
 
 
@@ -172,11 +172,13 @@ class ErrorPolicy:
         is_retriable = isinstance(error, Retry) or (not isinstance(error, Reject) and self._may_retry(error))
         if (attempts > self.retries and uses_attempt(error)) or is_too_late or not is_retriable:
             return None
-        if chosen_ms is not None:
+        # Nothing limits the retries that use no attempt, so without a pause they would be a busy loop.
+        if chosen_ms or (chosen_ms == 0 and uses_attempt(error)):
             return chosen_ms
         doublings = attempts - 1 if uses_attempt(error) else attempts - 1 + uncounted_retries
         doubled_ms = self._backoff_ms << min(doublings, self._backoff_ms_max.bit_length())
-        return max(self._backoff_ms, min(doubled_ms, self._backoff_ms_max), requested_ms)
+        delay_ms = max(self._backoff_ms, min(doubled_ms, self._backoff_ms_max), requested_ms)
+        return delay_ms if delay_ms or uses_attempt(error) else round(1000 * BACKOFF)
 
     def stops(self, error: Exception) -> bool:
         """Return whether giving up on a record ends the run. Otherwise it is skipped or becomes a dead letter."""

@@ -457,7 +457,7 @@ class ProcessWorker(GroupWorker):
         return await super()._retry(record, retry)
 
     async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
-        letter = letters.letter(record, error, self, self._producer.config.max_request_size)
+        letter = letters.letter(record, error, self)
         self._outputs[letters.topic].append(letter)
 
     async def _step(self) -> BaseException | None:

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
     from streamlog.client.queues.job import Job, QueueStatus
     from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
-    from streamlog.core.share.share_events import Discarded, Loss
+    from streamlog.core.share.share_events import Loss
     from streamlog.errors import StreamlogError
     from streamlog.record import Record, TopicPartition
 
@@ -142,10 +142,13 @@ class ShareGroups(Protocol):
         """Return the topics that the group's current members read."""
 
     def states(self, group_id: str, places: Collection[Place]) -> dict[Place, str]:
-        """Return the state of each place that has an unfinished job. Raises UnsupportedOperationError on Kafka."""
+        """Return the state of each place that the group's topics have had, which can be "finished".
 
-    def discard(self, group_id: str, places: Collection[Place]) -> Discarded:
-        """Finish chosen jobs without running them, or none if one is running. Raises UnsupportedOperationError."""
+        Raises UnsupportedOperationError on Kafka.
+        """
+
+    def discard(self, group_id: str, places: Collection[Place]) -> int:
+        """Finish the chosen jobs that are not running, and return their number. Raises UnsupportedOperationError."""
 
     def purge(self, group_id: str) -> int:
         """Finish the jobs that wait for a consumer or a retry without running them, and return their number."""

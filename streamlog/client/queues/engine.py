@@ -20,7 +20,7 @@ from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of, runtime_of
 from streamlog.client.queues.job import with_occurrence, without_copy_headers
 from streamlog.client.record_serdes import bound_deserializer, needs_record, record_deserializer
-from streamlog.client.services.letters import DeadLetters
+from streamlog.client.services.letters import DeadLetters, make_topic
 from streamlog.core.share.share_events import ACCEPT, REJECT, RETURN, Loss, needs_on_error
 from streamlog.core.share.share_state import job_name
 from streamlog.errors import (
@@ -255,8 +255,7 @@ class ShareEngine:
         return stored, given_up
 
     def _warn(self, loss: Loss) -> None:
-        if not self.has_on_error or loss.name != "jobs-dropped":
-            pitfalls.warn(loss.name, f"share group {self.group_id!r}", loss.message, count=loss.count)
+        pitfalls.warn(loss.name, f"share group {self.group_id!r}", loss.message, count=loss.count)
 
     def write_waiting_letters(self) -> None:
         """Write the letters of the group's dead jobs, without taking any other jobs."""
@@ -268,7 +267,7 @@ class ShareEngine:
         topic, outcome = self.membership.group_config.dead_letters, RETURN
         try:
             if topic is not None:
-                self._letters_in(topic).write_all(dead, self)
+                self._letters_in(topic, {job.topic for job, _ in dead}).write_all(dead, self)
             outcome = ACCEPT
         finally:
             self._exchange([(job, outcome, 0) for job, _ in dead], 0, False)
@@ -276,12 +275,14 @@ class ShareEngine:
         for job, error in dead:
             place, reason = describe_job(self.with_key(job)), describe_error(error)
             self.log.error("dead letters", "%s failed and %s: %s", place, destination, reason, exc_info=error)
-            if topic is None:
-                self._warn(Loss("jobs-dropped", f"dropped {place} without a dead letter: {reason}", 1))
 
-    def _letters_in(self, topic: str) -> DeadLetters:
+    def _letters_in(self, topic: str, inputs: set[str]) -> DeadLetters:
         if self._letters is None or self._letters.topic != topic:
             self._close_letters()
+            if topic not in (
+                existing := self._cluster.topics
+            ):  # the default one is created for its first letter
+                make_topic(self._cluster, topic, sorted(inputs.intersection(existing)))
             self._letters = DeadLetters(self._cluster, topic)
         return self._letters
 

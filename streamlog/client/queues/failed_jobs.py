@@ -5,19 +5,24 @@
 
 from __future__ import annotations
 
+import re
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, NamedTuple
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from zlib import crc32
 
 from streamlog import pitfalls
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.cluster_core import backend_of, component_of, is_remote
+from streamlog.client.declarations.descriptions import description_of
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.queues.moved_topics import moved_topics
 from streamlog.client.queues.names import Position, letter_id, place_in, position_in
 from streamlog.client.scheduling.index import find_topic
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.derived_topics import readable_config
-from streamlog.client.services.letters import PREFIX
+from streamlog.client.services.letters import PREFIX, is_letter
+from streamlog.config.share_config import ShareGroupConfig
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.share.share_state import job_name
@@ -30,14 +35,56 @@ if TYPE_CHECKING:
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.record import Record
 
+DEAD_LETTERS: Final = ShareGroupConfig.DOTTED["dead_letters"]
+STEM_CHARACTERS_MAX: Final = 180
+"""A topic's name has at most 249 characters, and resending derives further names from this one."""
+
 
 def _resending() -> Any:
     return import_module("streamlog.connectors.running.resending")
 
 
+def default_topic(cluster: ClusterClients, group_id: str, inputs: Collection[str]) -> str:
+    """Choose the dead-letter topic of a queue that was given none: NAME.failed, unless that has another use."""
+    stem = _default_stem(group_id)
+    names = (stem if number == 1 else f"{stem}-{number}" for number in count(1))
+    return next(name for name in names if name not in inputs and _is_free(cluster, name))
+
+
+def is_default_topic(group_id: str, topic: str | None) -> bool:
+    """Return whether a topic has a name that `default_topic` chooses."""
+    return re.fullmatch(re.escape(_default_stem(group_id)) + r"(-\d+)?", topic or "") is not None
+
+
+def _default_stem(group_id: str) -> str:
+    name = re.sub(r"[^a-zA-Z0-9._-]", "-", group_id)[:STEM_CHARACTERS_MAX]
+    return f"{name}.failed" if name == group_id else f"{name}-{crc32(group_id.encode()):08x}.failed"
+
+
+def _is_free(cluster: ClusterClients, topic: str) -> bool:
+    """Return whether letters can be written to a topic without mixing them with an application's own records."""
+    existing = cluster.topics
+    if topic not in existing:  # names must differ in more than "." and "_"
+        return topic.replace(".", "_") not in (name.replace(".", "_") for name in existing)
+    if description_of(cluster, topic) or "compact" in readable_config(cluster, topic).get(
+        "cleanup.policy", ""
+    ):
+        return False
+    return all(is_letter(first) for partition in cluster.topic(topic) for first in partition.read(0, 1))
+
+
+def _topic_if_kept(cluster: ClusterClients, group_id: str) -> str | None:
+    """Return the topic of a group's failed jobs, which may not exist yet, or None if the group drops them."""
+    options = admin_of(cluster).share_groups().options(group_id)
+    if DEAD_LETTERS in options:
+        return options[DEAD_LETTERS] or None
+    # `Cluster.share_group` stores this option, and Kafka's share consumers do not.
+    return _default_stem(group_id) if ShareGroupConfig.DOTTED["isolation_level"] in options else None
+
+
 def letter_topic(cluster: ClusterClients, group_id: str) -> str:
-    """Return a group's dead-letter topic. Raise ConfigError if it has none."""
-    topic = admin_of(cluster).share_groups().config(group_id).dead_letters
+    """Return a group's dead-letter topic. Raise ConfigError if it drops its failed jobs."""
+    topic = _topic_if_kept(cluster, group_id)
     if topic is None:
         raise ConfigError(
             f"queue {group_id!r} drops its failed jobs; to keep them, pass dead_letters=TOPIC to share_group()",
@@ -47,12 +94,16 @@ def letter_topic(cluster: ClusterClients, group_id: str) -> str:
 
 
 def failed_jobs(
-    cluster: ClusterClients, group_id: str, topic: str, starts: Mapping[int, int] | None = None
+    cluster: ClusterClients, group_id: str | None, topic: str, starts: Mapping[int, int] | None = None
 ) -> Iterator[Record]:
-    """Iterate over a group's pending letters in a topic, which other groups may also use."""
+    """Iterate over a group's pending letters in a topic, which other groups may also use. None is any group."""
     if find_topic(cluster, topic) is not None:
         for letter in _resending().pending_letters_from(cluster, topic, starts or {}):
-            if (PREFIX + "group", group_id.encode()) in letter.headers:
+            if (
+                is_letter(letter)
+                if group_id is None
+                else (PREFIX + "group", group_id.encode()) in letter.headers
+            ):
                 yield letter
 
 
@@ -103,13 +154,13 @@ class _KnownFailures:
     """The failed jobs of each group, so that a health check does not read all letters each time."""
 
     def __init__(self, cluster: ClusterClients) -> None:
-        self.groups: dict[str, _Known] = {}
+        self.groups: dict[tuple[str | None, str], _Known] = {}
 
     def close(self) -> None:
         self.groups.clear()
 
 
-def failed_names(cluster: ClusterClients, group_id: str, topic: str) -> dict[Position, str]:
+def failed_names(cluster: ClusterClients, group_id: str | None, topic: str) -> dict[Position, str]:
     """Return the name of each failed job by the position of its letter. Only the new letters are read."""
     if (image := find_topic(cluster, topic)) is None:
         return {}
@@ -120,7 +171,7 @@ def failed_names(cluster: ClusterClients, group_id: str, topic: str) -> dict[Pos
         return {}
     groups = component_of(cluster, _KnownFailures).groups
     version = image.topic_id, [partition.leader_epoch for partition in image.partitions]
-    known = groups.get(group_id, _Known())
+    known = groups.get((group_id, topic), _Known())
     # Compaction removes letters without changing the first offset of their partition.
     if known.version != version or "compact" in readable_config(cluster, topic).get("cleanup.policy", ""):
         known = _Known()
@@ -135,14 +186,14 @@ def failed_names(cluster: ClusterClients, group_id: str, topic: str) -> dict[Pos
     if ends != known.ends:
         for letter in failed_jobs(cluster, group_id, topic, known.ends):
             names[letter.partition, letter.offset] = _name_of(letter, _facts_of(letter))
-    groups[group_id] = _Known(version, ends, names)
+    groups[group_id, topic] = _Known(version, ends, names)
     return names
 
 
 def count_failed(cluster: ClusterClients, group_id: str) -> int | None:
     """Return the number of failed jobs, or None if the group keeps no letters or they cannot be read now."""
     try:
-        topic = admin_of(cluster).share_groups().config(group_id).dead_letters
+        topic = _topic_if_kept(cluster, group_id)
         if topic is None or not _has_leaders(cluster, topic):
             return None
         return len(failed_names(cluster, group_id, topic))
@@ -153,10 +204,8 @@ def count_failed(cluster: ClusterClients, group_id: str) -> int | None:
 def warn_if_left_behind(cluster: ClusterClients, group_id: str, new_topic: str | None) -> None:
     """Warn if a group that is about to get another dead-letter topic, or none, has failed jobs in its current one."""
     topic = admin_of(cluster).share_groups().config(group_id).dead_letters
-    if topic not in (None, new_topic) and (count := count_failed(cluster, group_id)):
-        message = (
-            f"it no longer lists {plural(count, 'failed job')} in its former dead-letter topic {topic!r}"
-        )
+    if topic not in (None, new_topic) and (left := count_failed(cluster, group_id)):
+        message = f"it no longer lists {plural(left, 'failed job')} in its former dead-letter topic {topic!r}"
         remedy = f"To retry or purge them, first pass dead_letters={topic!r} to share_group() again"
         pitfalls.warn("failed-jobs-kept", f"share group {group_id!r}", message, count=0, remedy=remedy)
 
@@ -164,7 +213,7 @@ def warn_if_left_behind(cluster: ClusterClients, group_id: str, new_topic: str |
 def _has_leaders(cluster: ClusterClients, topic: str) -> bool:
     """Return whether the letters can be read without waiting for a broker that is down."""
     backend = backend_of(cluster)
-    if not (backend.is_replicated or is_remote(cluster)):
+    if not (backend.is_replicated or is_remote(cluster)) or find_topic(cluster, topic) is None:
         return True
     resending = _resending()
     images = filter(None, (find_topic(cluster, name) for name in (topic, resending.marks_topic(topic))))

@@ -146,8 +146,8 @@ class QueueStatus(msgspec.Struct, frozen=True):
     """The jobs of a share group, by state. A figure that the cluster does not report is `None`.
 
     Attributes:
-        waiting: The jobs that a consumer could start now. Beyond the first megabyte of a partition's backlog,
-            and from an open transaction on, offsets are counted, which include transaction markers.
+        waiting: The jobs that a consumer could start now. The count includes those that an open transaction
+            holds back.
         running: The jobs that consumers hold.
         delayed: The jobs that are scheduled for later or wait for the end of their backoff.
         dead: All jobs that have ever failed, by being rejected or reaching the delivery limit.
@@ -156,8 +156,8 @@ class QueueStatus(msgspec.Struct, frozen=True):
         members: The number of consumers.
         oldest_wait: The longest time in seconds for which a waiting job has been due, or `None` if none waits.
             A retry is due at the end of its backoff, and a failed job when it is enqueued again.
-        failed: The failed jobs that have been neither retried nor purged. It is `None` if the group has no
-            `dead_letters` topic, or the letters cannot be read.
+        failed: The failed jobs that have been neither retried nor purged. It is `None` if the group drops its
+            failed jobs, or the letters cannot be read.
     """
 
     waiting: int

@@ -1,6 +1,6 @@
 """Topics that have moved from one queue to another.
 
-The new queue is warned before it runs the finished jobs. The failed jobs stay with the former queue, and must not
+The new queue must be told whether to run the finished jobs. The failed jobs stay with the former queue, and must not
 be enqueued again: their copies would be for that queue only.
 """
 
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from streamlog import pitfalls
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.queue_topics import omitted_topics
-from streamlog.errors import AuthorizationError, StreamlogError
+from streamlog.errors import AuthorizationError, ConfigError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
@@ -58,23 +58,40 @@ def warn_of_failed_jobs(queue: str, topic: str, count: int) -> None:
     pitfalls.warn("obsolete-dead-letter", subject, message, count=count, remedy=remedy)
 
 
-def warn_of_history(cluster: ClusterClients, queue: str, topics: tuple[str, ...]) -> None:
-    """Warn of each topic that a queue has yet to start, and in which its former queue has finished jobs."""
-    with suppress(StreamlogError):
-        _check(cluster, queue, topics)
+def reject_finished_jobs(cluster: ClusterClients, queue: str, topics: tuple[str, ...]) -> None:
+    """Raise ConfigError if a queue has yet to start a topic in which its former queue has finished jobs."""
+    for topic, former in _former_queues(cluster, queue, topics).items():
+        raise ConfigError(
+            f"queue {queue!r} would repeat the jobs of topic {topic!r} that were finished by queue {former!r}, which is "
+            'now declared without that topic; pass auto_offset_reset="latest" to share_group() to skip them, or '
+            '"earliest" to run them again',
+            option="auto_offset_reset",
+        )
 
 
-def _check(cluster: ClusterClients, queue: str, topics: tuple[str, ...]) -> None:
-    for former, omitted in omitted_topics(cluster).items():
-        for topic in omitted:
-            if former != queue and topic in topics and _repeats(cluster, topic, former, queue):
-                message = (
-                    f"it starts at the beginning, and so repeats the jobs that were finished by queue {former!r}, "
-                    "which is now declared without this topic"
-                )
-                pitfalls.warn(
-                    "queue-repeats-jobs", f"share group {queue!r}, topic {topic!r}", message, count=0
-                )
+def skip_finished_jobs(cluster: ClusterClients, queue: str, topics: tuple[str, ...]) -> None:
+    """Give a queue the progress of the former queues of those topics for which `reject_finished_jobs` would raise.
+
+    The queue's first declaration has fixed its start in them, so `auto_offset_reset` itself has no effect any more.
+    """
+    groups = admin_of(cluster).share_groups()
+    started = tuple(set(topics).intersection(groups.topics(queue)))
+    for topic, former in _former_queues(cluster, queue, started).items():
+        groups.replace_progress(
+            queue, {tp: own for tp, own in groups.progress(former).items() if tp.topic == topic}
+        )
+
+
+def _former_queues(cluster: ClusterClients, queue: str, topics: tuple[str, ...]) -> dict[str, str]:
+    """Return the former queue of each topic whose finished jobs a queue would repeat."""
+    with suppress(AuthorizationError, UnknownTopicOrPartitionError):
+        return {
+            topic: former
+            for former, omitted in omitted_topics(cluster).items()
+            for topic in omitted
+            if former != queue and topic in topics and _repeats(cluster, topic, former, queue)
+        }
+    return {}
 
 
 def _repeats(cluster: ClusterClients, topic: str, former: str, queue: str) -> bool:

@@ -1,12 +1,12 @@
 """Discard the jobs of a queue without running them: all of some kinds, or chosen ones.
 
-Chosen jobs are all looked up before any is discarded. Only discarding the enqueued ones can still be rejected,
-so that comes first.
+Chosen jobs are all looked up before any is discarded. Workers continue meanwhile, so those that have started or
+finished since they were listed are skipped.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from streamlog.client.cluster_core import is_remote, runtime_of
 from streamlog.client.groups.error_policy import reject_argument
@@ -16,7 +16,6 @@ from streamlog.client.queues.names import Position, place_in
 from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.scheduling.stored import id_of, wall_us
 from streamlog.client.services.cluster_clients import admin_of
-from streamlog.core.share.share_state import job_name
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -65,26 +64,32 @@ def purge_chosen(
     """Discard chosen jobs, which must be of some kinds in `PURGES`. Return the number of each kind.
 
     Raises:
-        ConfigError: A job is running, is not found, or has the same name as a job of another kind.
+        ConfigError: A name is unknown to the queue, or jobs of several kinds have it.
         UnsupportedOperationError: The cluster cannot discard single jobs that wait for a worker or a retry.
     """
     selection = _Selection(cluster, group_id, [_reference(job, kinds) for job in jobs])
     counts = dict.fromkeys(PURGES, 0)
     if selection.places:
-        discarded = admin_of(cluster).share_groups().discard(group_id, selection.places)
-        for tp, offset in discarded.held:
-            _reject_running(job_name(*tp, offset))
-        counts["waiting"] = discarded.count
+        counts["waiting"] = admin_of(cluster).share_groups().discard(group_id, selection.places)
     counts["scheduled"] = sum(map(schedule_of(cluster, group_id).cancel, sorted(selection.scheduled_ids)))
     if selection.positions:
         counts["failed"] = discard_failed(cluster, group_id, selection.positions)
     return {kind: counts[kind] for kind in kinds}
 
 
-def _reference(job: object, kinds: Collection[str]) -> tuple[str, list[str]]:
-    """Return the string that identifies a chosen job, and those of the kinds that it can be."""
+class _Reference(NamedTuple):
+    """A chosen job."""
+
+    text: str
+    kinds: list[str]
+    """Those of the chosen kinds that it can be."""
+    was_stored: bool = False
+    """Whether it was listed as a scheduled or failed job. Once it has left those, nothing shows that it existed."""
+
+
+def _reference(job: object, kinds: Collection[str]) -> _Reference:
     if isinstance(job, str):
-        return job, list(kinds)
+        return _Reference(job, list(kinds))
     if isinstance(job, FailedJob):
         text, kind = job.id, "failed"
     elif isinstance(job, ScheduledJob):
@@ -93,35 +98,24 @@ def _reference(job: object, kinds: Collection[str]) -> tuple[str, list[str]]:
         text, kind = job.name, "scheduled" if job.is_scheduled else "waiting"
     else:
         reject_argument("jobs", job, "names of jobs, or items of jobs(), scheduled() or failed()", _UNCHANGED)
-    return text, [kind] if kind in kinds else []
-
-
-def _reject_running(name: str) -> NoReturn:
-    reject_argument(
-        "job",
-        name,
-        "a job that is not running",
-        f"{_UNCHANGED}. Try again when its attempt has ended, or stop its process first",
-    )
+    return _Reference(text, [kind], kind != "waiting") if kind in kinds else _Reference(text, [])
 
 
 class _Selection:
     """Chosen jobs, by the place where they are stored."""
 
-    def __init__(
-        self, cluster: ClusterClients, group_id: str, references: list[tuple[str, list[str]]]
-    ) -> None:
+    def __init__(self, cluster: ClusterClients, group_id: str, references: list[_Reference]) -> None:
         self.places: set[Place] = set()
         self.scheduled_ids: set[str] = set()
         self.positions: set[Position] = set()
         self._cluster = cluster
         self._group_id = group_id
-        wanted = {kind: [text for text, kinds in references if kind in kinds] for kind in PURGES}
+        wanted = {kind: [text for text, kinds, _ in references if kind in kinds] for kind in PURGES}
         self._failed = self._find_failed(wanted["failed"])
         self._scheduled = set(filter(schedule_of(cluster, group_id).has, wanted["scheduled"]))
         self._states = self._find_enqueued(wanted["waiting"])
-        for text, kinds in references:
-            self._add(text, kinds)
+        for reference in references:
+            self._add(*reference)
 
     def _find_failed(self, names: list[str]) -> FailedIndex:
         topic = admin_of(self._cluster).share_groups().config(self._group_id).dead_letters if names else None
@@ -134,15 +128,18 @@ class _Selection:
         places = set(filter(None, map(place_in, names)))
         return admin_of(self._cluster).share_groups().states(self._group_id, places) if places else {}
 
-    def _add(self, text: str, kinds: list[str]) -> None:
+    def _add(self, text: str, kinds: list[str], was_stored: bool) -> None:
         place = place_in(text)
+        state = None if place is None else self._states.get(place)
         is_found = {
-            "waiting": place in self._states,
+            "waiting": state not in (None, "finished"),
             "scheduled": text in self._scheduled,
             "failed": bool(self._failed.find(text)),
         }
         found = [kind for kind in kinds if is_found[kind]]
         if not found:
+            if was_stored or (state == "finished" and "waiting" in kinds):
+                return
             what = " or ".join(kinds) or "chosen"
             reject_argument("job", text, f"a {what} job of queue {self._group_id!r}", _UNCHANGED)
         if len(found) > 1:
@@ -155,6 +152,4 @@ class _Selection:
         elif found == ["scheduled"]:
             self.scheduled_ids.add(text)
         elif place is not None:
-            if self._states[place] == "running":
-                _reject_running(text)
             self.places.add(place)

@@ -11,10 +11,11 @@ from msgspec.structs import replace
 
 from streamlog.client import signatures
 from streamlog.client.cluster_core import backend_of, check_open, components_of, is_remote, runtime_of
-from streamlog.client.consuming.assignment import checked_topics
+from streamlog.client.consuming.assignment import check_missing, checked_topics
 from streamlog.client.groups.consumer_group import HandlerGroup, check_letters_unread, stoppable
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy, reject_argument
 from streamlog.client.handles import (
+    OMITTED,
     Handle,
     TopicList,
     listed,
@@ -22,6 +23,7 @@ from streamlog.client.handles import (
 )
 from streamlog.client.queues import failed_jobs, moved_topics, purging
 from streamlog.client.queues.engine import ShareEngine
+from streamlog.client.queues.failed_jobs import DEAD_LETTERS
 from streamlog.client.queues.job import FailedJob, QueuedJob, ScheduledJob
 from streamlog.client.queues.listings import STATES, JobDecoder, JobState, queued_jobs
 from streamlog.client.queues.share_consumer import ShareConsumer, share_engine_of
@@ -29,6 +31,7 @@ from streamlog.client.queues.time_limit import timeout_ms_of
 from streamlog.client.queues.trimming import start_trimming
 from streamlog.client.queues.worker import QueueRun
 from streamlog.client.record_serdes import declared_deserializers
+from streamlog.client.scheduling.index import find_topic
 from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.services import queue_topics
 from streamlog.client.services.cluster_clients import admin_of, runs_of
@@ -63,6 +66,7 @@ if TYPE_CHECKING:
 
 DEFAULTS: Final = {"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
 """Scheduled jobs are enqueued in transactions, so only `read_committed` sees each of them once."""
+OFFSET_RESET: Final = ShareGroupConfig.DOTTED["auto_offset_reset"]
 PRODUCER_OPTIONS: Final = ("key_serializer", "value_serializer", "partitioner", "max_request_size")
 ChosenJob: TypeAlias = str | QueuedJob[Any, Any] | ScheduledJob[Any, Any] | FailedJob[Any, Any]
 
@@ -114,10 +118,14 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             name = str(key).replace(".", "_")
             if name in ShareConsumerConfig.HINTS:
                 self._changes |= ShareGroupConfig.stored_changes({key: name_of(value)})
+                if self._changes.get(DEAD_LETTERS) == "":
+                    reject_argument("dead_letters", value, "the name of a topic, or None to drop failed jobs")
             elif name in PRODUCER_OPTIONS:
                 self._producer_options[name] = value
             else:
                 self._consumer_config = self._consumer_config.replaced({key: value})
+        if DEAD_LETTERS in self._changes:  # store the choice of none, or a worker would apply the default
+            self._changes[DEAD_LETTERS] = self._changes[DEAD_LETTERS] or ""
         ProducerConfig.from_options(self._producer_options)
 
     def __repr__(self) -> str:
@@ -302,7 +310,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             Each job with its name and its error. One that cannot be decoded has a `decode_error`.
 
         Raises:
-            ConfigError: The group has no `dead_letters` topic.
+            ConfigError: The group drops its failed jobs.
             GroupIdNotFoundError: The group does not exist.
         """
         self._check_exists()
@@ -311,7 +319,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         yield from map(decoder.failed, failed_jobs.failed_jobs(self._cluster, self.group_id, topic))
 
     def retry_failed(
-        self, jobs: str | FailedJob[Any, Any] | Iterable[str | FailedJob[Any, Any]] | None = None
+        self, jobs: str | FailedJob[Any, Any] | Iterable[str | FailedJob[Any, Any]] = OMITTED
     ) -> int:
         """Enqueue failed jobs again, each exactly once and with all its attempts.
 
@@ -325,23 +333,23 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             The number of jobs that were enqueued.
 
         Raises:
-            ConfigError: The group has no `dead_letters` topic, or one of `jobs` is not among its failed ones or
+            ConfigError: The group drops its failed jobs, or one of `jobs` is not among its failed ones or
                 cannot be resent. Nothing is enqueued then.
             GroupIdNotFoundError: The group does not exist.
         """
         self._check_exists()
         backend_of(self._cluster).check_may_write("retrying jobs")
-        chosen = None if jobs is None else [str(getattr(job, "id", job)) for job in _one_or_several(jobs)]
+        chosen = None if jobs is OMITTED else [str(getattr(job, "id", job)) for job in _one_or_several(jobs)]
         enqueued, _ = failed_jobs.retry_failed(self._cluster, self.group_id, chosen, self._topics or ())
         return enqueued
 
     def purge(
         self,
         *,
-        waiting: bool | None = None,
+        waiting: bool = OMITTED,
         scheduled: bool = False,
         failed: bool = False,
-        jobs: ChosenJob | Iterable[ChosenJob] | None = None,
+        jobs: ChosenJob | Iterable[ChosenJob] = OMITTED,
     ) -> int:
         """Discard jobs without running them, in all topics that the group has read. Running jobs continue.
 
@@ -351,21 +359,22 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             scheduled: Discard the scheduled and periodic jobs.
             failed: Discard the failed jobs. Their dead letters stay in their topic.
             jobs: Discard only these: one or several names, or items of `jobs()`, `scheduled()` or `failed()`.
-                They can be of any kind, unless kinds are chosen too. An empty selection discards nothing, and
-                a periodic job is cancelled with all its occurrences.
+                They can be of any kind, unless kinds are chosen too. Those that have started or finished
+                since they were listed are skipped. An empty selection discards nothing, and a periodic job is
+                cancelled with all its occurrences.
 
         Returns:
             The number of jobs that were discarded.
 
         Raises:
-            ConfigError: `failed` is set, but the group has no `dead_letters` topic. Or one of `jobs` is running
-                or is not found, in which case nothing is discarded.
+            ConfigError: `failed` is set, but the group drops its failed jobs. Or `jobs` is None or has a name
+                that is unknown to the queue, in which case nothing is discarded.
             GroupIdNotFoundError: The group does not exist.
             UnsupportedOperationError: One of `jobs` waits for a worker or a retry, and the cluster is Apache
-                Kafka or a directory whose owner is too old. Nothing is discarded then.
+                Kafka. Nothing is discarded then.
         """
         flags = {"waiting": waiting, "scheduled": scheduled, "failed": failed}
-        if waiting is None:
+        if waiting is OMITTED:
             flags["waiting"] = not (scheduled or failed)
         for kind, flag in flags.items():
             if not isinstance(flag, bool):
@@ -373,9 +382,9 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         self._check_exists()
         backend_of(self._cluster).check_may_write("purging jobs")
         kinds = [kind for kind, flag in flags.items() if flag]
-        if jobs is None:
+        if jobs is OMITTED:
             return sum(purging.purge(self._cluster, self.group_id, kinds).values())
-        if not (waiting or scheduled or failed):
+        if waiting is not True and not (scheduled or failed):
             kinds += ["scheduled", "failed"]
         return sum(purging.purge_chosen(self._cluster, self.group_id, _one_or_several(jobs), kinds).values())
 
@@ -400,7 +409,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             ConfigError: No topics were passed to `Cluster.share_group`, or an option is invalid.
         """
         parsed = self._consumer_config.replaced(options, config)
-        _prepare_reading(self)
+        _prepare_reading(self, parsed)
         return self._member(parsed, is_worker=False)
 
     def _subscription(self) -> tuple[str, ...]:
@@ -460,8 +469,8 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             handler: A function that takes a `Job`. For coroutine functions, use `streamlog.aio`.
             workers: The number of consumers to run, each in its own thread.
             on_error: The policy for a job whose last attempt fails, or that cannot be deserialized. `"skip"`
-                fails the job. So does `"raise"` if the group has dead letters; otherwise it ends the run,
-                and the job stays in the queue. A function is called as `on_error(job, exception)` before the
+                fails the job. So does `"raise"` if you have chosen a `dead_letters` topic; otherwise it ends the
+                run, and the job stays in the queue. A function is called as `on_error(job, exception)` before the
                 job fails, and may raise to end the run instead. For a job that has ended its process up to the
                 delivery limit, the exception is a `JobFailedError`.
             retries: The number of attempts after the first. It defaults to all that `delivery_count_limit`
@@ -472,7 +481,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             timeout: The time after which a job counts as failed with `TimeoutError`, and is logged with the
                 handler's stack. A thread cannot be stopped, so that call continues in the background. If it
                 succeeds before the retry starts, the job is accepted.
-            dead_letters: Set the group's `dead_letters` option.
+            dead_letters: Set the group's `dead_letters` option. By default, failed jobs are kept in `NAME.failed`.
             stop_at_end: Return once the jobs that were enqueued or due at the start are accepted or failed,
                 which includes waiting for their retries.
             **options: Consumer options. See `ShareConsumerConfig`.
@@ -481,7 +490,9 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             The throughput and latency of the run. It counts each finished job once, and failed ones as skipped.
 
         Raises:
-            ConfigError: An argument is invalid, or the group has no topics.
+            ConfigError: An argument is invalid, the group has no topics, or it would repeat the jobs of a
+                topic's former queue.
+            UnknownTopicOrPartitionError: `stop_at_end` is set, and a topic does not exist.
         """
         policy = queue_policy(on_error, retries, backoff, dead_letters, max_backoff)
         timeout_ms = timeout_ms_of(timeout)
@@ -493,6 +504,8 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
 
 
 def _one_or_several(jobs: object) -> list[object]:
+    if jobs is None:
+        reject_argument("jobs", jobs, "one or several jobs", "; to choose all, omit the argument")
     return list(jobs) if isinstance(jobs, Iterable) and not isinstance(jobs, (str, bytes)) else [jobs]
 
 
@@ -532,23 +545,33 @@ def declare(group: ShareGroup) -> None:
     backend_of(cluster).check_may_write("using a share group")
     if group._is_declared and group.group_id in group._groups.names():
         return  # the options may have been changed since
-    dead_letters = group._changes.get(ShareGroupConfig.DOTTED["dead_letters"])
+    dead_letters = group._changes.get(DEAD_LETTERS) or None
     if dead_letters is not None:
         check_letters_unread(f"share group {group.group_id!r}", topics, dead_letters)
         make_topic(cluster, dead_letters, sorted(set(topics).intersection(cluster.topics)))
-    if ShareGroupConfig.DOTTED["dead_letters"] in group._changes:
+    if DEAD_LETTERS in group._changes:
         failed_jobs.warn_if_left_behind(cluster, group.group_id, dead_letters)
+    if group._changes.get(OFFSET_RESET) == "latest":
+        moved_topics.skip_finished_jobs(cluster, group.group_id, topics)
     group._groups.declare(group.group_id, topics, group._changes, DEFAULTS)
     group._is_declared = True
     if topics:
         queue_topics.note_declaration(cluster, group.group_id, topics)
 
 
-def _prepare_reading(group: ShareGroup) -> None:
-    """Declare a group that is about to get members, and check where it starts unless the program has chosen that."""
+def _prepare_reading(group: ShareGroup, config: ShareConsumerConfig) -> None:
+    """Declare a group that is about to get members, check where it starts, and make it keep its failed jobs."""
+    cluster = group._cluster
+    topics = group._subscription()
+    missing = [topic for topic in topics if find_topic(cluster, topic) is None]
+    check_missing(f"share group {group.group_id!r}", missing, config.stop_at_end)
     declare(group)
-    if group._changes.get(ShareGroupConfig.DOTTED["auto_offset_reset"]) is None:
-        moved_topics.warn_of_history(group._cluster, group.group_id, group._topics or ())
+    if group._changes.get(OFFSET_RESET) is None:
+        moved_topics.reject_finished_jobs(cluster, group.group_id, topics)
+    if DEAD_LETTERS not in group._groups.options(group.group_id):
+        inputs = {*topics, *group._groups.topics(group.group_id)}
+        default = failed_jobs.default_topic(cluster, group.group_id, inputs)
+        group._groups.declare(group.group_id, (), {}, {DEAD_LETTERS: default})
 
 
 def consumer_config_of(group: ShareGroup) -> ShareConsumerConfig:
@@ -582,11 +605,15 @@ def prepare_run(
     if not is_endless:
         options["stop_at_end"] = options["stop_at_end"] or group._consumer_config.stop_at_end
     parsed = group._consumer_config.replaced(options, dotted)
-    _prepare_reading(group)
+    _prepare_reading(group, parsed)
     if policy.dead_letters is not None:
         open_group(group._cluster, group.group_id, group._topics, None, {"dead_letters": policy.dead_letters})
     config = group.config
-    policy.dead_letters = config.dead_letters
+    # `on_error="raise"` gives way only to a topic that the user has chosen.
+    if DEAD_LETTERS in group._changes or not failed_jobs.is_default_topic(
+        group.group_id, config.dead_letters
+    ):
+        policy.dead_letters = config.dead_letters
     limit = config.delivery_count_limit
     if limit <= policy.retries < INT32_MAX:
         if group._changes.get(ShareGroupConfig.DOTTED["delivery_count_limit"]) is not None:

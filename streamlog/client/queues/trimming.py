@@ -6,7 +6,6 @@ Every process with an open consumer of the group does this. Deleting is idempote
 from __future__ import annotations
 
 import os
-import shlex
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -15,6 +14,8 @@ from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of, component_of, runtime_of
 from streamlog.client.queues.failed_jobs import failed_names
 from streamlog.client.services.cluster_clients import admin_of
+from streamlog.client.services.flow_registry import components
+from streamlog.client.services.letters import is_letter
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.runtime import INFO, WARNING, Logger, Service
@@ -42,40 +43,36 @@ def delete_finished(cluster: ClusterClients, group_id: str) -> None:
         return
     for topics, offsets in _other_readers(cluster, group_id):
         bounds |= {tp: min(bound, offsets.get(tp, 0)) for tp, bound in bounds.items() if tp.topic in topics}
-    bounds |= _before_failed_jobs(cluster, group_id, bounds)
+    bounds |= _before_letters(cluster, group_id, bounds)
     for tp, bound in bounds.items():
         partition = cluster.topic(tp.topic)[tp.partition]
         if bound > partition.log_start_offset and _topic_id(cluster, tp.topic) == topic_ids.get(tp.topic):
             partition.delete_records(bound)
 
 
-def _before_failed_jobs(
+def _before_letters(
     cluster: ClusterClients, group_id: str, bounds: dict[TopicPartition, int]
 ) -> dict[TopicPartition, int]:
-    """Return the lower bounds that keep the failed jobs of the queues whose dead letters a group reads."""
+    """Return the lower bounds that keep the dead letters which have been neither resent nor discarded."""
     queues = admin_of(cluster).share_groups()
-    topics = {tp.topic for tp in bounds}
+    named = {queues.config(name).dead_letters for name in queues.names()}
+    named |= {component.dead_letters for component in components(cluster).values()}
     lowered: dict[TopicPartition, int] = {}
-    for name in queues.names():
-        topic = None if name == group_id else queues.config(name).dead_letters
-        if topic is None or topic not in topics:
+    for topic in {tp.topic for tp in bounds}:
+        # The letters that an `on_error` function writes are not registered anywhere.
+        firsts = (first for partition in cluster.topic(topic) for first in partition.read(0, 1))
+        if topic not in named and not any(map(is_letter, firsts)):
             continue
-        letters = [
-            (TopicPartition(topic, number), offset) for number, offset in failed_names(cluster, name, topic)
-        ]
-        kept = [(tp, offset) for tp, offset in letters if offset < bounds.get(tp, 0)]
-        for tp, offset in kept:
-            lowered[tp] = min(offset, lowered.get(tp, offset))
-        if kept:
-            _warn_of_kept_jobs(group_id, topic, name)
+        for number, offset in failed_names(cluster, None, topic):
+            tp = TopicPartition(topic, number)
+            if offset < lowered.get(tp, bounds.get(tp, 0)):
+                lowered[tp] = offset
+    for topic in {tp.topic for tp in lowered}:
+        message = (
+            "delete_finished keeps the dead letters that have not been resent, and all records after them"
+        )
+        pitfalls.warn("failed-jobs-kept", f"share group {group_id!r}, topic {topic!r}", message, count=0)
     return lowered
-
-
-def _warn_of_kept_jobs(group_id: str, topic: str, queue: str) -> None:
-    message = f"delete_finished keeps the failed jobs of queue {queue!r}, and all records after them"
-    remedy = f"Retry them, or discard them with `streamlog queues purge {shlex.quote(queue)} --failed`"
-    subject = f"share group {group_id!r}, topic {topic!r}"
-    pitfalls.warn("failed-jobs-kept", subject, message, count=0, remedy=remedy)
 
 
 def _topic_id(cluster: ClusterClients, topic: str) -> str:

@@ -232,7 +232,7 @@ class QueueWorker:
             return await self._give_up(job, error)
         self._run.log_retry(describe_job(job), error, delay_ms)
         if not uses_attempt(error):
-            return RETURN, max(1, delay_ms), None, None  # with a delay, it waits its turn like any retry
+            return RETURN, delay_ms, None, None  # with a delay, it waits its turn like any retry
         return RELEASE, delay_ms, error, None
 
     async def _give_up(self, job: Job, error: Exception) -> _Attempt:

@@ -6,7 +6,7 @@ Topics, groups, queues and their helpers name this class, because `Cluster` itse
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from streamlog.client.producing.producer import Producer
     from streamlog.client.state_store import StateStore
     from streamlog.client.topic_metadata import PartitionedTopic
-    from streamlog.record import TopicPartition
+    from streamlog.record import Record, TopicPartition
 
 
 class GroupProgress(Protocol):
@@ -262,6 +262,14 @@ def admin_of(cluster: ClusterClients) -> Admin:
 def runs_of(cluster: ClusterClients) -> ActiveRuns:
     """Return the runs that closing the cluster stops."""
     return cluster._consumers.runs
+
+
+def fetched_records(cluster: ClusterClients) -> Iterator[Record]:
+    """Iterate over the stored form of the records that the open consumers have just delivered or have buffered."""
+    for engine in map(OpenConsumers.engine_of, cluster._consumers):
+        yield from engine.last_stored
+        for assigned in list(engine.assigned.values()):
+            yield from assigned.buffer
 
 
 def internal_producer(cluster: ClusterClients, *config: Any, **options: Any) -> Producer:

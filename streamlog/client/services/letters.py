@@ -13,17 +13,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from itertools import chain
 from types import NoneType
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of, runtime_of
-from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.resent_copies import original_of
 from streamlog.client.groups.worker import RecordSource, current_worker, describe_record
-from streamlog.client.services.cluster_clients import internal_producer
+from streamlog.client.services.cluster_clients import fetched_records, internal_producer
 from streamlog.client.services.derived_topics import (
     EVENT_TIME,
     MESSAGE_BYTES,
@@ -32,6 +32,7 @@ from streamlog.client.services.derived_topics import (
     readable_config,
 )
 from streamlog.client.services.flow_registry import Component, note_handler, publish
+from streamlog.client.services.record_sizes import RECORD_BYTES_MAX, any_size, explaining_sizes
 from streamlog.errors import OffsetOutOfRangeError
 from streamlog.errors.redacting import without_passwords
 from streamlog.errors.tracebacks import shortened, stored_traceback
@@ -47,15 +48,13 @@ STREAMS_PREFIX: Final = "__streams.errors."
 _TRACEBACK_NAMES: Final = {PREFIX: "exception.stacktrace", STREAMS_PREFIX: "stacktrace"}
 """As in Kafka Connect and Kafka Streams (KIP-1034)."""
 VALUE_LEFT_OUT: Final = (PREFIX + "value.left.out", b"true")
-"""The header that marks a dead letter whose value was too large to store or was no longer available."""
-ORIGINAL_DELETED: Final = (PREFIX + "original.deleted", b"true")
-"""An additional header for the second of those cases."""
+"""The header of a stored letter that lacks its value, and so cannot be resent."""
 MESSAGE_CHARS_MAX: Final = 10_000
 KEPT: Final = {
     "retention.ms": "-1",
     "retention.bytes": "-1",
     "cleanup.policy": "delete",
-    "max.message.bytes": str(LETTER_BYTES_MAX),
+    MESSAGE_BYTES: str(RECORD_BYTES_MAX),
 }
 """The options with which a topic accepts and keeps every letter."""
 CHECK_INTERVAL_MS: Final = 1_000
@@ -78,6 +77,11 @@ def headers_about(facts: Mapping[str, Any], error: Exception) -> Headers:
     return tuple(
         (PREFIX + name, str(value).encode(errors="backslashreplace")) for name, value in fields.items()
     )
+
+
+def is_letter(record: Record) -> bool:
+    """Return whether a record has error headers."""
+    return any(ERROR_HEADER.fullmatch(name) for name, _ in record.headers)
 
 
 def own_headers(letter: Record) -> Headers:
@@ -175,7 +179,7 @@ class LetterTopic:
             return
         config = readable_config(cluster, self.topic)
         self._expires = _expires(config)
-        self._bytes_max = min(int(config.get(MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT)), LETTER_BYTES_MAX)
+        self._bytes_max = min(int(config.get(MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT)), RECORD_BYTES_MAX)
         self._next_check_ms = now_ms + CHECK_INTERVAL_MS
 
     def dated(self, original: Record, about: Headers, error: Exception, attempts: int) -> Record:
@@ -211,36 +215,37 @@ class DeadLetters(LetterTopic):
         self._lock = new_lock()
         self._producer: Producer | None = None
 
-    def letter(self, record: Record, error: Exception, worker: RecordSource | None, bytes_max: int) -> Record:
+    def letter(self, record: Record, error: Exception, worker: RecordSource | None) -> Record:
         """Return the dead letter for a record, with the key and value as they are stored.
 
-        `worker` has polled the record. It is None in a poll loop of the application's own. `bytes_max` is the
-        limit of the producer that will send the letter.
+        `worker` has polled the record. It is None in a poll loop of the application's own.
         """
         facts = {"topic": record.topic, "partition": record.partition, "offset": record.offset}
         about = headers_about(facts if worker is None else {**facts, "group": worker.group_id}, error)
         stored = record if worker is None else worker.stored(record)
-        is_raw = worker is not None and all(
-            type(part) in (bytes, NoneType) for part in (stored.key, stored.value)
-        )
-        if (original := stored if is_raw else self._read_again(record)) is None:
-            message = f"the dead letter of {describe_record(record)} has no key or value, because the record was deleted"
-            pitfalls.warn("incomplete-dead-letter", f"topic {self.topic!r}", message)
-            original, about = (
-                replace(record, key=None, value=None),
-                (*about, VALUE_LEFT_OUT, ORIGINAL_DELETED),
-            )
+        original = stored if worker is not None and _is_raw(stored) else self._stored_form(record)
         attempts = getattr(record, "delivery_count", 1) if worker is None else worker.attempts(record)
-        return fitted(self.dated(original, about, error, attempts), bytes_max)
+        return self.dated(original, about, error, attempts)
 
-    def _read_again(self, record: Record) -> Record | None:
-        """Read a record again, because it may have been deserialized. Return None if it has been deleted."""
-        try:
+    def _stored_form(self, record: Record) -> Record:
+        """Return a record that may have been deserialized as it is stored, from its log or from its consumer."""
+        place = record.topic, record.partition, record.offset
+        found: list[Record] = []
+        with suppress(OffsetOutOfRangeError):
             partition = self._cluster.topic(record.topic)[record.partition]
-            records = partition.read(record.offset, 1, isolation_level="read_uncommitted")
-        except OffsetOutOfRangeError:
-            return None
-        return records[0] if records and records[0].offset == record.offset else None
+            found = partition.read(record.offset, 1, isolation_level="read_uncommitted")
+        for stored in chain(found, fetched_records(self._cluster)):
+            if (stored.topic, stored.partition, stored.offset) == place:
+                return stored
+        if _is_raw(record):
+            return record
+        raise OffsetOutOfRangeError(
+            f"the dead letter of {describe_record(record)} cannot be written, because the record has been deleted "
+            "and its consumer no longer has its bytes; write the letter before the next poll",
+            topic=record.topic,
+            partition=record.partition,
+            offset=record.offset,
+        )
 
     def write(self, record: Record, error: Exception, worker: RecordSource | None = None) -> None:
         """Write the dead letter for a record, and wait until it is acknowledged."""
@@ -248,24 +253,29 @@ class DeadLetters(LetterTopic):
 
     def write_all(self, failed: Iterable[tuple[Record, Exception]], worker: RecordSource | None) -> None:
         """Write the dead letters for several records, and wait until they are acknowledged."""
-        letters = [self.letter(record, error, worker, LETTER_BYTES_MAX) for record, error in failed]
+        letters = [self.letter(record, error, worker) for record, error in failed]
         with self._lock:
             if self._producer is None:
-                self._producer = internal_producer(self._cluster, max_request_size=LETTER_BYTES_MAX)
+                self._producer = internal_producer(self._cluster, **any_size(self._cluster))
             producer = self._producer
-        sends = [
-            producer.send(
-                self.topic, letter.value, letter.key, headers=letter.headers, timestamp=letter.timestamp
-            )
-            for letter in letters
-        ]
-        for sent in sends:
-            sent.result()
+        with explaining_sizes(self._cluster):
+            sends = [
+                producer.send(
+                    self.topic, letter.value, letter.key, headers=letter.headers, timestamp=letter.timestamp
+                )
+                for letter in letters
+            ]
+            for sent in sends:
+                sent.result()
 
     def close(self) -> None:
         """Close the producer, if one was needed."""
         if self._producer is not None:
             self._producer.close()
+
+
+def _is_raw(record: Record) -> bool:
+    return type(record.key) in (bytes, NoneType) and type(record.value) in (bytes, NoneType)
 
 
 def open_outputs(

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of, component_of, is_remote, runtime_of
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
-from streamlog.errors import StreamlogError, StreamlogTimeoutError
+from streamlog.errors import GroupIdNotFoundError, StreamlogError, StreamlogTimeoutError
 
 if TYPE_CHECKING:
     from streamlog.client.services.cluster_clients import ClusterClients
@@ -30,12 +30,18 @@ def queue_names(cluster: ClusterClients, timeout_ms: int) -> list[str]:
     return names
 
 
-def warn_of_queue_reset(cluster: ClusterClients, group_id: str) -> None:
-    """Warn if a consumer group whose offsets are about to be reset has the name of a queue."""
+def reject_queue_reset(cluster: ClusterClients, group_id: str) -> None:
+    """Raise GroupIdNotFoundError if offsets are about to be reset under a name that only a queue has."""
+    is_queue = False
     with suppress(StreamlogError):  # an older Kafka cluster, or no permission
-        if group_id in queue_names(cluster, NAMES_TIMEOUT_MS):
-            message = "a job queue has this name too, and the reset does not change which jobs it runs"
-            pitfalls.warn("reset-misses-queue", f"consumer group {group_id!r}", message, count=0)
+        is_queue = group_id in queue_names(cluster, NAMES_TIMEOUT_MS) and group_id not in cluster.groups
+    if is_queue:
+        raise GroupIdNotFoundError(
+            f"{group_id!r} is a job queue and not a consumer group, so it has no offsets to reset; to skip its jobs, "
+            f"call purge() or run `streamlog queues purge {shlex.quote(group_id)}`, and to run them again, use a "
+            "queue with a new name",
+            group_id=group_id,
+        )
 
 
 class _Overdue:

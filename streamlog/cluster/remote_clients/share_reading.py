@@ -79,7 +79,7 @@ class Plan:
         start = first = end = max(progress.next_offset, log.start)
         if count < wanted and start < log.end:
             with broker.reader.open(partition)[1] as snapshot:
-                pieces = _pieces(snapshot, partition, start, log.end, config.isolation_level)
+                pieces = pieces_of(snapshot, partition, start, log.end, config.isolation_level)
                 first, end = self._new(pieces, start, wanted - count)
         count += end - first
         has_changed = view.leader_epoch > progress.leader_epoch or log.start > progress.log_start_offset
@@ -173,7 +173,7 @@ class ShareRead:
     def _read_span(self, snapshot: Snapshot, partition: Partition, span: Acquired, level: str) -> bool:
         """Read consecutive offsets, and return whether all of them fit."""
         self._offset = span.first
-        for end, value in _pieces(snapshot, partition, span.first, span.end, level):
+        for end, value in pieces_of(snapshot, partition, span.first, span.end, level):
             if value is not None:
                 if end > self._batch_end and not self._add_batch(value, end):
                     return False
@@ -222,7 +222,7 @@ class ShareRead:
             self._offset = end
 
 
-def _pieces(
+def pieces_of(
     snapshot: Snapshot, partition: Partition, offset: int, end: int, isolation_level: str
 ) -> Iterator[tuple[int, memoryview | None]]:
     """Split a range by batch. Yield the end of each piece, and its stored batch or None if nothing is visible."""

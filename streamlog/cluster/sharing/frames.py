@@ -271,7 +271,7 @@ _SHARE_REPLIES: Final[dict[type, Any]] = {
     share_events.ConfigureShareGroup: ShareSettings,
     share_events.StartTopics: None,
     share_events.SkipJobs: None,
-    share_events.DiscardJobs: share_events.Discarded,
+    share_events.DiscardJobs: int,
     share_events.ReplaceProgress: None,
     share_events.DeleteShareGroup: None,
     share_events.DescribeShareGroup: share_events.ShareGroupView,

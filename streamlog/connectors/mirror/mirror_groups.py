@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed_with_metadata
+from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed_with_metadata, copy_offsets
 from streamlog.connectors.mirror.mirror_state import stored_states
 from streamlog.connectors.mirror.mirror_topics import Wanted, select_names
 from streamlog.connectors.running.sink_readings import copy_readings
@@ -101,7 +101,7 @@ class GroupOffsets:
     ) -> dict[TopicPartition, int]:
         has_metadata = any(commit.metadata for commit in commits.values())
         wanted = {tp: commit.offset for tp, commit in commits.items()}
-        offsets = self._target.consumer_group(name).reset_offsets(wanted, dry_run=has_metadata)
+        offsets = copy_offsets(self._target.consumer_group(name), wanted, dry_run=has_metadata)
         if has_metadata:
             with self._target.consumer(group_id=name, enable_auto_commit=False) as consumer:
                 consumer.commit({tp: OffsetAndMetadata(offsets[tp], commits[tp].metadata) for tp in offsets})

@@ -15,16 +15,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.client.groups.error_policy import ErrorPolicy
 from streamlog.client.services.internals import runtime_of
-from streamlog.client.services.letters import PREFIX, VALUE_LEFT_OUT, LetterTopic, fitted, headers_about
+from streamlog.client.services.letters import PREFIX, LetterTopic, headers_about
 from streamlog.config.option_rules import INT32_MAX
 from streamlog.errors import (
     CommitFailedError,
     DeliveryError,
     DiskFullError,
-    RecordTooLargeError,
     StreamlogError,
     StreamlogTimeoutError,
     TransactionAbortableError,
@@ -165,21 +163,9 @@ class Refusals:
         if row_fields is not None:
             about = (*about, (PREFIX + ROW_FIELDS, msgspec.json.encode(row_fields)))
         attempts = 1 + self.failed_calls if stage == PUT else 1
-
-        def send(original: Record, *more: tuple[str, bytes]) -> SendFuture:
-            letter = letters.dated(original, (*about, *more), error, attempts)
-            headers = fitted(letter, producer.config.max_request_size).headers
-            when = None if letter.timestamp == NO_TIMESTAMP else letter.timestamp
-            return producer.send(letters.topic, letter.value, letter.key, headers=headers, timestamp=when)
-
-        try:
-            if isinstance(error, RecordTooLargeError):  # the dead-letter topic would reject the value too
-                return send(msgspec.structs.replace(record, value=None), VALUE_LEFT_OUT)
-            return send(record)
-        except RecordTooLargeError as too_large:
-            message = f"a dead letter of connector {self._name} has no key or value: {too_large}"
-            pitfalls.warn("incomplete-dead-letter", f"topic {letters.topic!r}", message)
-            return send(Record(), VALUE_LEFT_OUT)
+        letter = letters.dated(record, about, error, attempts)
+        when = None if letter.timestamp == NO_TIMESTAMP else letter.timestamp
+        return producer.send(letters.topic, letter.value, letter.key, headers=letter.headers, timestamp=when)
 
     def _about(self, record: Record, error: Exception, stage: str) -> Headers:
         facts: dict[str, Any] = {

@@ -22,7 +22,6 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.client.groups.consumer_group import SINK_PREFIX
-from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.resent_copies import (
     FAILURE,
     GROUP,
@@ -46,11 +45,11 @@ from streamlog.client.services.internals import (
 )
 from streamlog.client.services.letters import (
     ERROR_HEADER,
-    ORIGINAL_DELETED,
     VALUE_LEFT_OUT,
     expires_by_time,
     own_headers,
 )
+from streamlog.client.services.record_sizes import RECORD_BYTES_MAX, any_size
 from streamlog.connectors.running.destination import Destination
 from streamlog.connectors.running.refusals import ROW_FIELDS
 from streamlog.connectors.running.replaced_rows import row_id
@@ -174,8 +173,8 @@ def _complete(run: _Run, cluster: Cluster, topic: str, selected: list[Record] | 
             with internal_producer(
                 cluster,
                 transactional_id=offsets_group(topic),
-                max_request_size=LETTER_BYTES_MAX,
                 compression_type="gzip",
+                **any_size(cluster),
             ) as producer:
                 run.send_all(producer) if selected is None else run.send_selected(producer, selected)
             pitfalls.log_totals()
@@ -424,11 +423,8 @@ class _Run:
         origin, number = about.get("topic", ""), about.get("partition", "")
         if VALUE_LEFT_OUT in letter.headers:
             place = f"{origin}-{number}@{about.get('offset')}" if origin else "from a source connector"
-            reason = (
-                "had already been deleted" if ORIGINAL_DELETED in letter.headers else "was too large to store"
-            )
             raise ConfigError(
-                f"dead letter {where} has lost its value: the original record, {place}, {reason}. "
+                f"dead letter {where} lacks the value of its original record, {place}. "
                 "Pass skip=True (--skip) to skip it",
                 option="skip",
             )
@@ -532,7 +528,7 @@ class _Destination:
         config = readable_config(cluster, topic)
         self._is_compacted = "compact" in config.get("cleanup.policy", "")
         self._is_event_store = config.get("event.store") == "true"
-        self._bytes_max = int(config.get("max.message.bytes", LETTER_BYTES_MAX))
+        self._bytes_max = int(config.get("max.message.bytes", RECORD_BYTES_MAX))
         # As with a transform, the rows are converted if that is possible, and the topic is not described.
         self._imports = Destination(cluster, "", topic, "", is_transformed=True)
         self._checked: set[str | None] = set()

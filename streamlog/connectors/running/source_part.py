@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.producing.failures import rejection_of
 from streamlog.client.services.internals import internal_producer, is_remote
+from streamlog.client.services.record_sizes import any_size
 from streamlog.client.topics.topic_records import TopicRecords
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination, create_topic
 from streamlog.connectors.running.positions import TOPIC, Position, Positions, wait_until_stable
@@ -74,6 +75,9 @@ class SourcePart:
         if self._reporter is not None:
             allowed = int(cluster.topic(topic).config.get("max.message.bytes", 0))
             options["max_request_size"] = min(max(allowed, REQUEST_BYTES_MIN), REQUEST_BYTES_MAX)
+        self._bytes_max: int = options.get("max_request_size", REQUEST_BYTES_MIN)
+        if refusals.policy.dead_letters is not None:  # a letter has the whole record, however large
+            options |= any_size(cluster)
         self._producer = internal_producer(cluster, transactional_id=PREFIX + name, **options)
 
     def start(self) -> None:
@@ -202,8 +206,8 @@ class SourcePart:
         return self._reporter.origin(self._originals.get(id(record), record))
 
     def _oversized(self, records: list[Record]) -> list[Refusal]:
-        """Find the values that exceed the producer's limit, which is much cheaper than bisecting."""
-        limit = self._producer.config.max_request_size
+        """Find the values that exceed the size limit, which is much cheaper than bisecting."""
+        limit = self._bytes_max
         if self._reporter is None or (self._refusals.is_passthrough and not self._reporter.may_exceed(limit)):
             return []
         return [

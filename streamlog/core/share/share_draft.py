@@ -247,9 +247,11 @@ class ShareDraft:
                 # If a worker did not see its record die, another gets it for `on_error`.
                 is_unseen = before.has_grace and not span.member_id
                 if self.config.dead_letters is None and not is_unseen:
-                    what = f"{plural(len(span), 'job')} ({_names_of(tp, span)})"
-                    text = f"dropped {what} without a dead letter: {span.cause}"
-                    self.losses.append(events.Loss("jobs-dropped", text, len(span)))
+                    if not before.has_grace:  # a worker logs its own failures
+                        what = f"{plural(len(span), 'job')} ({_names_of(tp, span)})"
+                        self.warnings.append(
+                            ("dropped jobs", f"dropped {what} without a dead letter: {span.cause}")
+                        )
                     continue
             spans.append(span)
         self.place(tp, spans, dead)

@@ -155,17 +155,10 @@ class SkipJobs(msgspec.Struct, frozen=True):
 
 
 class DiscardJobs(msgspec.Struct, frozen=True):
-    """Finish chosen records without delivering them, or none if a member holds one. The reply is `Discarded`."""
+    """Finish chosen records that no member holds, without delivering them. The reply is their number."""
 
     partitions: list[tuple[LogRange, list[int]]]
     """The bounds of each log, with the chosen offsets in it."""
-
-
-class Discarded(msgspec.Struct, frozen=True):
-    count: int
-    """The number of chosen records that were unfinished."""
-    held: list[tuple[TopicPartition, int]] = []
-    """The chosen records that a member holds."""
 
 
 class AcceptReleased(msgspec.Struct, frozen=True):

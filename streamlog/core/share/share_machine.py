@@ -22,7 +22,7 @@ from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.core.machine import IMMEDIATE_TOKEN, Decision, Machine
 from streamlog.core.share import share_events as events
 from streamlog.core.share.share_delivery import acquire
-from streamlog.core.share.share_draft import ShareDraft, offsets_in, returned
+from streamlog.core.share.share_draft import ShareDraft, returned
 from streamlog.core.share.share_records import state_of
 from streamlog.core.share.share_state import ShareMember, SharePartition, ShareSettings, ShareState
 from streamlog.errors import (
@@ -274,21 +274,13 @@ def _skip_jobs(draft: ShareDraft, event: events.SkipJobs) -> None:
             draft.skip(log)
 
 
-def _discard_jobs(draft: ShareDraft, event: events.DiscardJobs) -> events.Discarded:
+def _discard_jobs(draft: ShareDraft, event: events.DiscardJobs) -> int:
     chosen = {
         log.partition: sorted({offset for offset in offsets if log.start <= offset < log.end})
         for log, offsets in event.partitions
         if draft.follow_log(log)
     }
-    held = [
-        (tp, offset)
-        for tp, offsets in chosen.items()
-        for span in draft.partitions[tp].held
-        for offset in offsets_in(span, offsets)
-    ]
-    if held:
-        return events.Discarded(0, held)
-    return events.Discarded(sum(draft.discard(tp, offsets) for tp, offsets in chosen.items() if offsets))
+    return sum(draft.discard(tp, offsets) for tp, offsets in chosen.items() if offsets)
 
 
 def _replace_progress(draft: ShareDraft, event: events.ReplaceProgress) -> None:

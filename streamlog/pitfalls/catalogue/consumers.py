@@ -35,11 +35,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "member",
     ),
     Pitfall(
-        "topic-missing",
-        "A consumer has subscribed to a topic that does not exist.",
-        "Check the topic's name, or create it before the consumer starts.",
-    ),
-    Pitfall(
         "jobs-after-open-transaction",
         "With `stop_at_end`, a queue stopped before jobs that follow an open transaction.",
         "Run the queue again when the transaction has ended.",

@@ -12,39 +12,16 @@ PITFALLS: tuple[Pitfall, ...] = (
         "app.reset(store, include_late=True, publish=True), or run REBUILD name WITH (include_late=true).",
     ),
     Pitfall(
-        "incomplete-dead-letter",
-        "A dead letter lacks the key and value of its record, which was deleted or is too large.",
-        "Recover the record from its source, and pass skip=True (--skip) to resend the other letters.",
-    ),
-    Pitfall(
-        "jobs-dropped",
-        "A queue without dead letters drops a job that is rejected or fails on its last attempt.",
-        "Pass dead_letters='TOPIC' to share_group() to keep such jobs, and give run() more retries or backoff.",
-        "job",
-    ),
-    Pitfall(
         "jobs-deleted",
         "Retention or delete_records deletes jobs that a queue has not finished.",
         "Set retention_ms=-1 on the topic, and pass delete_finished=True to share_group() to limit its size.",
         "job",
     ),
     Pitfall(
-        "reset-misses-queue",
-        "The offsets of a consumer group are reset, but the job queue with its name keeps its own progress.",
-        "To skip all waiting jobs, call `cluster.share_group(NAME, topics)` and then run `streamlog queues purge "
-        "NAME`. To run jobs again, use a queue with a new name. If you mean the consumer group, rename one of them.",
-    ),
-    Pitfall(
-        "queue-repeats-jobs",
-        "A topic has moved to a new queue, which runs the jobs that its former queue has already finished.",
-        "To skip them, stop this worker, let the former queue finish the topic, and call purge() on the new queue. "
-        'To run them again, pass auto_offset_reset="earliest" to share_group().',
-    ),
-    Pitfall(
         "failed-jobs-kept",
-        "Failed jobs hold up `delete_finished` in a queue that reads their letters, or are left in a former "
+        "Dead letters hold up `delete_finished` in a queue that reads them, or failed jobs are left in a former "
         "`dead_letters` topic.",
-        "Retry them with `streamlog queues retry NAME`, or discard them with `streamlog queues purge NAME --failed`.",
+        "Resend the letters. For a queue, run `streamlog queues retry NAME`, or `streamlog queues purge NAME --failed`.",
     ),
     Pitfall(
         "failed-jobs-compacted",

@@ -8,6 +8,7 @@ from flask import Blueprint, Response, request
 from werkzeug.exceptions import BadRequest, NotFound
 
 from streamlog import TopicPartition
+from streamlog.client.handles import OMITTED
 from streamlog.client.services.staleness import topic_ids
 from streamlog.errors import StreamlogError
 from streamlog.ui.charts import Line, line_chart, sparkline
@@ -117,7 +118,7 @@ def _preview(group: GroupSample) -> dict[str, Any]:
     topic = request.args.get("topic")
     try:
         note_topics(topic_ids(current_site().cluster, [topic] if topic else group.topics))
-        target = handle.reset_offsets(_target(), topics=[topic] if topic else None, dry_run=True)
+        target = handle.reset_offsets(_target(), topics=[topic] if topic else OMITTED, dry_run=True)
         committed = handle.offsets()
     except (StreamlogError, BadRequest) as error:
         return {"error": error.description if isinstance(error, BadRequest) else str(error), "changes": []}

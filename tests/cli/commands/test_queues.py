@@ -95,7 +95,7 @@ def test_scheduled_and_cancel(filled: Any, store: str) -> None:
 
 def test_purge_affects_only_its_queue(filled: Any, store: str) -> None:
     with streamlog.open(store, sync="off") as cluster:
-        cluster.share_group("others", "emails")
+        cluster.share_group("others", "emails", dead_letters=None)
         cluster.share_group("mailers", "emails").schedule("emails", b"overdue", delay=0)
     assert filled("queues", "purge", "mailers").text == "discarded 11 waiting jobs of queue mailers\n"
     purged = filled("queues", "purge", "mailers", "--scheduled", "--failed", "--json").json

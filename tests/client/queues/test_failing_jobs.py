@@ -1,4 +1,4 @@
-"""Steering retries, timeouts, and the warning about dropped jobs."""
+"""Steering retries, and timeouts."""
 
 import asyncio
 import subprocess
@@ -112,15 +112,11 @@ def test_async_job_that_hangs_is_cancelled(caplog, suppresses):
     assert "in wait_for_the_server" in caplog.text
 
 
-def test_dropped_jobs_are_reported_with_their_total(cluster, caplog):
-    with cluster.producer() as producer:
-        for number in range(28):
-            producer.send("jobs", b"c", partition=number % 2)
-    for options in ({"dead_letters": "dead"}, {"on_error": lambda job, error: None}):
-        cluster.share_group(next(iter(options)), ["jobs"]).run(int, retries=0, stop_at_end=True, **options)
-    assert "[jobs-dropped]" not in caplog.text
-    cluster.share_group("g", ["jobs"]).run(int, retries=0, stop_at_end=True)
-    assert "'g': this warning has affected 30 jobs in total [jobs-dropped]" in caplog.text
+@pytest.mark.parametrize("backoff", [0, 0.1])
+@pytest.mark.parametrize("after", [None, 0, -5, "Sun, 06 Nov 1994 08:49:37 GMT"])
+def test_uncounted_retry_always_pauses(backoff, after):
+    error = Retry(after=after, counts=False)
+    assert ErrorPolicy("skip", 0, backoff).retry_delay_ms(error, 1, wall_ms=2**41) == 100
 
 
 @pytest.mark.parametrize(

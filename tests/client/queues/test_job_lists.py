@@ -133,22 +133,23 @@ def test_only_the_chosen_job_is_discarded(cluster, index, by_name):
 
 
 @pytest.mark.parametrize("kind", ["owner", "guest"])
-def test_selection_with_a_running_or_unknown_job_discards_nothing(kind, tmp_path):
+def test_selection_skips_running_jobs_and_rejects_unknown_ones(kind, tmp_path):
     with cluster_of_kind(kind, tmp_path) as cluster:
         jobs = fill(cluster)
         assert jobs.purge(jobs=[]) == jobs.purge(jobs=iter(()), waiting=True) == 0
         with jobs.consumer() as consumer:
             consumer.poll(60, 1)
-            for other in ("tasks-0@0", *jobs.jobs("running")):
-                with pytest.raises(ConfigError, match="not running"):
-                    jobs.purge(jobs=[*ALL[1:], other])
-            for other in ("tasks-0@2", "tasks-7@0", "other-0@0", "0@9", "", 7):
+            assert jobs.purge(jobs=["tasks-0@0", *jobs.jobs("running")]) == 0
+            for other in ("tasks-0@99", "tasks-7@0", "other-0@0", "0@9", "", 7):
                 with pytest.raises(ConfigError, match="nothing was discarded"):
                     jobs.purge(jobs=[*ALL[1:], other])
             with pytest.raises(ConfigError, match="a failed job"):
                 jobs.purge(jobs=ALL[1:], failed=True)
             assert names(jobs) == ALL[1:]
-            assert jobs.purge(jobs=ALL[1:]) == 4
+            listed = [*jobs.jobs("waiting"), *jobs.jobs("delayed"), *jobs.failed()]
+            assert jobs.purge(jobs=ALL) == 4
+            jobs.purge(failed=True)
+            assert jobs.purge(jobs=listed) == 0
 
 
 def test_id_that_is_also_the_name_of_another_job_needs_its_kind(cluster):

@@ -76,10 +76,12 @@ def test_list_retry_and_purge(kind, tmp_path):
 def test_invalid_purge_discards_nothing(cluster):
     tasks = cluster.declare_topic("tasks", value=int, partitions=2)
     tasks.write(1)
-    jobs = cluster.share_group("work", [tasks])
-    for options in {"failed": True}, {"scheduled": "no"}:
+    jobs = cluster.share_group("work", [tasks], dead_letters=None)
+    for options in {"failed": True}, {"scheduled": "no"}, {"jobs": None}, {"waiting": None}:
         with pytest.raises(ConfigError):
-            jobs.purge(waiting=True, **options)
+            jobs.purge(**{"waiting": True, **options})
+    with pytest.raises(ConfigError, match="omit the argument"):
+        jobs.retry_failed(None)
     with pytest.raises(GroupIdNotFoundError):
         cluster.share_group("wrok").purge()
     assert jobs.purge() == 1
@@ -162,7 +164,8 @@ def finish_payout(cluster, **options):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_moved_topic_warns_in_a_later_program_and_purge_skips_its_history(kind, tmp_path):
+@pytest.mark.parametrize(("reset", "expected"), [("latest", [2]), ("earliest", [1, 2])])
+def test_moved_topic_raises_until_its_start_is_chosen(kind, reset, expected, tmp_path):
     if kind == "kafka":
         skip_without_kafka_queues()
     with cluster_of_kind(kind, tmp_path) as cluster:
@@ -171,11 +174,12 @@ def test_moved_topic_warns_in_a_later_program_and_purge_skips_its_history(kind, 
     with cluster_of_kind(kind, tmp_path) as cluster:
         payouts = cluster.declare_topic("payouts", value=int)
         jobs = cluster.share_group("payouts", [payouts])
-        with warnings_as_errors("queue-repeats-jobs"), pytest.raises(ZeroDivisionError):
+        with pytest.raises(ConfigError, match="finished by queue 'work'"):
             jobs.run(lambda job: 1 / 0, retries=0, on_error="raise")
-        jobs.purge()
-        payouts.write(2)
-        assert values_run_by(jobs) == [2]
+        if kind != "kafka":  # there, "latest" applies at the first fetch
+            payouts.write(2)
+        jobs = cluster.share_group("payouts", [payouts], auto_offset_reset=reset)
+        assert sorted(values_run_by(jobs)) == (expected[:-1] if kind == "kafka" else expected)
 
 
 @pytest.mark.parametrize(("start", "expected"), [("earliest", [1]), ("latest", [])])
@@ -280,7 +284,7 @@ def test_queue_of_alerts_deletes_only_the_letters_that_are_no_longer_failed_jobs
         with warnings_as_errors("failed-jobs-kept"):
             assert len(values_run_by(alerts)) == 3
             values_run_by(alerts)
-        assert caplog.text.count("`streamlog queues purge work --failed`") == 1
+        assert caplog.text.count("[failed-jobs-kept]") == 1
         assert list(jobs.failed()) == others
         assert len(read_records(cluster, "dead")) == 2
         jobs.purge(failed=True)

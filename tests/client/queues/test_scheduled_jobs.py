@@ -11,6 +11,7 @@ import streamlog.aio
 from streamlog import errors
 from streamlog.client.scheduling import schedule, transfer
 from streamlog.client.scheduling.recurrence import Recurrence, microseconds_of
+from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.services.internals import admin_of
 from streamlog.connectors import resend
 from streamlog.core.share.schedule_topic import schedule_name
@@ -236,7 +237,9 @@ def test_id_and_due_time_survive_postponement_retry_and_dead_letter(cluster, job
     [scheduled], seen = jobs.scheduled(), []
     cluster.delete_topic("jobs")
     clock.advance("1h")
-    assert run(jobs) == []
+    with jobs.consumer() as consumer:
+        schedule_of(cluster, "g").move_due(60_000)
+        assert consumer.poll(0) == []
     cluster.create_topic("jobs", 2)
     clock.advance("5m")
     jobs.run(

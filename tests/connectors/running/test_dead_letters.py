@@ -9,7 +9,7 @@ import pytest
 import streamlog
 from streamlog import Record, Streams, connectors
 from streamlog.client.groups.resent_copies import original_of
-from streamlog.errors import ConfigError, UnknownTopicOrPartitionError
+from streamlog.errors import ConfigError, OffsetOutOfRangeError, UnknownTopicOrPartitionError
 from tests.connectors.conftest import run_and_kill, values
 
 HEADERS = (("h", b"1"),)
@@ -83,17 +83,28 @@ def test_dead_letters_without_a_destination(cluster) -> None:
         connectors.resend(cluster, "letter")
 
 
-def test_dead_letter_without_its_value_is_not_resent_as_a_tombstone(cluster) -> None:
+@pytest.mark.parametrize("size", [2000, 2_000_000])
+def test_record_that_is_too_large_for_its_topic_is_kept_whole(cluster, size) -> None:
     cluster.create_topic("t", config={"max.message.bytes": 1000})
     with connectors.Worker(cluster) as worker:
         worker.source(
             "s",
-            lambda position: [([Record(key=b"k", value=b"x" * 2000)], {"n": 1})],
+            lambda position: [([Record(key=b"k", value=b"x" * size)], {"n": 1})],
             to="t",
             errors_deadletterqueue_topic_name="letters",
         )
         worker.run()
-    with pytest.raises(ConfigError, match="has lost its value"):
+    cluster.topic("t").alter_config(max_message_bytes=2 * size)
+    connectors.resend(cluster, "letters", to="t")
+    assert [len(record.value) for record in cluster.topic("t").read()] == [size]
+
+
+def test_stored_letter_without_its_value_is_not_resent_as_a_tombstone(cluster) -> None:
+    cluster.create_topic("t")
+    headers = {"__connect.errors.exception.message": b"too large", "__connect.errors.value.left.out": b"true"}
+    with cluster.producer() as producer:
+        producer.send(cluster.create_topic("letters"), None, key=b"k", headers=headers)
+    with pytest.raises(ConfigError, match="lacks the value"):
         connectors.resend(cluster, "letters", to="t")
     assert values(cluster, "t") == []
 
@@ -104,9 +115,20 @@ def test_deleted_original_is_not_replaced_by_the_next_record(cluster) -> None:
     cluster.topic("t")[1].delete_records(1)
     connectors.dead_letters(cluster, "letters")(record, ValueError("odd"))
     [letter] = cluster.topic("letters")[0].read()
-    assert (letter.value, dict(letter.headers)["__connect.errors.offset"]) == (None, b"0")
-    with pytest.raises(ConfigError, match=r"has lost its value: .* t-1@0, had already been deleted"):
-        connectors.resend(cluster, "letters")
+    assert (letter.value, dict(letter.headers)["__connect.errors.offset"]) == (record.value, b"0")
+
+
+def test_poll_loop_writes_the_stored_bytes_of_a_deleted_record(cluster) -> None:
+    numbers = cluster.declare_topic("numbers", value=int, partitions=2)
+    written = numbers.write(7)
+    write_letter = connectors.dead_letters(cluster, "letters")
+    with cluster.consumer_group("g", [numbers]).consumer() as consumer:
+        [record] = consumer.poll(60)
+        numbers[written.partition].delete_records(1)
+        write_letter(record, ValueError("odd"))
+    assert values(cluster, "letters") == [b"7"]
+    with pytest.raises(OffsetOutOfRangeError, match="before the next poll"):
+        write_letter(record, ValueError("odd"))
 
 
 def test_resend_is_exactly_once_across_kills(tmp_path: Path) -> None:

@@ -145,7 +145,7 @@ def test_retry_without_a_delay_is_due_after_the_clock_is_set_back():
     assert group.fetch("a", 1) == [(T0, 0, 2)]
 
 
-def test_chosen_records_are_discarded_unless_one_is_held():
+def test_chosen_records_are_discarded_unless_they_are_held():
     group = Group((9, 0))
     group.fetch("a", 4)
     group.fetch("a", 0, [(T0, 0, events.ACCEPT), (T0, 1, events.RELEASE, 500), (T0, 2, events.RELEASE)])
@@ -153,9 +153,9 @@ def test_chosen_records_are_discarded_unless_one_is_held():
     def discard(*offsets):
         return group.send(events.DiscardJobs([(group.logs[0], list(offsets))]))
 
-    assert discard(1, 3, 6) == events.Discarded(0, [(T0, 3)])
-    assert discard(0, 1, 6, 7, 9) == events.Discarded(3)
-    assert discard(1, 4) == events.Discarded(1)
+    assert discard(3) == 0
+    assert discard(0, 1, 6, 7, 9) == 3
+    assert discard(1, 4) == 1
     group.now_ms += 500
     assert sorted(group.fetch("b", 9)) == [(T0, 2, 2), (T0, 5, 1), (T0, 8, 1)]
 
