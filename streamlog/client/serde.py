@@ -24,11 +24,11 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, overload
 import msgspec
 from typing_extensions import TypeVar
 
-from streamlog import pitfalls
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
+from streamlog.errors.schemas import is_mistake
 from streamlog.errors.wording import closest
 from streamlog.record import Headers
-from streamlog.values.class_fields import field_names
+from streamlog.values.class_fields import compared_fields, field_names
 from streamlog.values.dataclass_unions import by_tag, tagging, tags_of
 from streamlog.values.foreign_types import (
     declared_class,
@@ -428,7 +428,7 @@ def _msgspec_serde(codec: str, of_type: Any, untagged: str = "", hook: Any = enc
     def omitted_fields(cls: type) -> list[str]:
         """Return the fields of a subclass that pydantic does not write. msgspec writes all of them."""
         declared = {field for base in classes if issubclass(cls, base) for field in field_names(base) or ()}
-        return [field for field in field_names(cls) or () if field not in declared]
+        return [field for field in compared_fields(cls) or () if field not in declared]
 
     # Check the type when serializing. Otherwise only the consumer would notice a dict sent instead of an
     # Order.
@@ -440,9 +440,8 @@ def _msgspec_serde(codec: str, of_type: Any, untagged: str = "", hook: Any = enc
                     declared_class(cls, classes)
                     return encode_one(value)
                 if adapter is not None and (omitted := omitted_fields(cls)):
-                    message = f"serde.{name} does not write the subclass's fields: {', '.join(omitted)}"
-                    pitfalls.warn("subclass-fields-dropped", f"class {cls.__name__}", message, count=0)
-                    omitted.clear()  # the cached list, so that later values cost nothing
+                    base = next(base for base in classes if issubclass(cls, base))
+                    raise SerializationError(dropped_fields(cls, base, omitted), is_mistake=True)
             if adapter is not None:
                 for field in field_names(cls) or () if has_tables else ():
                     getattr(value, field)  # SQLAlchemy loads the fields that a commit has expired
@@ -460,6 +459,14 @@ def _msgspec_serde(codec: str, of_type: Any, untagged: str = "", hook: Any = enc
             lambda value: encode(dump(value, mode="json", by_alias=True)), decode, name, checked(encode_key)
         )
     return TypedSerde(checked(encode), decode, name, checked(encode_key), of_type=of_type, direct=direct)
+
+
+def dropped_fields(subclass: type, base: type, names: Iterable[str]) -> str:
+    """Describe the loss of the fields that a subclass adds to a declared class."""
+    return (
+        f"{subclass.__name__} would be read as {base.__name__}, without its fields {', '.join(names)}; convert the "
+        f"value to {base.__name__}, or declare a union of all the classes, which needs {UNION_MEMBERS}"
+    )
 
 
 def with_untagged(codec: Serde[Any], class_name: str) -> Serde[Any]:
@@ -655,6 +662,7 @@ def serialization_error(option: str, name: str, value: object, reason: object) -
         serde=name,
         given=_shown(value),
         given_type=type(value).__name__,
+        **({"is_mistake": True} if isinstance(reason, Exception) and is_mistake(reason) else {}),
     )
 
 

@@ -1,25 +1,25 @@
 """The check that a declared topic can read what is written to it. Every writer that has its handle applies it.
 
-value --encode--> bytes --decode--> an error       SerializationError, unless converting 3.0 to 3 is enough
-                                    another value  the warning `value-changes-when-read`
-                                    its base class the warning `subclass-fields-dropped`
+It encodes a value and decodes the result. It raises SerializationError if that fails, unless converting 3.0 to 3 is
+enough, or if the result is another value, or a base class with fewer fields.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import datetime
 from functools import cached_property
+from math import inf
 from operator import attrgetter
 from sys import maxsize
 from typing import Any
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.client import serde
 from streamlog.errors import SerializationError
-from streamlog.errors.schemas import is_fault_of_record
+from streamlog.errors.schemas import is_fault_of_record, is_mistake
 from streamlog.values.foreign_types import scalar_hook, union_members
 from streamlog.values.round_trips import (
     Change,
@@ -65,6 +65,7 @@ class WriteCheck:
         self._keeps_classes = keeps_classes
         self._is_key = option.startswith("key")
         self._has_type = getattr(codec, "of_type", None) is not None
+        self._has_schema_class = hasattr(getattr(codec, "model", None), "cls")
         self._encode = self._encoder_of(codec)
 
     def _encoder_of(self, codec: serde.Serde[Any]) -> Callable[[Any], Any]:
@@ -167,7 +168,7 @@ class WriteCheck:
                 f"classes, which needs {serde.UNION_MEMBERS}"
             )
             raise self.rejection(value, ValueError(reason))
-        if self._has_type and not is_encoded and not is_equal(read, value):
+        if (self._has_type or self._has_schema_class) and not is_encoded and not is_equal(read, value):
             self._compare(value, read)
         return data
 
@@ -193,29 +194,36 @@ class WriteCheck:
                 self._compare(value, read_value)
 
     def _compare(self, value: Any, read: Any) -> None:
-        """Warn if a value has changed. Many are unequal for harmless reasons, as a tuple is to a list."""
-        found: list[Change] = []
+        """Raise SerializationError if a value has changed. A harmless difference, as of a tuple and a list, is none."""
+        change: Change | None = None
         with suppress(Exception):  # the application's comparisons may raise anything, as those of arrays do
-            found.extend(changes(value, read))
-        if not found:
+            found = changes(value, read)
+            # A schema's logical type decides the zone and the precision of a time.
+            change = next((it for it in found if self._has_type or not isinstance(it.read, datetime)), None)
+        if change is None:
             return
-        for change in {type(change.written): change for change in found if change.dropped}.values():
-            message = (
-                f"topic {self._topic!r} reads it as {type(change.read).__name__}, without the subclass's fields: "
-                f"{', '.join(change.dropped)}"
-            )
-            pitfalls.warn(
-                "subclass-fields-dropped", f"class {type(change.written).__name__}", message, count=0
-            )
-        if altered := [change for change in found if not change.dropped]:
-            field = altered[0].path.removeprefix(".")
+        if change.dropped:
+            problem = serde.dropped_fields(type(change.written), type(change.read), change.dropped)
+        else:
+            field = change.path.removeprefix(".")
             part = f"field {field!r} of {type(value).__name__}" if field else f"a {type(value).__name__}"
             # The written value is not shown, because the class may have left it out to keep it secret.
-            message = f"{part} does not keep its value, and is read back as {altered[0].read!r:.80}"
-            pitfalls.warn("value-changes-when-read", f"topic {self._topic!r}", message, count=0)
+            problem = (
+                f"{part} does not keep its value, and would be read back as {change.read!r:.80}; give it a type that "
+                "keeps the value, or convert the value first. If it is not meant to be stored, make it private, or "
+                "give it compare=False or pydantic's exclude=True"
+            )
+        # An infinite result of one calculation says nothing about the other records.
+        is_single = isinstance(change.written, float) and abs(change.written) == inf
+        facts = {} if is_single else {"is_mistake": True}
+        raise SerializationError(
+            f"topic {self._topic!r}: {problem}", option=self._option, topic=self._topic, **facts
+        )
 
     def rejection(self, value: Any, error: Exception, context: str = "") -> SerializationError:
         """Create the error for a value, which names the topic, the field and the way to write it anyway."""
+        if is_mistake(error):
+            return SerializationError(f"topic {self._topic!r}: {error}", topic=self._topic, is_mistake=True)
         reason = f"{context}{error}{faulty_field(value, error)}"
         general = serde.serialization_error(self._option, self.codec.name, value, reason)
         message = f"topic {self._topic!r}: {general}. To write it anyway, {self._way_to_write(value)}"

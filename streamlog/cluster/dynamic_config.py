@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog import pitfalls
 from streamlog.broker.controller.metadata import AppendMetadata
 from streamlog.broker.partitions.maintenance import ApplyConfig
 from streamlog.broker.requests.api import AlterBrokerConfig
@@ -213,9 +212,11 @@ def remember_options(cluster: BrokerCluster, options: Mapping[str, str]) -> None
         )
     for name, value in options.items():
         if (altered := image.broker_configs.get(CLUSTER_DEFAULT, {}).get(name, value)) != value:
-            message = f"the value {value} that was passed to open is ignored, because alter_config has set {altered}"
-            remedy = f"Pass that value, or remove it with cluster.alter_config({{{name!r}: None}})"
-            pitfalls.warn("option-overridden", f"option {name!r}", message, count=0, remedy=remedy)
+            message = (
+                "option %r: the value %s that was passed to open is ignored, because alter_config has set %s. "
+                "Pass that value, or remove it with cluster.alter_config({%r: None})"
+            )
+            Logger().log(WARNING, message, name, value, altered, name)
     if cluster.config != cluster.config_of(None):
         apply_stored_config(cluster)
 

@@ -181,11 +181,23 @@ def default_factories(cls: Any) -> list[Any]:
 
 @lru_cache(1024)
 def compared_fields(cls: Any) -> dict[str, Any] | None:
-    """Return the annotations of the fields that take part in comparisons, or None if a class has no fields."""
+    """Return the annotations of the fields that must keep their values, or None if a class has no fields.
+
+    Those are the fields that take part in comparisons, unless they are private or excluded from serialization.
+    """
     kind = kind_of(cls, *_COMPARED)
     if kind is None:
         return None
-    fields = declared_fields(cls, kind)
+    excluded = {
+        name
+        for name, info in declared_fields(cls, PYDANTIC).items()
+        if info.exclude or getattr(info, "exclude_if", None)
+    }
+    fields = {
+        name: field
+        for name, field in declared_fields(cls, kind).items()
+        if name[0] != "_" and name not in excluded
+    }
     if kind is ATTRS:
         return {name: field.type for name, field in fields.items() if field.eq}
     annotations = {}

@@ -49,7 +49,50 @@ def test_csv_cell_gets_the_declared_type_or_default(cli, store, cell, gift):
 def test_key_that_cannot_be_converted_is_rejected(cli, store):
     declared_records(store, key="int64")
     result = cli("produce", "orders", "--key", "8letters", stdin=b"x\n")
-    assert result.code == 1 and "keys are int64" in result.err
+    assert result.code == 1 and "cannot hold this key" in result.err
+
+
+ROW = b'{"code": "a", "count": %b, "total": "1"}'
+MISFITS = {
+    "field": ({"value": Order}, (), ROW % b'"many"'),
+    "missing": ({"value": Order}, ("--format", "json"), b'{"code": "a"}'),
+    "envelope": ({"value": Order}, ("--format", "json"), b'{"value": %b}' % (ROW % b"null")),
+    "pair": ({"value": Order}, ("--format", "key-value"), b"k\t" + ROW % b"1.5"),
+    "cell": ({"value": Order}, ("--format", "csv"), b"code,count,total\na,many,1"),
+    "msgpack": ({"value": serde.msgpack(Order)}, (), ROW % b"[]"),
+    "scalar": ({"value": int}, (), b"one"),
+    "json": ({"value": "json"}, (), b"{broken"),
+    "text": ({"value": str}, (), b"caf\xe9"),
+    "key": ({"key": int}, ("--key", "one"), b"x"),
+}
+
+
+@pytest.mark.parametrize("misfit", MISFITS)
+def test_record_that_the_class_cannot_read_is_stored_only_with_raw(cli, store, misfit):
+    formats, options, line = MISFITS[misfit]
+    declared_records(store, partitions=2, **formats)
+    result = cli("produce", "orders", *options, stdin=line + b"\n")
+    assert result.code == 1 and "cannot hold this" in result.err and "--raw" in result.err
+    assert declared_records(store, **formats) == []
+    assert cli("produce", "orders", *options, "--raw", stdin=line + b"\n").code == 0
+    with pytest.raises(streamlog.errors.DeserializationError):
+        declared_records(store, **formats)
+
+
+@pytest.mark.parametrize(
+    ("value", "line"), [(Order, ROW % b"1"), ("json", b"[1,  2]"), (str, b" a "), (bytes, b"\xe9")]
+)
+def test_record_that_fits_keeps_its_bytes(cli, store, value, line):
+    declared_records(store, value=value)
+    assert cli("produce", "orders", stdin=line + b"\n").code == 0
+    assert cli("consume", "orders").out == line + b"\n"
+
+
+def test_tombstone_is_not_checked(cli, store):
+    formats = {"key": int, "value": Order, "table": True}
+    declared_records(store, **formats)
+    assert cli("produce", "orders", "--key", "1", "--null", "-", stdin=b"-\n").code == 0
+    assert declared_records(store, **formats) == [(1, None)]
 
 
 def test_event_store_is_described_but_printed_as_stored(cli, store):

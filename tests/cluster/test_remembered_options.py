@@ -247,7 +247,7 @@ def test_option_that_alter_config_overrides_is_reported(tmp_path, caplog):
         cluster.alter_config({"log_retention_ms": "730d"})
     for options in ({}, {"log_retention_ms": "730d"}):
         streamlog.open(tmp_path, **options).close()
-    assert "option-overridden" not in caplog.text
+    assert "is ignored" not in caplog.text
     streamlog.open(tmp_path, log_retention_ms=-1).close()
     assert "the value -1 that was passed to open is ignored" in caplog.text
 

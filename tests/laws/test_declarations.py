@@ -400,23 +400,19 @@ def test_table_that_expires_is_noticed(cluster, warned, limit):
     declare(cluster, A, "compacted", table=True)
 
 
-@cells(follows={"error": "error", "warning": "warning"}, where=lambda backend, **names: backend != "kafka")
-def test_retention_that_is_added_to_a_table_expires_rows(cluster, warned, follows):
+@cells(is_altered={"declared": False, "altered": True}, where=lambda backend, **names: backend != "kafka")
+def test_retention_that_is_added_to_a_table_expires_rows(cluster, is_altered):
     def declare_sessions(**options):
         return cluster.declare_topic("sessions", key=str, value=int, table=True, partitions=2, **options)
 
     table = declare_sessions()
     table.write(1, key="old", timestamp=1_600_000_000_000)
     table.write(2, key="new")
-    with pytest.raises(TopicAlreadyExistsError, match=r"retention\.ms=-1.*compact,delete") as caught:
-        declare_sessions(retention_ms="1d")
-    if follows == "error":
-        table.alter_config(caught.value.facts["changes"])
-    else:
+    if is_altered:
         table.alter_config(retention_ms="1d")
+    with pytest.raises(TopicAlreadyExistsError, match=r"alter_config.*compact,delete") as caught:
         declare_sessions(retention_ms="1d")
-        assert "[option-overridden]" in warned.take()[0]
-        table.alter_config(cleanup_policy="compact,delete")
+    table.alter_config(caught.value.facts["changes"])
     assert declare_sessions(retention_ms="1d").items() == [("new", 2)]
 
 

@@ -1,4 +1,4 @@
-"""Law 1, for values that are not quite of their field's type: each is converted, reported, or rejected with advice."""
+"""Law 1, for values that are not quite of their field's type: each is converted, or rejected with advice."""
 
 import dataclasses
 import math
@@ -23,6 +23,7 @@ from tests.laws.samples import TEXT_FIELDS, Conversion, Level, only
 from tests.laws.scenes import exists, field_of, values_of
 from tests.laws.writers import (
     IMPORTS,
+    POLICIES,
     WITH_CLASS,
     WITHOUT_CLASS,
     WRITERS,
@@ -87,7 +88,7 @@ def test_invalid_text_is_rejected_or_reported(scene, warned, writer, annotation)
 # -- Values that are read back changed ---------------------------------------------------------------------
 
 Note = dataclass_of(text=str)
-# The type of the field, a value that it changes, and the type that the warning advises.
+# The type of the field, a value that it changes, and the type that keeps it.
 CHANGED = {
     "bytes": (str, b"paid", bytes),
     "bytearray": (str | None, bytearray(b"paid"), bytes),
@@ -116,13 +117,14 @@ UNCHANGED = {
 
 
 @cells(writer=WITH_CLASS, kind=UNVALIDATED, changed=CHANGED, where=exists, sample=40)
-def test_changed_value_is_reported(scene, warned, writer, kind, changed):
+def test_changed_value_is_rejected(scene, warned, writer, kind, changed):
     annotation, detail, advised = changed
     model = kind(annotation)
     scene.declare_target(model.declared)
-    writer(scene, [("k", model.item(detail))])
-    [message] = warned.take()
-    assert_names(message, "copies", "detail", "value-changes-when-read")
+    with pytest.raises(StreamlogError, match=r"(?s)copies.*detail.*does not keep its value"):
+        writer(scene, [("k", model.item(detail))])
+    warned.take()
+    assert details(scene) == []
     if advised:
         model = kind(advised)
         topic = scene.cluster.declare_topic("advised", value=model.declared, partitions=2)
@@ -142,8 +144,9 @@ def test_harmless_difference_is_not_reported(scene, writer, kind, unchanged):
 def test_change_is_found_after_many_harmless_differences(scene, warned, writer):
     model = dataclass(list[float | None])
     scene.declare_target(model.declared)
-    writer(scene, [("k", model.item((number,))) for number in [*[1.5] * 130, math.inf]])
-    assert_names("\n".join(warned.take()), r"detail\[0\]", "None")
+    with pytest.raises(StreamlogError, match=r"detail\[0\].*None"):
+        writer(scene, [("k", model.item((number,))) for number in [*[1.5] * 130, math.inf]])
+    warned.take()
 
 
 SUBCLASSES = {
@@ -163,7 +166,7 @@ SUBCLASSES = {
 @cells(
     writer=WITH_CLASS, subclass=SUBCLASSES, is_nested={"top": False, "nested": True}, where=exists, sample=30
 )
-def test_fields_of_a_subclass_are_rejected_or_reported(scene, warned, writer, subclass, is_nested):
+def test_fields_of_a_subclass_are_rejected(scene, warned, writer, subclass, is_nested):
     kind, derive = subclass
     model = kind(int)
     value = classes.published(derive(model.declared))(**row(1), cents=950)
@@ -171,15 +174,42 @@ def test_fields_of_a_subclass_are_rejected_or_reported(scene, warned, writer, su
         model = kind(list[model.declared])
         value = model.item([value])
     scene.declare_target(model.declared)
-    # These writers have always accepted the subclass of an attrs class.
-    if writer.__name__.endswith(("write", "event_store", "source_function")) and not attrs.has(type(value)):
-        with pytest.raises(StreamlogError, match=r"Refund.* would be read as Item"):
-            writer(scene, [("k", value)])
-        warned.take()
-    else:
+    with pytest.raises(StreamlogError, match=r"Refund.* would be read as Item.*union"):
         writer(scene, [("k", value)])
-        [message] = warned.take()
-        assert_names(message, "Refund", "cents", "subclass-fields-dropped")
+    warned.take()
+    assert not list(stored(scene))
+
+
+class Webhook(pydantic.BaseModel):
+    signing_key: pydantic.SecretStr
+
+
+class Account(pydantic.BaseModel):
+    name: str
+
+
+class Admin(Account):
+    rights: str
+
+
+MISTAKES = {
+    "secret": (Webhook, Webhook(signing_key="hunter2"), "signing_key"),
+    "schema": (serde.json_schema(Webhook), Webhook(signing_key="hunter2"), "signing_key"),
+    "subclass": (Account, Admin(name="a", rights="all"), "rights"),
+}
+
+
+@pytest.mark.registry
+@cells(
+    writer=only(WRITERS, "process", "stream", "source_function"), policy=POLICIES, mistake=MISTAKES, sample=18
+)
+def test_no_error_policy_discards_input_because_of_the_class(scene, warned, writer, policy, mistake):
+    declared, value, field = mistake
+    scene.declare_target(declared)
+    with pytest.raises(StreamlogError, match=field) as caught:
+        writer(scene, [("k", value)], **policy)
+    assert "hunter2" not in str(caught.value) + "".join(warned.take())
+    assert not list(stored(scene))
 
 
 # -- Floats for integers -----------------------------------------------------------------------------------

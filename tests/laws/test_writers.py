@@ -202,22 +202,22 @@ ALTERED = {
 
 
 @cells(writer=WITH_CLASS, altered=ALTERED, where=exists)
-def test_value_that_comes_back_different_is_reported(scene, warned, writer, altered):
+def test_value_that_comes_back_different_is_rejected(scene, warned, writer, altered):
     model = classes.pydantic_model(altered.type)
     scene.declare_target(model.declared)
-    writer(scene, [("k", model.item(altered.given))])
-    assert values_of(stored(scene)) == [model.item(altered.expected)]
-    assert_names("\n".join(warned.take()), "copies", "detail")
+    assert_names(rejection(writer, scene, model, altered.given), "copies", "detail")
+    warned.take()
+    assert not list(stored(scene))
 
 
 @cells(writer=only(WRITERS, "write", "send", "stream"), field=only(FIELDS, "int", "decimal", "aware", "uuid"))
-def test_sqlmodel_table_is_read_back_or_reported(scene, warned, writer, field):
+def test_sqlmodel_table_is_read_back(scene, writer, field):
     model = classes.sql_model_table(field.type)
     detail = field.values[0]
     scene.declare_target(model.declared)
     writer(scene, [("k", model.item(detail))])
     [record] = stored(scene)
-    assert record.value.detail == detail or "detail" in "".join(warned.take())
+    assert record.value.detail == detail
 
 
 def check_positive(number):

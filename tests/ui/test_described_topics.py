@@ -28,3 +28,12 @@ def test_binary_formats_are_shown_searched_and_written_as_text(cluster, client):
         page = client.page(f"/topics/orders/messages?q={query}", "100.25")
         assert ">9.50<" not in page
     assert "decimal" in client.page("/topics/orders/schema", "int64")
+
+
+def test_record_that_the_class_cannot_read_is_sent_only_as_hexadecimal(cluster, client):
+    orders = cluster.declare_topic("orders", value=Order, partitions=2)
+    client.sample()
+    form = {"key": "", "key_format": "null"}
+    for text, format, status in ('{"total": "many"}', "json", 400), ("{}", "text", 400), ("7b7d", "hex", 303):
+        client.post("/topics/orders/produce", status, value=text, value_format=format, **form)
+    assert [record.value for record in cluster.topic(orders.name).read()] == [b"{}"]

@@ -104,8 +104,8 @@ def add_parser(commands: Commands) -> None:
     parser.add_argument(
         "--raw",
         action="store_true",
-        help="do not decompress files, decode UTF-16 or strip byte order marks (implied by --key-file and "
-        "--whole-file)",
+        help="do not decompress files, decode UTF-16 or strip byte order marks (as with --key-file and "
+        "--whole-file), and do not check or convert records for a declared topic",
     )
     parser.add_argument(
         "--whole-file", action="store_true", help="write one record per file instead of one per line"

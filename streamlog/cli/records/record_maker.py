@@ -43,7 +43,7 @@ class RecordMaker:
         """Whether the topic is compacted, in which case a record without a key fails its whole batch."""
         self.encode_key: Encode | None = None
         self.encode_value: Encode | None = None
-        """The conversions to registered data, for --key-schema and --schema."""
+        """The conversions to registered data, for --key-schema and --schema, or to the formats of a declared topic."""
         self.decode: Callable[[list[Record]], list[Record]] = lambda records: records
         """The conversion of registered data to JSON in the destination cluster."""
         self.unregistered = 0
@@ -76,6 +76,9 @@ class RecordMaker:
 
     def pair(self, text: bytes) -> Pair:
         """Return the key and value of a non-JSON line. Raise BadLine if it is invalid."""
+        return self._checked(*self._split(text))
+
+    def _split(self, text: bytes) -> Pair:
         key, value = self.key, text
         if self._separator:
             key, separator, value = text.partition(self._separator)
@@ -90,7 +93,7 @@ class RecordMaker:
                 if self.needs_keys:
                     raise BadLine(f"{_NO_KEY}: --key-regex does not match it")
                 self.keyless += 1
-        return self._checked(key, value)
+        return key, value
 
     def record(self, text: bytes, is_unterminated: bool = False) -> Record:
         """Return the record for a line or document. Raise BadLine if it is invalid."""
@@ -102,8 +105,11 @@ class RecordMaker:
                 "", self._partition, -1, parsed.timestamp, key, value, parsed.headers + self.headers
             )
             return self._restored(record, parsed) if isinstance(parsed, DecodedRecord) else record
-        key, value = self.pair(text)
-        if self.encode_value is not None:  # the other headers describe the text, which is not stored
+        key, given = self._split(text)
+        key, value = self._checked(key, given)
+        if (
+            self.encode_value is not None and value != given
+        ):  # the other headers describe the text, which is not stored
             return Record("", self._partition, -1, -1, key, value, self.headers)
         headers = self.headers + UNTERMINATED if is_unterminated else self.headers
         return Record("", self._partition, -1, -1, key, value, headers + self.row_headers)

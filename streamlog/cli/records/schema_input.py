@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.cli.failures import CommandError, about
 from streamlog.errors import InvalidSchemaError, SerializationError
 from streamlog.files import content_of
@@ -20,7 +19,7 @@ from streamlog.record import Headers
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.values.descriptions import Encoding
+    from streamlog.client.declarations.typed_input import TypedInput
 
 TYPES: Final = ("AVRO", "PROTOBUF", "JSON")
 _AVRO_TYPES: Final = ("record", "enum", "fixed", "map", "int", "long", "float", "double", "bytes")
@@ -88,41 +87,19 @@ def _type_of(path: str, text: str) -> str:
     return "AVRO"
 
 
-def _declared_encoder(
-    cluster: Cluster, arguments: argparse.Namespace, encoding: Encoding, is_key: bool
-) -> Encode | None:
-    """Return the conversion to a declaration. Unlike a source, the command writes rows that do not fit."""
-    from streamlog.client.declarations.descriptions import declarations_of
-    from streamlog.files.declared_input import DeclaredInput
-    from streamlog.values.described_values import BINARY_FORMATS
-
-    if not (is_key or encoding.shape.fields or encoding.format in BINARY_FORMATS):
-        return None
-    topic = arguments.topic
-    if is_key or arguments.format != "csv":
-        return DeclaredInput(topic, encoding, (), is_key=is_key).unchecked
-    rows = DeclaredInput(
-        topic,
-        encoding,
-        [declaration.value for declaration in declarations_of(cluster, topic)],
-        has_cells=True,
-    )
-
-    is_first = True
+def _declared_encoder(typed: TypedInput) -> Encode:
+    """Return the conversion to a declaration."""
+    is_first = typed.has_cells
 
     def convert(data: bytes, row_headers: Headers) -> bytes:
         nonlocal is_first
         if is_first:
-            rows.check_names(data)
+            typed.rows.check_names(data)
             is_first = False
         try:
-            data, doubt = rows.fit(data, row_headers)
+            return typed.converted(data, row_headers)
         except ValueError as error:
-            data = rows.unchecked(data, row_headers)
-            doubt = str(error)
-        if doubt:
-            pitfalls.warn("row-may-not-fit", f"topic {topic!r}", doubt)
-        return data
+            raise BadLine(f"{error}; to store it unchecked, pass --raw") from None
 
     return convert
 
@@ -133,13 +110,16 @@ def encoder(cluster: Cluster, arguments: argparse.Namespace, is_key: bool) -> En
 
     given = arguments.key_schema if is_key else arguments.schema
     if given is None:
-        # This is too slow to import for every command.
-        from streamlog.client.declarations.descriptions import declaration_of
+        # These are too slow to import for every command.
+        from streamlog.client.declarations.descriptions import declarations_of
+        from streamlog.client.declarations.typed_input import TypedInput
 
-        holds = None if arguments.raw else declaration_of(cluster, arguments.topic)
-        encoding = None if holds is None else holds.key if is_key else holds.value
-        if encoding is None or encoding.format != "schema":
-            return None if encoding is None else _declared_encoder(cluster, arguments, encoding, is_key)
+        if arguments.raw or not (declarations := declarations_of(cluster, arguments.topic)):
+            return None
+        has_cells = arguments.format == "csv" and not is_key
+        typed = TypedInput(arguments.topic, declarations, is_key=is_key, has_cells=has_cells)
+        if typed.format != "schema":
+            return _declared_encoder(typed) if typed.is_checked else None
     subject = f"{arguments.topic}-{'key' if is_key else 'value'}"
     from streamlog.schemas.registry import registry_of
 

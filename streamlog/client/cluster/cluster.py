@@ -251,7 +251,7 @@ class Cluster(
             partitions: The number of partitions. Defaults to the cluster's `num_partitions`.
             replication_factor: The number of replicas. Defaults to the cluster's `default_replication_factor`.
             config: Topic options under Kafka's names.
-            replace: Discard the topic's earlier descriptions. Its records stay as they are.
+            replace: Discard the topic's earlier descriptions, and do not check its records, which stay as they are.
             **options: Topic options as keywords, such as `retention_ms="30d"`. See `TopicConfig`. With `index=True`,
                 a lookup by key takes the same time in a topic of any size. It needs `str`, `bytes`, `int`, `UUID` or
                 `"int64"` keys.
@@ -261,8 +261,8 @@ class Cluster(
 
         Raises:
             ConfigError: A format or an option is invalid.
-            TopicAlreadyExistsError: An option differs, as with `create_topic(exist_ok=True)`, or an earlier
-                declaration has another key format, kind or field type.
+            TopicAlreadyExistsError: An option differs and could lose data, an earlier declaration has another key
+                format, kind or field type, or a new class cannot read the stored records.
 
         Example:
             ```python

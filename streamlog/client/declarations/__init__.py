@@ -1,6 +1,8 @@
 """Declared topics: their stored descriptions and the checks of a new declaration.
 
 declaring, existing_topics       `declare_topic`, and `create_topic` for a topic that exists
+option_edits                     the edited options that a declaration applies
+typed_input                      the check of what `produce` and the console write
 descriptions                     the stored descriptions
 declaration_checks               the check that a new class can read its topic
 declared_reading                 the records of a topic's other writers

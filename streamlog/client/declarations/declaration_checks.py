@@ -201,8 +201,8 @@ class _Side:
         except DeserializationError as error:
             return f"cannot be read: {' '.join(str(error.__cause__ or error).split()):.400}. {advice}"
         if self._is_row_key and self._is_first:
-            with suppress(StreamlogError):
-                if (written := serde.resolve_serializer(self._codec, "key")(read)) != data:
+            with suppress(TypeError, ValueError, StreamlogError):
+                if (written := (self._codec.serialize_key or self._codec.serialize)(read)) != data:
                     return f"is {data!r:.80}, but would now be written as {written!r:.80}, which is another row. {advice}"
         if self._may_vary and (names := self._varying(data, read, lambda: self._decode(record))):
             return (

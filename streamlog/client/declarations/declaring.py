@@ -17,6 +17,7 @@ from streamlog.client.declarations.descriptions import Declaration
 from streamlog.client.declarations.existing_topics import check_declaration
 from streamlog.client.declarations.indexing import apply_index, check_indexable
 from streamlog.client.declarations.key_order import stored_key_order, with_key_order
+from streamlog.client.declarations.option_edits import OptionEdits
 from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.handles import Formats
 from streamlog.client.serde import SchemaSerde, TypedSerde
@@ -63,18 +64,15 @@ def declare_topic(
     if not existed:
         with suppress(TopicAlreadyExistsError):
             cluster.create_topic(name, partitions, replication_factor, _with_defaults(overrides, table))
-    # The index changes no result, so it is the one option that a declaration changes instead of comparing it.
+    # The index changes no result, so a declaration can always change it.
     overrides = {option: value for option, value in overrides.items() if option != INDEX}
-    ignores_limits = table and existed and _ignores_limits(cluster, name, overrides)
-    try:
-        # The defaults are not compared, because the program has not asked for them.
-        cluster.create_topic(name, partitions, replication_factor, overrides, exist_ok=True)
-    except TopicAlreadyExistsError:
-        if ignores_limits:  # the call that the error recommends must also set the policy
-            check_declaration(cluster, name, partitions, replication_factor, {**overrides, POLICY: EXPIRING})
-        raise
-    if ignores_limits:
-        _warn_of_ignored_limits(name)
+    if table and existed and _ignores_limits(cluster, name, overrides):
+        overrides[POLICY] = EXPIRING
+    # The defaults are not compared, because the program has not asked for them.
+    edits = OptionEdits(cluster, name, overrides)
+    if edits.outdated:
+        check_declaration(cluster, name, partitions, replication_factor, edits.unsettled, edits.outdated)
+    cluster.create_topic(name, partitions, replication_factor, edits.unsettled, exist_ok=True)
     if table and existed and (order := stored_key_order(cluster, name, formats.key)):
         description = structs.replace(description, key=structs.replace(keys, field_order=order))
         formats = formats._replace(key=with_key_order(formats.key, order))
@@ -83,6 +81,7 @@ def declare_topic(
     if existed:
         check_records(cluster, name, formats, declaration)
     declaration.store()
+    edits.apply(is_table=table)
     if declaration.own.value is not None and isinstance(formats.value, TypedSerde):
         note_declaration(name, declaration.own.value.accepted, formats.value.of_type)
     for codec, is_key in (formats.key, True), (formats.value, False):
@@ -109,12 +108,6 @@ def _ignores_limits(cluster: ClusterClients, topic: str, overrides: Mapping[str,
     if POLICY in overrides or not _is_limited(overrides):
         return False
     return "delete" not in readable_config(cluster, topic).get(POLICY, EXPIRING)
-
-
-def _warn_of_ignored_limits(topic: str) -> None:
-    message = "it is declared with a retention, but no row expires, because its cleanup policy lacks `delete`"
-    remedy = f'Call `alter_config(cleanup_policy="{EXPIRING}")`, or declare it without the retention'
-    pitfalls.warn("option-overridden", f"topic {topic!r}", message, count=0, remedy=remedy)
 
 
 def _warn_of_expiring_rows(cluster: ClusterClients, topic: str, overrides: Mapping[str, str]) -> None:

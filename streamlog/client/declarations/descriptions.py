@@ -5,6 +5,7 @@ The topic of `flow_registry` has these JSON records for each topic ID:
     topic:NAME:ID:DIGEST           each distinct description
     topic:NAME:ID:output:DIGEST    the `values.output_types` of one application
     topic:NAME:ID:tables           the `files.source_tables` of a database source
+    topic:NAME:ID:options          the `option_edits` of its declarations
 
 Writers only add records, and readers merge them, so concurrent writers lose nothing. A topic that is created again
 has a new ID, and so no description.
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
 TIMEOUT_MS: Final = 30_000
 _OUTPUT: Final = b"output:"
 _TABLES: Final = b"tables"
+_OPTIONS: Final = b"options"
 
 
 def _digest(data: bytes) -> bytes:
@@ -58,6 +60,8 @@ def _decoded(records: dict[bytes, bytes]) -> Iterator[tuple[Description, set[byt
     Storage format 4 had the accepted types of each class in an array, under the key of the rest and a further digest.
     """
     for key, value in records.items():
+        if key == _OPTIONS:
+            continue
         with suppress(msgspec.DecodeError):
             arrays = [other for other in records if other.startswith(key + b":")]
             if not arrays:
@@ -82,16 +86,16 @@ class _Stored:
         self._topic = topic
         self._warns = warns
         self._prefix = f"topic:{topic}:{backend_of(cluster).topic(topic).topic_id}:".encode()
-        self._values: dict[bytes, bytes] = {}
+        self.values: dict[bytes, bytes] = {}
         """The topic's records, by their keys without the prefix."""
         self._outdated: list[bytes] = []
         """The keys that belong to deleted topics of the same name."""
         for key, value in self._records().items():
             if key and value and key.startswith(self._prefix):
-                self._values[key.removeprefix(self._prefix)] = value
+                self.values[key.removeprefix(self._prefix)] = value
             elif key and value and key.count(b":") > 1:
                 self._outdated.append(key)
-        self._entries = list(_decoded(self._values))
+        self._entries = list(_decoded(self.values))
         self.descriptions = [description for description, _ in self._entries]
         self.declarations = [description for description in self.descriptions if description.is_declared]
 
@@ -100,14 +104,14 @@ class _Stored:
         """The types of each application, by their keys."""
         return {
             key: msgspec.json.decode(value, type=OutputTypes)
-            for key, value in self._values.items()
+            for key, value in self.values.items()
             if key.startswith(_OUTPUT)
         }
 
     @property
     def tables(self) -> list[SourceTable]:
         """The tables that a database source copies."""
-        return msgspec.json.decode(self._values.get(_TABLES, b"[]"), type=list[SourceTable])
+        return msgspec.json.decode(self.values.get(_TABLES, b"[]"), type=list[SourceTable])
 
     def _records(self) -> dict[bytes | None, bytes | None]:
         try:
@@ -131,11 +135,11 @@ class _Stored:
         kept = {key for own, keys in self._entries if own in added or own not in removed for key in keys}
         # The key of an outline sorts before that of its array, so an interruption leaves no partial description.
         unused = sorted({key for _, keys in self._entries for key in keys} - kept - changes.keys())
-        return self._store(changes | dict.fromkeys(unused))
+        return self.store(changes | dict.fromkeys(unused))
 
     def write_outputs(self, outputs: dict[bytes, OutputTypes]) -> None:
         """Store the types of some applications, if they have changed."""
-        self._store(
+        self.store(
             {
                 key: msgspec.json.encode(types)
                 for key, types in outputs.items()
@@ -146,9 +150,10 @@ class _Stored:
     def write_tables(self, tables: list[SourceTable]) -> None:
         """Store the tables of a source, if they have changed."""
         if tables != self.tables:
-            self._store({_TABLES: msgspec.json.encode(tables) if tables else None})
+            self.store({_TABLES: msgspec.json.encode(tables) if tables else None})
 
-    def _store(self, changes: dict[bytes, bytes | None]) -> bool:
+    def store(self, changes: dict[bytes, bytes | None]) -> bool:
+        """Write records, whose keys lack the prefix. Return whether that has succeeded."""
         if not changes:
             return False
         values = {self._prefix + key: value for key, value in changes.items()}
@@ -260,6 +265,16 @@ def source_tables_of(cluster: ClusterClients, topic: str) -> list[SourceTable]:
     has_class = any(description.columns for description in descriptions)
     has_one_source = sum(bool(description.source) for description in descriptions) == 1
     return stored.tables if has_one_source and not has_class else []
+
+
+def stored_option_edits(cluster: ClusterClients, topic: str) -> bytes | None:
+    """Return the record of the options that declarations have changed, if there is one."""
+    return _Stored(cluster, topic, warns=False).values.get(_OPTIONS)
+
+
+def store_option_edits(cluster: ClusterClients, topic: str, edits: bytes) -> None:
+    """Replace the record of the options that declarations have changed."""
+    _Stored(cluster, topic, warns=False).store({_OPTIONS: edits})
 
 
 class Declaration:

@@ -6,7 +6,7 @@ therefore still starts after an operator has altered its topic.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from streamlog.client.cluster_core import backend_of, is_remote
@@ -25,8 +25,12 @@ def check_declaration(
     partitions: int | None,
     replication_factor: int | None,
     overrides: Mapping[str, str],
+    outdated: Sequence[tuple[str, object, object]] = (),
 ) -> None:
-    """Raise TopicAlreadyExistsError, with the call that changes the topic, unless it matches."""
+    """Raise TopicAlreadyExistsError, with the call that changes the topic, unless it matches.
+
+    `outdated` has further options that are known to differ, with their wanted and their present values.
+    """
     admin_of(cluster).wait_for_topic(name)
     topic = cluster.topic(name)
     original = backend_of(cluster).topic(name).original
@@ -56,8 +60,11 @@ def check_declaration(
     if replication_factor not in (None, topic.replication_factor, original and original.replication_factor):
         change = f", or change it with cluster.reassign({name!r}, ...)"
         raise mismatch("replication_factor", replication_factor, topic.replication_factor, change)
-    if different := admin_of(cluster).different_options(name, adopt_week(cluster, name, overrides)):
-        changes = {option: overrides[option] for option, _, _ in different}
+    if different := [
+        *admin_of(cluster).different_options(name, adopt_week(cluster, name, overrides)),
+        *outdated,
+    ]:
+        changes = {option: overrides.get(option, str(wanted)) for option, wanted, _ in different}
         values = {option: _literal(text) for option, text in changes.items()}
         error = mismatch(*different[0], f", or change it with {handle}.alter_config({values!r})")
         error.facts["changes"] = changes

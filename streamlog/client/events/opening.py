@@ -12,15 +12,22 @@ from streamlog.client.declarations.declared_reading import bound_formats
 from streamlog.client.declarations.descriptions import describe, description_of
 from streamlog.client.declarations.existing_topics import check_declaration
 from streamlog.client.declarations.indexing import await_index, index_progress
+from streamlog.client.declarations.option_edits import OptionEdits
 from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.events.event_store import EventStore, partition_of
 from streamlog.client.handles import Formats
+from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.retrying import TRANSIENT_ERRORS
 from streamlog.client.services.topic_options import topic_overrides
 from streamlog.config import TopicConfig
 from streamlog.core.cluster.topic_changes import EVENT_STORE, is_event_store, validate_topic_name
-from streamlog.errors import ConfigError, StreamlogError, TopicAlreadyExistsError, UnsupportedOperationError
-from streamlog.errors.wording import plural
+from streamlog.errors import (
+    ConfigError,
+    PolicyViolationError,
+    StreamlogError,
+    TopicAlreadyExistsError,
+    UnsupportedOperationError,
+)
 from streamlog.storage.key_entries import EVENT_INDEX
 from streamlog.values.descriptions import EVENTS, Description
 
@@ -58,10 +65,14 @@ def open_event_store(
     if validate_topic_name(name) not in backend.topics and not is_reader(cluster):
         with suppress(TopicAlreadyExistsError):
             cluster.create_topic(name, partitions, replication_factor, declared)
-    check_declaration(cluster, name, partitions, replication_factor, overrides)
+    edits = OptionEdits(cluster, name, overrides)
+    check_declaration(cluster, name, partitions, replication_factor, edits.unsettled, edits.outdated)
     is_converted = not is_event_store(backend.topic(name).config)
     if is_converted:
         backend.check_may_write(f"turning topic {name!r} into an event store")
+        _check_complete(cluster, name)
+    edits.apply(is_table=False)
+    if is_converted:
         backend.alter_topic(name, {**_declaration(backend.topic(name).config)})
     if not is_reader(cluster):
         # Bytes can hold any format, so a tool that opens the store with them contradicts no other program.
@@ -69,7 +80,7 @@ def open_event_store(
         keys, values = (None if encoding.format == "bytes" else encoding for encoding in encodings)
         describe(cluster, name, Description(keys, values, EVENTS))
         _await_index(backend, name, is_started=is_converted)
-    _warn_of_missing_events(backend, name, is_converted=is_converted)
+    _warn_of_misplaced_events(backend, name)
     stored = description_of(cluster, name, waits=False)
     return EventStore(cluster, name, bound_formats(cluster, name, formats, stored.value if stored else None))
 
@@ -90,25 +101,38 @@ def _await_index(backend: LogBackend, name: str, *, is_started: bool) -> None:
             await_index(backend, EVENT_INDEX, name, number)
 
 
-def _warn_of_missing_events(backend: LogBackend, name: str, *, is_converted: bool) -> None:
-    """Check for deleted records, and sample each partition's first and last batch for keys of other partitions."""
-    count, deleted, misplaced = len(backend.topic(name).partitions), 0, set[bytes]()
+def _check_complete(cluster: ClusterClients, name: str) -> None:
+    """Raise PolicyViolationError if a topic that is about to become an event store has lost records."""
+    follower = LogFollower(cluster, name)
+    for number, view in enumerate(follower.views()[1]):
+        end = view.high_watermark
+        if (
+            view.log_start_offset
+            or sum(header.record_count for header in follower.headers(number, 0, end)) < end
+        ):
+            raise PolicyViolationError(
+                f"cannot turn topic {name!r} into an event store: retention, deletion or compaction has removed some "
+                "of its records, so histories and versions would be incomplete; to convert it anyway, call "
+                f"cluster.topic({name!r}).alter_config(event_store=True) first",
+                topic=name,
+            )
+
+
+def _warn_of_misplaced_events(backend: LogBackend, name: str) -> None:
+    """Sample each partition's first and last batch for keys of other partitions."""
+    count, misplaced = len(backend.topic(name).partitions), set[bytes]()
     for number in range(count):
         with suppress(StreamlogError):  # a read of the partition reports it
             partition = backend.partition(name, number)
             reader, view = backend.leader_of(partition).reader, partition.view
             if view is None:
                 continue
-            deleted += view.log_start_offset
             for offset in (view.log_start_offset, max(view.log_start_offset, view.high_watermark - 1)):
                 for batch in reader.read(partition, offset, 1)[1]:
                     keys = () if batch.is_control else batch.columns(frozenset({"key"})).keys
                     misplaced.update(
                         key for key in keys if key is not None and partition_of(key, count) != number
                     )
-    if deleted and is_converted:
-        message = f"it had lost {plural(deleted, 'offset')} to deletion before it became an event store"
-        pitfalls.warn("event-store-lacks-old-events", f"topic {name!r}", message, count=0)
     if misplaced:
         message = f"some records are not in their key's partition, such as those of {min(misplaced)[:40]!r}"
         pitfalls.warn("events-in-wrong-partition", f"topic {name!r}", message, count=0)

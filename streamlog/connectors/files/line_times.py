@@ -33,6 +33,7 @@ from streamlog.files.json_logs import log_field
 from streamlog.files.log_lines import FORMAT, LOOSE, format_of, header_of, is_continuation, line_of
 from streamlog.files.log_times import date_orders, has_zone, numeric_date, parse_timestamp
 from streamlog.record import NO_TIMESTAMP, Headers, Record
+from streamlog.runtime import WARNING, Logger
 from streamlog.runtime.clock import SystemClock
 from streamlog.values.times import epoch_ms
 
@@ -67,6 +68,7 @@ class AcceptedTimes:
         self._clock = runtime_of(cluster).clock
         self._config = TopicConfig()
         self._expiry_ms = self._clock.monotonic_ms()
+        self._has_logged = False
 
     def checked(self, times: list[int | None], path: str) -> list[int]:
         """Return the times, with that of the import in place of those that are missing or would be rejected."""
@@ -98,14 +100,10 @@ class AcceptedTimes:
         self._config = TopicConfig.from_options(
             {}, {name: config[name] for name in _LIMITS if name in config}
         )
-        if config.get("message.timestamp.type") == "LogAppendTime":
-            pitfalls.warn(
-                "option-overridden",
-                f"topic {self._topic!r}",
-                "it dates records by their arrival, so --line-time (line_time=True) has no effect",
-                count=0,
-                remedy="Set its message.timestamp.type to CreateTime",
-            )
+        if config.get("message.timestamp.type") == "LogAppendTime" and not self._has_logged:
+            self._has_logged = True
+            message = "topic %r has message.timestamp.type=LogAppendTime, so --line-time (line_time=True) has no effect"
+            Logger("streamlog.connectors").log(WARNING, message, self._topic)
 
 
 class _Written(NamedTuple):

@@ -28,6 +28,7 @@ from streamlog.errors import (
     TransactionAbortableError,
 )
 from streamlog.errors.redacting import describe_error
+from streamlog.errors.schemas import is_mistake
 from streamlog.record import NO_TIMESTAMP, Headers, Record
 from streamlog.runtime.limited_log import LimitedLog
 
@@ -127,6 +128,8 @@ class Refusals:
 
         `origin` returns the location of a record in a source's input.
         """
+        if mistakes := [error for _, error in refused if is_mistake(error)]:
+            raise mistakes[0]
         if refused and self.policy.stops(refused[0][1]):
             record, error = refused[0]
             where = f"{record.topic}-{record.partition}@{record.offset}" if record.offset >= 0 else "a record"

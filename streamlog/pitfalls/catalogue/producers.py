@@ -12,19 +12,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "omit the timestamp.",
     ),
     Pitfall(
-        "subclass-fields-dropped",
-        "An instance of a subclass was written, and readers get only the fields of the base class.",
-        "To keep them, declare a union of the subclasses, as in `serde.json(Opened | Closed)`.",
-    ),
-    Pitfall(
-        "value-changes-when-read",
-        "A field is read back with another value than was written, as for a secret, an untyped field or one that a "
-        "validator changes again.",
-        "Give the field a type that keeps its value, such as `str` instead of `SecretStr`, `bytes` for bytes, "
-        "or `dict[int, int]` instead of `dict`. If it is not meant to be "
-        "stored, make it a private attribute of a model, or `field(compare=False)` in a dataclass.",
-    ),
-    Pitfall(
         "write-outside-transaction",
         "A write without a producer, such as an event store's `append`, is not part of the surrounding transaction, "
         "so an abort does not undo it.",

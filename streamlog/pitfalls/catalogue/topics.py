@@ -11,18 +11,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "If the order of a key's records matters, stop the producers until the group's lag is 0.",
     ),
     Pitfall(
-        "option-overridden",
-        "A retention or compaction option is ignored, because `cluster.alter_config` has set another value, or "
-        "because a table's cleanup policy lacks `delete`.",
-        "Pass the same value, or remove the other one with `cluster.alter_config({name: None})`. "
-        'For a table, call `alter_config(cleanup_policy="compact,delete")`.',
-    ),
-    Pitfall(
-        "event-store-lacks-old-events",
-        "A topic became an event store after some of its records had been deleted, so histories may be incomplete.",
-        "If they matter, copy them from a backup into a new event store.",
-    ),
-    Pitfall(
         "events-in-wrong-partition",
         "An event store has records outside their key's partition, where `read` does not see them.",
         'Write with the default partitioner, "crc32" (Java clients use murmur2), and append those records again.',

@@ -53,7 +53,8 @@ class OutputCheck:
                 self._keys.check_column(records.keys)
             if self._registered is not None:
                 for index, data in enumerate(records.values):
-                    self._checked_value(data, data, records.headers[index] if records.headers else ())
+                    value = data if values is None else values[index]
+                    self._checked_value(value, data, records.headers[index] if records.headers else ())
             elif self._values is not None:
                 self._values.check_column(records.values, values)
         except Exception:

@@ -11,6 +11,8 @@ from flask import Blueprint, Response, request
 from werkzeug.exceptions import BadRequest, NotFound
 
 from streamlog import Cluster, Record
+from streamlog.client.declarations.descriptions import declarations_of
+from streamlog.client.declarations.typed_input import TypedInput
 from streamlog.client.services.internals import internal_producer
 from streamlog.errors import OffsetOutOfRangeError, StreamlogError
 from streamlog.ui.browsing import values
@@ -255,9 +257,11 @@ def _encoded(cluster: Cluster, topic: str, part: str) -> bytes | None:
             f"The {part} is not valid {'hexadecimal' if kind == 'hex' else 'JSON'}: {error}"
         ) from None
     encoding = getattr(recent_description(cluster, topic), part)
-    if encoding is None or encoding.format not in values.DESCRIBED_FORMATS:
-        return text.encode()
     try:
+        if declarations := declarations_of(cluster, topic):
+            return TypedInput(topic, declarations, is_key=part == "key").converted(text.encode())
+        if encoding is None or encoding.format not in values.DESCRIBED_FORMATS:
+            return text.encode()
         return from_text(text.encode(), encoding, is_key=part == "key")
     except ValueError as error:
         raise BadRequest(f"The {part} is not valid: {error}") from None

@@ -94,22 +94,26 @@ class Cents:
     "value",
     [
         pydantic.create_model("Item", x=(pydantic.SecretStr, ...))(x="hunter2"),
-        pydantic.create_model("Item", x=(str, Field("", exclude=True)))(x="hunter2"),
         holding(Any)(Decimal(1)),
         holding(float | None)(float("inf")),
         Cents(1),
     ],
 )
-def test_changed_value_is_reported(cluster, value):
-    send(cluster, cluster.declare_topic("t", value=type(value)), value)
-    [message] = pitfalls.take()
-    assert "field 'x'" in message and "value-changes-when-read" in message and "hunter2" not in message
+def test_changed_value_is_rejected(cluster, value):
+    topic = cluster.declare_topic("t", value=type(value))
+    with pytest.raises(
+        SerializationError, match=r"field 'x'.*private.*compare=False.*exclude=True"
+    ) as caught:
+        send(cluster, topic, value)
+    assert "hunter2" not in f"{caught.value} {caught.value.facts}" and values(topic) == []
 
 
 @pytest.mark.parametrize(
     "value",
     [
         holding(Any, compare=False)(Decimal(1)),
+        pydantic.create_model("Item", x=(pydantic.SecretStr, Field("", exclude=True)))(x="hunter2"),
+        make_dataclass("Item", [("_x", Any, None)])(Decimal(1)),
         holding(Decimal)("9.50"),
         holding(str)(date(2026, 1, 5)),
         holding(list[int])((1, 2)),
@@ -117,7 +121,7 @@ def test_changed_value_is_reported(cluster, value):
         make_dataclass("Item", [("x", int)], eq=False)(1),
     ],
 )
-def test_conversion_to_the_declared_type_is_not_reported(cluster, value):
+def test_conversion_to_the_declared_type_or_unstored_field_is_accepted(cluster, value):
     send(cluster, cluster.declare_topic("t", value=type(value)), value)
     assert pitfalls.take() == []
 
@@ -145,8 +149,8 @@ def test_scalars_of_a_data_frame(cluster):
     expected = cls((datetime(2026, 1, 5), timedelta(seconds=5), None, None))
     assert [(record.key, record.value) for record in topic.read()] == [(7, expected)] * 2
     value = holding(datetime)(pandas.Timestamp("2026-01-05 00:00:00.000000001"))
-    send(cluster, cluster.declare_topic("nanoseconds", value=type(value)), value)
-    assert "value-changes-when-read" in pitfalls.take()[0]
+    with pytest.raises(SerializationError, match="does not keep its value"):
+        send(cluster, cluster.declare_topic("nanoseconds", value=type(value)), value)
 
 
 def test_one_producer_checks_each_record_for_its_own_topic(cluster):

@@ -95,12 +95,12 @@ def test_event_that_would_not_be_read_back_is_rejected(cluster, of_type, good, b
     assert [event.value for event in store.read(b"a")] == [good]
 
 
-def test_serde_warns_only_if_it_omits_fields_of_a_subclass():
+def test_serde_raises_only_if_it_omits_fields_of_a_subclass():
     class Plain(Model):
         pass
 
     with warnings_as_errors():
         assert serde.json(Model).serialize(Plain(cents=1)) == b'{"cents":1}'
         assert serde.json(Amount).serialize(Withdrawal(1, "x")) == b'{"cents":1,"atm":"x"}'
-    with warnings_as_errors("subclass-fields-dropped"):
-        assert serde.json(Model).serialize(Deposited(cents=1)) == b'{"cents":1}'
+    with pytest.raises(SerializationError, match="Deposited would be read as Model"):
+        serde.json(Model).serialize(Deposited(cents=1))

@@ -12,6 +12,7 @@ from streamlog.broker.partitions.key_indexes import KeyIndexes
 from streamlog.broker.requests.api import TruncateTail
 from streamlog.client.declarations.indexing import index_progress
 from streamlog.client.events.event_store import partition_of
+from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.internals import backend_of
 from streamlog.errors import (
     ConfigError,
@@ -86,13 +87,27 @@ def test_unfinished_index_gives_the_same_results_and_is_finished_later(tmp_path,
         assert index_progress(backend_of(cluster), EVENT_INDEX, "t", 0) == (end_offset, end_offset)
 
 
-def test_incomplete_histories_cause_warnings():
+def test_topic_that_was_compacted_is_not_converted():
+    with streamlog.open(":memory:") as cluster:
+        topic = cluster.create_topic("t", 2, cleanup_policy="compact")
+        for key in b"first", b"a", b"a":
+            topic.write(b"1", key)
+        admin_of(cluster).compact("t")
+        topic.alter_config(cleanup_policy="delete")
+        with pytest.raises(PolicyViolationError, match="has removed some of its records"):
+            cluster.event_store("t")
+
+
+def test_incomplete_histories_are_reported():
     with streamlog.open(":memory:") as cluster:
         topic = cluster.create_topic("t", 2)
         fill(cluster, 2)
         topic[0].delete_records(1)
-        with warnings_as_errors("event-store-lacks-old-events"):
-            store = cluster.event_store("t")
+        with pytest.raises(PolicyViolationError, match=r"alter_config\(event_store=True\)"):
+            cluster.event_store("t")
+        assert "event.store" not in topic.config_overrides
+        topic.alter_config(event_store=True)
+        store = cluster.event_store("t")
         assert sum(len(store.read(key)) for key in KEYS) == 19
         with cluster.producer() as producer:
             producer.send("t", b"2", key=b"k0", partition=1 - partition_of(b"k0", 2))

@@ -200,7 +200,7 @@ def test_a_topic_that_ignores_timestamps_is_reported(cluster, caplog):
     cluster.create_topic("t", config={"message.timestamp.type": "LogAppendTime"})
     append(LAYOUTS["utc"].format(0))
     assert copy(cluster) == [None]
-    assert "[option-overridden]" in caplog.text
+    assert "LogAppendTime, so --line-time" in caplog.text
 
 
 @pytest.mark.parametrize(
