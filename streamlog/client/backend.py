@@ -356,7 +356,9 @@ class LogLeader(Protocol):
 class Reader(Protocol):
     """Reads a log without a consumer. The `partition` arguments come from `Backend.partition`."""
 
-    def read(self, partition: Any, offset: int, bytes_max: int) -> tuple[ReplicaState, Sequence[Any]]:
+    def read(
+        self, partition: Any, offset: int, bytes_max: int, isolation_level: str = ...
+    ) -> tuple[ReplicaState, Sequence[Any]]:
         """Return the partition's offsets and the batches starting at `offset`.
 
         May raise OffsetOutOfRangeError or CorruptRecordError.

@@ -15,6 +15,7 @@ from streamlog.storage.env_transactions import Snapshot, WriteTransaction
 from streamlog.storage.keys import (
     CHECKPOINT_BASE,
     CHECKPOINT_VERSION,
+    INDEXED_END,
     LOG_CHECKPOINT,
     CheckpointKind,
     checkpoint_key,
@@ -103,3 +104,14 @@ def put_extra(transaction: WriteTransaction, log_id: int, kind: int, value: byte
 def get_extra(reader: Reader, log_id: int, kind: int) -> bytes | None:
     """Return a checkpoint stored by `put_extra`, or None if there is none."""
     return reader.get(checkpoint_key(log_id, kind))
+
+
+def load_compacted_end(reader: Reader, log_id: int) -> int:
+    """Return the offset below which the records are that compaction has kept in place of earlier ones."""
+    value = get_extra(reader, log_id, CheckpointKind.COMPACTED_END)
+    return INDEXED_END.unpack(value)[0] if value is not None and len(value) == INDEXED_END.size else 0
+
+
+def put_compacted_end(transaction: WriteTransaction, log_id: int, offset: int) -> None:
+    """Store that offset, in the transaction that removes the records."""
+    put_extra(transaction, log_id, CheckpointKind.COMPACTED_END, INDEXED_END.pack(offset))

@@ -46,6 +46,7 @@ from streamlog.errors import CorruptStoreError
 from streamlog.format.batch import Batch, ControlType, parse_header
 from streamlog.format.batch_header import BatchHeader
 from streamlog.format.batch_sealed import Columns
+from streamlog.storage.checkpoints import load_compacted_end, put_compacted_end
 from streamlog.storage.cleaned_transactions import AbortedTransaction as AbortedTransaction
 from streamlog.storage.cleaned_transactions import CleanedTransactions
 from streamlog.storage.env import Environment
@@ -161,6 +162,8 @@ class CompactionPlan(msgspec.Struct, frozen=True, gc=False):
     """A slice of a pass, small enough to apply in one turn."""
 
     replacements: tuple[Replacement, ...]
+    end_offset: int = 0
+    """The end of the dirty range. Readers that have an end need to know it (see `client.read_ends`)."""
 
 
 # -- deciding whether to compact ---------------------------------------------------------------------
@@ -405,11 +408,11 @@ class Compaction:
                 if cleaned is not batch:
                     replacements.append(Replacement(batch.last_offset, batch.base_offset, batch.crc, cleaned))
                 if len(replacements) >= SLICE_REPLACEMENTS_MAX:
-                    yield CompactionPlan(tuple(replacements))
+                    yield CompactionPlan(tuple(replacements), self.cleaned_end_offset)
                     replacements.clear()
                 self._worked_on(batch)
             if replacements:
-                yield CompactionPlan(tuple(replacements))
+                yield CompactionPlan(tuple(replacements), self.cleaned_end_offset)
                 replacements.clear()
             next_offset = batches[-1].next_offset
             if next_offset < self.cleaned_end_offset and must_pause():
@@ -623,6 +626,8 @@ def apply_compaction(transaction: WriteTransaction, log_id: int, plan: Compactio
                 # must be removed with it. Do this last, because a write may move the memory of `value`.
                 transaction.delete(pack_key(log_id, ABORTED_BASE + replacement.last_offset))
         entries.apply()
+        if plan.end_offset > load_compacted_end(transaction, log_id):
+            put_compacted_end(transaction, log_id, plan.end_offset)
         # A checkpoint of state replayed from this log (a fold) may contain values whose tombstones were just
         # removed. Resuming the replay from it would resurrect them. It is only a cache, so delete it.
         transaction.delete(checkpoint_key(log_id, CheckpointKind.FOLD))

@@ -132,6 +132,7 @@ class CheckpointKind(IntEnum):
     PRODUCER_STATE_BEFORE = 6  # the previous PRODUCER_STATE, used after truncation below the newest one
     KEY_INDEX = 7  # INDEXED_END: the offset below which the batches are in the key index (`key_index`)
     LOOKUP_INDEX = 8  # INDEXED_END: the same for the index of a topic with `index=true`
+    COMPACTED_END = 9  # INDEXED_END: compaction has removed records only in favor of those below this offset
 
 
 FOLD_PIECES: Final = 1 << 16

@@ -42,6 +42,7 @@ from streamlog.storage.checkpoints import LogCheckpoint as LogCheckpoint
 from streamlog.storage.checkpoints import Reader as Reader
 from streamlog.storage.checkpoints import get_extra as get_extra
 from streamlog.storage.checkpoints import load_checkpoint as load_checkpoint
+from streamlog.storage.checkpoints import load_compacted_end, put_compacted_end
 from streamlog.storage.checkpoints import put_checkpoint as put_checkpoint
 from streamlog.storage.checkpoints import put_extra as put_extra
 from streamlog.storage.env_transactions import EngineError, WriteTransaction
@@ -441,6 +442,8 @@ def _lower_cleaner_checkpoint(transaction: WriteTransaction, log_id: int, end_of
 
     Source: Kafka LogCleanerManager.maybeTruncateCheckpoint.
     """
+    if load_compacted_end(transaction, log_id) > end_offset:
+        put_compacted_end(transaction, log_id, end_offset)
     key = checkpoint_key(log_id, CheckpointKind.CLEANER)
     value = transaction.get(key)
     if value is not None and len(value) >= CLEANER_CHECKPOINT.size:

@@ -388,6 +388,8 @@ class KafkaBackend:
             return False
         if assigned.next_index >= len(assigned.buffer):
             assigned.buffer, assigned.next_index = [], 0
+        if offset > assigned.fetch_offset:
+            assigned.read_end.has_gaps = True
         assigned.buffer.append(record_of(message))
         assigned.fetch_offset = offset + 1
         self.engine.filled[assigned] = None
@@ -497,6 +499,7 @@ def _advance_to(assigned: AssignedPartition, offset: int) -> None:
     if assigned.end_offset is not None:
         offset = min(offset, assigned.end_offset)  # `stop_at_end` has not delivered any later records
     if offset > assigned.fetch_offset:
+        assigned.read_end.has_gaps = True
         assigned.fetch_offset = offset
         if not assigned.buffered:
             assigned.position = offset

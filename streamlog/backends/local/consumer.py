@@ -269,7 +269,7 @@ class LocalBackend:
             if leaders.rack is not None and assigned.replica is assigned.partition:
                 # While reading from the leader, look for a nearer replica at each fetch.
                 assigned.is_chosen = False
-            if assigned.buffer:
+            if assigned.buffered:
                 engine.filled[assigned] = None
                 return assigned
             if assigned.kept is not None:

@@ -20,8 +20,8 @@ from __future__ import annotations
 import warnings
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import closing, suppress
 from datetime import datetime
 from functools import cache
 from importlib import import_module
@@ -44,7 +44,7 @@ from streamlog.client.handles import Formats, UnlessDeclared
 from streamlog.client.reading.committed_records import decided_spans
 from streamlog.client.reading.completed_rows import with_added_columns
 from streamlog.client.reading.duplicates import without_duplicates
-from streamlog.client.reading.latest import LatestRecords, at_offsets
+from streamlog.client.reading.latest import LatestRecords, selected
 from streamlog.client.reading.log_follower import LogFollower, Span
 from streamlog.client.reading.retention_limits import RetentionLimits
 from streamlog.client.reading.topic_types import TopicTypes
@@ -85,7 +85,8 @@ _ADVICE: Final = {
 }
 _decode_verbatim = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 
-Newest = dict[int, set[int]]
+Newest = dict[int, dict[bytes | None, int]]
+"""The offset of each row, by partition and key."""
 """For each partition, the offsets of the records that are the latest for their key and have a value."""
 
 
@@ -148,6 +149,8 @@ class TopicView:
             )
         self._no_records = Columns(name, 0, [], [], [], [], [])
         self._schema = self._block(self._no_records).schema
+        self._views = LogFollower(cluster, name).views()[1] if cluster is not None and end is None else None
+        """The partitions before the read, if it has no end of its own."""
         with make_consumer() as consumer:
             self._ranges = _ranges(
                 consumer, [TopicPartition(name, number) for number in range(count)], start, end
@@ -211,7 +214,7 @@ class TopicView:
         self._find_schemas(parts, keeps_arrays=not self._latest)
         if self._latest:
             newest = self._newest(parts)
-            parts = [kept for part in parts if (kept := _only(part, newest))]
+            parts = [kept for part in parts if (kept := self._take_rows(part, newest))]
         blocks = list(map(self._promoted, parts, self._observed(lambda: parts, len(parts))))
         table = self._arrow.concat_tables([self._schema.empty_table(), *blocks])
         return self._flat(table, list(chain.from_iterable(part.headers or () for part in parts)))
@@ -245,14 +248,33 @@ class TopicView:
         for part in parts:
             if any(map(is_truncation, filter(None, part.headers or ()))):
                 warn_of_truncation(f"topic {part.topic!r}")
-            identities = self._registered.identities(part) if self._registered else None
-            latest.add(part, [value is not None for value in part.values or ()], identities=identities)
+            keys = self._identities(part)
+            latest.add(part, [value is not None for value in part.values or ()], keys, identities=keys)
         return {
             partition: {
-                offset for offset, time, _, has_value in entries if has_value and time not in self._expired
+                key: offset
+                for offset, time, _, has_value, key in entries
+                if has_value and time not in self._expired
             }
             for partition, entries in latest.by_partition()
         }
+
+    def _identities(self, part: Columns) -> Sequence[bytes | None]:
+        return (self._registered and self._registered.identities(part)) or part.keys or []
+
+    def _take_rows(self, part: Columns, newest: Newest) -> Columns:
+        """Return the records that are rows, and remove their keys from `newest`.
+
+        If compaction has removed a row since `newest` was computed, the next record of its key takes its place.
+        """
+        rows = newest.get(part.partition, {})
+        indexes = []
+        for index, (key, offset) in enumerate(zip(self._identities(part), part.offsets, strict=True)):
+            if key in rows and rows[key] <= offset:
+                del rows[key]
+                indexes.append(index)
+        values = part.values or []
+        return selected(part, [index for index in indexes if values[index] is not None])
 
     def _batches(self, newest: Newest | None) -> Iterator[Any]:
         for part in self._parts(newest):
@@ -261,8 +283,9 @@ class TopicView:
     def _parts(self, newest: Newest | None = None) -> Iterator[Columns]:
         if not (self._ranges or self._later):
             return
+        unread = newest and {number: dict(rows) for number, rows in newest.items()}
         with self._make_consumer() as consumer:
-            for part in self._read(consumer):
+            for part in self._whole(self._read(consumer)):
                 if self._skips_resent:
                     part = without_duplicates(part, self._make_consumer)
                 if not part:
@@ -272,9 +295,17 @@ class TopicView:
                     part = with_converted_imports(part, self._imported)
                 if self._text_keys is not None:
                     part = with_converted_keys(part, self._text_keys)
-                yield part if newest is None else _only(part, newest)
+                yield part if unread is None else self._take_rows(part, unread)
 
-    def _read(self, consumer: Consumer) -> Iterator[Columns]:
+    def _whole(self, parts: Generator[Columns, None, None]) -> Iterator[Columns]:
+        if self._cluster is None or self._views is None:
+            yield from parts
+            return
+        spans = [(tp.partition, range(*bounds)) for tp, bounds in self._ranges.items()]
+        with closing(LogFollower(self._cluster, self._no_records.topic)) as follower:
+            yield from follower.with_replacements(parts, spans + self._later, self._views)
+
+    def _read(self, consumer: Consumer) -> Generator[Columns, None, None]:
         reject_recreated_topics(consumer)
         consumer.assign(list(self._ranges))
         if self._cluster is not None:  # the ranges may be those of an earlier topic
@@ -579,8 +610,3 @@ def _ranges(
     ends = offsets_for("end", end, last)
     ranges = {tp: (max(starts[tp], first[tp]), min(ends[tp], last[tp])) for tp in partitions}
     return {tp: (begin, stop) for tp, (begin, stop) in ranges.items() if begin < stop}
-
-
-def _only(part: Columns, newest: Newest) -> Columns:
-    """Keep only the records that are the latest for their key and are not tombstones."""
-    return at_offsets(part, newest.get(part.partition, set()))

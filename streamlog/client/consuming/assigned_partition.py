@@ -30,6 +30,7 @@ from streamlog.broker.partitions.reading import (
     corrupt_at,
 )
 from streamlog.broker.turns.watching import Watch
+from streamlog.client.read_ends import ReadEnd
 from streamlog.core.replica.leader_epochs import UNDEFINED
 from streamlog.errors import CorruptRecordError, DeserializationError, OffsetOutOfRangeError
 from streamlog.record import Record, TopicPartition
@@ -82,7 +83,7 @@ class AssignedPartition:
         "watch", "position", "fetch_offset", "buffer", "next_index", "paused", "end_offset",
         "is_in_doubt", "lag_end", "committed_position", "reset_position", "is_resetting", "uncommitted_from",
         "traffic", "fetched_bytes", "next_fetch_bytes",
-        "epochs", "epochs_end", "kept",
+        "epochs", "epochs_end", "kept", "read_end",
     )  # fmt: skip
 
     def __init__(self, tp: TopicPartition, partition: Partition) -> None:
@@ -119,6 +120,7 @@ class AssignedPartition:
         # Kafka.
         view = None if partition.epochs is None else partition.view
         self.epochs_end = 0 if view is None else view.high_watermark
+        self.read_end = ReadEnd(UNDEFINED if view is None else view.leader_epoch)
         self.fetched_bytes = 0  # size of the last fetch
         self.next_fetch_bytes = FIRST_FETCH_BYTES
 
@@ -137,6 +139,7 @@ class AssignedPartition:
         self.reset_position = UNKNOWN_OFFSET
         self.is_resetting = False
         self.is_in_doubt = False
+        self.read_end = ReadEnd(self.read_end.leader_epoch)
         self.buffer = []
         self.kept = None
         self.next_index = 0

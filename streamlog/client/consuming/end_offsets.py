@@ -1,4 +1,7 @@
-"""End offsets for `stop_at_end`: the end of each partition when it was first assigned to the consumer."""
+"""End offsets for `stop_at_end`: the end of each partition when it was first assigned to the consumer.
+
+An end moves only if compaction passes it, by the rule of `read_ends`.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.retrying import TRANSIENT_ERRORS, UNAVAILABLE_ERRORS
+from streamlog.core.replica.leader_epochs import UNDEFINED
 from streamlog.errors import StreamlogTimeoutError
 
 if TYPE_CHECKING:
@@ -65,6 +69,29 @@ class EndOffsets:
                 assigned.end_offset = offsets.end_offset(assigned.partition)
             if assigned.position == UNKNOWN_OFFSET and not offsets.resolve(assigned):
                 return True  # by_duration: no existing record is recent enough
+            has_arrived = assigned.position >= assigned.end_offset and not assigned.is_in_doubt
+            return assigned.paused or (has_arrived and self.moved_end(assigned) is None)
         except (StreamlogTimeoutError, *UNAVAILABLE_ERRORS):
             return False  # the next poll reports any error
-        return assigned.paused or (assigned.position >= assigned.end_offset and not assigned.is_in_doubt)
+
+    def moved_end(self, assigned: AssignedPartition) -> int | None:
+        """Return the new end of a partition that has been read to its end, or None if the read is complete."""
+        engine = self._engine
+        read_end = assigned.read_end
+        position = assigned.position
+        if assigned.replica is not assigned.partition:
+            read_end.leader_epoch = UNDEFINED  # the leader cannot tell what a follower has removed
+        rest = read_end.rest(engine.cluster, assigned.partition, position, engine.config.isolation_level)
+        if rest is None:
+            return None
+        if assigned.end_offset is not None:
+            assigned.end_offset = rest.end_offset
+            self._first[assigned.tp] = assigned.partition.topic_id, rest.end_offset
+        engine.rewind(assigned, position if rest.records is None else rest.end_offset)
+        assigned.read_end = read_end  # the seek has started a new read
+        if rest.records:
+            assigned.position = position
+            assigned.buffer = rest.records
+            engine.filled[assigned] = None
+            engine.backend.wake()
+        return rest.end_offset

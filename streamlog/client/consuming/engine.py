@@ -543,13 +543,13 @@ class ConsumerEngine:
                 assigned.put_back(items)
                 self.filled[assigned] = None
             else:
-                self._rewind(
+                self.rewind(
                     assigned, items[0].offset if isinstance(items[0], Record) else items[0].offsets[0]
                 )
         self.is_waiting = True
         self.poller = None
 
-    def _rewind(self, assigned: AssignedPartition, offset: int) -> None:
+    def rewind(self, assigned: AssignedPartition, offset: int) -> None:
         """Seek back to `offset` to fetch undelivered records again.
 
         Earlier records that are uncommitted stay marked as uncommitted.

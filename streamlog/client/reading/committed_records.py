@@ -103,7 +103,8 @@ def with_later_records(
         yield from _noting_ends(parts, starts)
     later_id, views = follower.views()
     if later_id == topic_id:
-        yield from follower.read_spans(CommittedRecords(follower, starts).advance(views[:partitions]), fields)
+        spans = CommittedRecords(follower, starts).advance(views[:partitions])
+        yield from follower.read_whole(spans, views, fields)
 
 
 def _noting_ends(parts: Iterator[Columns], ends: dict[int, int]) -> Iterator[Columns]:

@@ -26,11 +26,12 @@ class LatestRecords:
     def __init__(self, partitions: int) -> None:
         self._partitions = partitions
         self._last: dict[int, dict[bytes | None, Entry]] = {}
+        self._ends: dict[int, int] = {}
 
     def add(
         self, part: Columns, *fields: Iterable[Any], identities: Sequence[bytes | None] | None = None
     ) -> None:
-        """Add the next records of a partition. They need timestamps unless the topic has one partition.
+        """Add records of a partition, in any order. They need timestamps unless the topic has one partition.
 
         Args:
             part: The records.
@@ -40,7 +41,14 @@ class LatestRecords:
         keys = part.keys or []
         entries = zip(part.offsets, part.timestamps or repeat(None), keys, *fields, strict=False)
         last = self._last.setdefault(part.partition, {})
-        last.update(zip(keys if identities is None else identities, entries, strict=True))
+        keyed: Iterable[tuple[bytes | None, Entry]] = zip(
+            keys if identities is None else identities, entries, strict=True
+        )
+        if part and part.offsets[0] < self._ends.get(part.partition, 0):
+            keyed = [(key, entry) for key, entry in keyed if key not in last or last[key][0] < entry[0]]
+        last.update(keyed)
+        if part:
+            self._ends[part.partition] = max(part.offsets[-1] + 1, self._ends.get(part.partition, 0))
         last.pop(None, None)
 
     def by_partition(self) -> Iterator[tuple[int, Iterable[Entry]]]:

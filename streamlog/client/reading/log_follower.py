@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 from functools import cached_property
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
 from streamlog.broker.partitions.reading import aborted_in_read, check_end_known, corrupt_at
 from streamlog.client.cluster_core import backend_of, is_remote
+from streamlog.client.read_ends import ReadEnd, Rest
 from streamlog.client.retrying import TRANSIENT_ERRORS, retried
-from streamlog.columns import FIELDS, Columns
+from streamlog.columns import FIELDS, Columns, columns_of
 from streamlog.errors import CorruptRecordError, StreamlogTimeoutError
 from streamlog.record import TopicPartition
 from streamlog.runtime.nonblocking import check_may_block
@@ -21,6 +24,7 @@ from streamlog.storage.log import iterate_headers
 if TYPE_CHECKING:
     from streamlog.client.backend import LogBackend
     from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.reading.stale_copies import LogPosition
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.format.batch import BatchHeader
@@ -36,8 +40,11 @@ FETCH_WAIT_MS: Final = 10
 """On Kafka, a seek takes effect only after the pending fetch has returned."""
 HEADERS_MAX: Final = 1_000
 """The number of batch headers that are read from one snapshot."""
+PART_RECORDS: Final = 10_000
 Span = tuple[int, range]
 """A partition and some of its offsets."""
+LogStart: TypeAlias = "ReplicaState | LogPosition"
+"""The state of a partition when a read began."""
 
 
 class LogFollower:
@@ -48,6 +55,8 @@ class LogFollower:
         self._backend = backend_of(cluster)
         self._topic = topic
         self._consumer: Consumer | None = None
+        self.has_met_gaps = False
+        """Whether a range that was read from Apache Kafka had offsets without records."""
 
     @cached_property
     def is_remote(self) -> bool:
@@ -115,6 +124,59 @@ class LogFollower:
                 self.close()  # an interrupted consumer cannot be used again
                 raise
 
+    def read_whole(
+        self, spans: Sequence[Span], starts: Sequence[LogStart], fields: frozenset[str] = ALL_FIELDS
+    ) -> Generator[Columns, None, None]:
+        """Like `read_spans`, for spans that reach the end that the topic had at the `starts` of the read."""
+        return self.with_replacements(self.read_spans(spans, fields), spans, starts, fields)
+
+    def with_replacements(
+        self,
+        parts: Generator[Columns, None, None],
+        spans: Sequence[Span],
+        starts: Sequence[LogStart],
+        fields: frozenset[str] = ALL_FIELDS,
+    ) -> Generator[Columns, None, None]:
+        """Yield the records of some spans, and then the `replacements` in the partitions where they have gaps."""
+        missing: Counter[int] = Counter()
+        for number, offsets in spans:
+            missing[number] += len(offsets)
+        with closing(parts):
+            for part in parts:
+                missing[part.partition] -= len(part)
+                yield part
+        yield from self.replacements([span for span in spans if missing[span[0]]], starts, fields)
+
+    def replacements(
+        self, spans: Sequence[Span], starts: Sequence[LogStart], fields: frozenset[str] = ALL_FIELDS
+    ) -> Generator[Columns, None, None]:
+        """Yield the later records that compaction may have kept in place of those in some spans that have been read.
+
+        `read_ends` has the rule. They start after a partition's first span, because a transaction that was open there
+        can replace rows too. They can therefore repeat or precede the records of its other spans.
+        """
+        for number, offsets in sorted(dict(reversed(spans)).items()):
+            yield from self._after_end(number, offsets.stop, starts[number].leader_epoch, fields)
+
+    def _after_end(
+        self, number: int, offset: int, leader_epoch: int, fields: frozenset[str]
+    ) -> Iterator[Columns]:
+        end = ReadEnd(leader_epoch, has_gaps=True)
+        while (rest := self._rest(end, number, offset)) is not None:
+            missing = rest.end_offset - offset
+            if rest.records is None:
+                for part in self.read_spans([(number, range(offset, rest.end_offset))], fields):
+                    missing -= len(part)
+                    yield part
+            else:
+                for start in range(0, len(rest.records), PART_RECORDS):
+                    yield columns_of(rest.records[start : start + PART_RECORDS], fields)
+            offset, end.has_gaps = rest.end_offset, missing > 0
+
+    @retried
+    def _rest(self, end: ReadEnd, number: int, offset: int) -> Rest | None:
+        return end.rest(self._backend, self._backend.partition(self._topic, number), offset, "read_committed")
+
     def headers(self, number: int, start: int, end: int) -> Iterator[BatchHeader]:
         """Yield the headers of the batches between two offsets of a directory's partition."""
         while start < end and (headers := self._fetch_headers(number, start, end)):
@@ -170,10 +232,12 @@ class LogFollower:
         for tp, offsets in unread.items():
             consumer.seek(tp, offsets.start)
         empty_polls = 0
+        missing = sum(map(len, unread.values()))
         while unread:
             parts = consumer.poll_columns(1.0, fields=FIELDS)
             for part in parts:
                 if part := _before(part, unread[TopicPartition(part.topic, part.partition)].stop):
+                    missing -= len(part)
                     yield part
             for tp in [tp for tp, offsets in unread.items() if consumer.position(tp) >= offsets.stop]:
                 del unread[tp]
@@ -183,6 +247,7 @@ class LogFollower:
                 raise StreamlogTimeoutError(
                     f"{min(unread)} could not be read to its end: no records arrived for {EMPTY_POLLS_MAX} seconds"
                 )
+        self.has_met_gaps |= missing > 0
         consumer.unsubscribe()
 
 

@@ -54,8 +54,6 @@ RETRY_MS: Final = 600_000
 """The time after which a table that was too large is loaded again."""
 GARBAGE_BYTES: Final = 1 << 20
 """A copy with deleted rows is rebuilt when it exceeds twice its initial size by this much."""
-ROUNDS_MAX: Final = 3
-"""The number of times that one lookup catches up, if it meets gaps in the offsets."""
 INDEX_CHECK_MS: Final = 1_000
 """The time within which a process that has a copy notices a new index. A check would slow down each lookup."""
 VISITS_PER_LOAD: Final = 16
@@ -91,7 +89,6 @@ class TableReplica:
         self._views: Sequence[ReplicaState] = ()
         """The offsets of the partitions at the last update."""
         self._updated_ms = self._retry_ms = self._loaded_bytes = self._limit_bytes = 0
-        self._has_gaps = False
         self.hidden_writes = HiddenWrites(cluster, topic) if self._follower.is_remote else None
         self._requests = SharedRequests(runtime_of(cluster), self._ends) if self._follower.is_remote else None
         self._newest_response: tuple[int, _Ends] | None = None
@@ -258,16 +255,9 @@ class TableReplica:
             if self._newest_response is None or response[0] > self._newest_response[0]:
                 self._newest_response = response
             return self._caught_up(self._newest_response[1])
-        rows = self._caught_up(self._ends())
-        rounds = 1
-        # During a read, compaction can remove a row in favor of a record that follows the read's end.
-        while self._has_gaps and rounds < ROUNDS_MAX:
-            rows = self._caught_up(self._ends())
-            rounds += 1
-        return rows
+        return self._caught_up(self._ends())
 
     def _caught_up(self, ends: _Ends) -> StoredRows | None:
-        self._has_gaps = False
         now_ms = ends.requested_ms
         topic_id = ends.topic_id
         views = ends.views
@@ -293,7 +283,7 @@ class TableReplica:
         rows = StoredRows(self._topic)
         self._limit_bytes = _limit_mb() << 20
         self._progress = CommittedRecords(self._follower)
-        if not self._read(rows, self._progress.advance(views)):
+        if self._read(rows, self._progress.advance(views), views) is None:
             self._retry_ms = self._clock.wall_ms() + RETRY_MS
             return None
         self._loaded_bytes = rows.size_bytes
@@ -304,9 +294,11 @@ class TableReplica:
         for old, new in zip(self._views, views, strict=False):
             if old != new and may_have_diverged(self._end_of(old), self._end_of(new)):
                 return False
-        if not self._read(rows, self._progress.advance(views)):
+        spans = self._progress.advance(views)
+        count = self._read(rows, spans, views)
+        if count is None:
             return False
-        if self._has_gaps:
+        if count < sum([len(offsets) for _, offsets in spans]):
             pause_ms = self._clock.wall_ms() - self._updated_ms
             if may_lack_tombstones(pause_ms, self.limits.current().tombstone_ms):
                 return False
@@ -316,14 +308,16 @@ class TableReplica:
     def _end_of(self, view: ReplicaState) -> LogPosition:
         return LogPosition(self._topic_id, view.leader_epoch, view.high_watermark)
 
-    def _read(self, rows: StoredRows, spans: list[Span]) -> bool:
-        """Apply some records. Return False if the rows exceed the memory limit."""
+    def _read(self, rows: StoredRows, spans: list[Span], views: Sequence[ReplicaState]) -> int | None:
+        """Apply some spans. Return the number of their records, or None if the rows exceed the memory limit."""
         if not spans:
-            return True
+            return 0
         with closing(self._follower.read_spans(spans)) as parts:
             count = self._add_within_limit(rows, parts)
-        self._has_gaps = count is not None and count < sum([len(offsets) for _, offsets in spans])
-        return count is not None
+        if count is None or count == sum([len(offsets) for _, offsets in spans]):
+            return count
+        with closing(self._follower.replacements(spans, views)) as parts:
+            return None if self._add_within_limit(rows, parts) is None else count
 
     def _add_within_limit(self, rows: StoredRows, parts: Iterable[Columns]) -> int | None:
         # A separate function, so that an interrupt in the loop cannot bypass the caller's `with` on Python 3.13.
@@ -351,7 +345,7 @@ class TableReplica:
         passes = True
         with closing(LogFollower(self._cluster, self._topic)) as follower:
             progress = CommittedRecords(follower)
-            for part in follower.read_spans(progress.advance(views)):
+            for part in follower.read_whole(progress.advance(views), views):
                 passes = passes and (check is None or check.accepts(part))
                 self._add(rows, part if keys is None else spelling.select(part, keys))
         return rows, passes, progress

@@ -110,6 +110,7 @@ class TopicReading:
         self._since_ms = 0 if since is None else _time_ms("since", since, now_ms)
         self._until = None if until is None else _position(until, now_ms)
         self._start: tuple[str, Sequence[ReplicaState]] | None = None
+        self._has_fixed_end = False
         if self._in_seconds:
             with closing(LogFollower(cluster, self.topic)) as follower:
                 spans = stable_ranges(follower.views()[1]).items()
@@ -148,6 +149,7 @@ class TopicReading:
     def batches(self, records_max: int = BATCH_RECORDS) -> Generator[Batch, None, None]:
         """Yield the matching records among those that are committed at the first call, or at `fix_start`."""
         check_open(self.cluster)
+        self._has_fixed_end = self._start is not None or self._until is not None
         with closing(LogFollower(self.cluster, self.topic)) as follower:
             if self._last is None:
                 yield from self.decoded(self._all(follower), records_max)
@@ -224,12 +226,12 @@ class TopicReading:
                 yield from pages_of(number)
 
     def _all(self, follower: LogFollower) -> Iterator[Columns]:
-        has_fixed_end = self._start is not None or self._until is not None
         ranges = self._ranges(follower)
         unread = dict(ranges)
         yield from self._indexed(unread)
-        if has_fixed_end or unread != ranges:
+        if self._has_fixed_end or unread != ranges:
             yield from follower.read(self._trimmed(follower, unread, self._until))
+            yield from self._replacements(follower)
             return
         # A consumer alternates between the partitions, so that the records are roughly in the order of time.
         consumer = follower.consumer
@@ -238,6 +240,13 @@ class TopicReading:
             consumer.seek(TopicPartition(self.topic, number), offsets.start)
         while ranges and not consumer.at_end:
             yield from consumer.poll_columns(POLL_SECONDS, fields=FIELDS)
+
+    def _replacements(self, follower: LogFollower) -> Iterable[Columns]:
+        """Return the records after the read's end that compaction has kept in place of earlier ones."""
+        if self._has_fixed_end or (follower.is_remote and not follower.has_met_gaps):
+            return ()
+        views = self.fix_start()[1]
+        return follower.replacements(list(stable_ranges(views).items()), views)
 
     def _last_readable(self, follower: LogFollower, count: int) -> Iterator[Batch]:
         """Yield the newest `count` records that can be decoded, and the errors of the others among them."""
@@ -280,6 +289,8 @@ class TopicReading:
                 unread = {number: offsets[:-step] for number, offsets in unread.items()}
             unread = self._narrowed(follower, unread, page.start)
             step *= 8
+        for part in self._replacements(follower):
+            page.add(self._matching(part))
         return page.records()
 
     def _search_blocks(self, follower: LogFollower, unread: dict[int, range], step: int, page: Page) -> None:

@@ -30,6 +30,7 @@ from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
 from streamlog.client.handles import Handle, name_of
 from streamlog.client.reading.expired_rows import warn_if_rows_expire
+from streamlog.client.retrying import TRANSIENT_ERRORS
 from streamlog.client.services.internals import internal_producer
 from streamlog.client.services.offset_history import OffsetHistory
 from streamlog.client.services.sql_exports import SqlExport, sql_export
@@ -605,12 +606,23 @@ class _Finish:
         partitions = self._consumer.assignment
         if new := [tp for tp in partitions if tp not in self._ends]:
             self._ends |= self._consumer.end_offsets(new)
-        if not partitions or any(self._consumer.position(tp) < self._ends[tp] for tp in partitions):
+        if not partitions or not all(map(self._has_reached, partitions)):
             self._reached_ms = None
             return False
         if self._reached_ms is None:
             self._reached_ms = self._now_ms()
         return self._now_ms() - self._reached_ms >= FINISH_MS_MAX
+
+    def _has_reached(self, tp: TopicPartition) -> bool:
+        if self._consumer.position(tp) < self._ends[tp]:
+            return False
+        engine = engine_of(self._consumer)
+        try:
+            moved_end = engine.ends.moved_end(engine.assigned[tp])
+        except TRANSIENT_ERRORS:
+            return False
+        self._ends[tp] = moved_end or self._ends[tp]
+        return moved_end is None
 
 
 _partition_of: Final = attrgetter("topic", "partition")

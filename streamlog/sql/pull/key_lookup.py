@@ -194,7 +194,8 @@ class KeyLookup:
         assert self.spelling.forms is not None
         search = search_for(keys, self.spelling.forms, with_keyless)
         index = IndexedKeys(self._cluster, self._topic.name)
-        topic_id, views = LogFollower(self._cluster, self._topic.name).views()
+        follower = LogFollower(self._cluster, self._topic.name)
+        topic_id, views = follower.views()
         records: list[Record] = []
         empty = index.partitions_without(topic_id, views, search)
         ranges = {number: offsets for number, offsets in stable_ranges(views).items() if number not in empty}
@@ -205,6 +206,8 @@ class KeyLookup:
                     records += records_in(self.spelling.select(page, keys))
         except UNUSABLE:
             return None
+        for part in follower.replacements(list(stable_ranges(views).items()), views):
+            records += records_in(self.spelling.select(part, keys))
         return records
 
     def _events(self, keys: set[bytes | None]) -> list[Record]:

@@ -256,8 +256,9 @@ class Replicas:
             tp.partition: range(self._replicas[tp.partition].next_offset, end) for tp, end in ends.items()
         }
         unread = {number: offsets for number, offsets in ranges.items() if offsets}
+        starts = list(self._log_ends.values())
         try:
-            with closing(self._follower.read(unread)) as parts:
+            with closing(self._follower.read_whole(list(unread.items()), starts)) as parts:
                 for part in parts:
                     self._apply(part)
         except BaseException:

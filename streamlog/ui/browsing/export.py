@@ -20,27 +20,16 @@ from streamlog.ui.formatting import timestamp
 if TYPE_CHECKING:
     from streamlog import Cluster
 
-SLICE: Final = 50_000
 PIECE_CHARACTERS: Final = 64 * 1024
 COLUMNS: Final = ("partition", "offset", "timestamp", "key", "key_format", "value", "value_format", "headers")
-BATCH_RECORDS: Final = 5_000
 FIELDS_MAX: Final = 2_000
 SPOOL_BYTES: Final = 4 << 20
 
 
-def _batches(scanner: Scanner, ranges: Ranges) -> Iterator[tuple[int, list[int]]]:
-    """Yield a partition and some of its matching offsets at a time."""
-    for number, (start, end) in sorted(ranges.items()):
-        for first in range(start, end, SLICE):
-            found = scanner.scan({number: (first, min(end, first + SLICE))})[number]
-            for at in range(0, len(found), BATCH_RECORDS):
-                yield number, [offset for offset, _ in found[at : at + BATCH_RECORDS]]
-
-
 def matching(scanner: Scanner, ranges: Ranges) -> Iterator[Record]:
     """Yield all matching records, by partition and offset."""
-    for number, offsets in _batches(scanner, ranges):
-        yield from scanner.fetch(number, offsets)
+    for _, _, records in scanner.batches(ranges):
+        yield from records
 
 
 def _exported(value: Value) -> tuple[str | None, str]:
@@ -63,9 +52,9 @@ def _with_fields(
     cluster: Cluster, scanner: Scanner, ranges: Ranges
 ) -> Iterator[tuple[Record, Value, dict[str, Any]]]:
     """Yield each matching record, its value, and the fields of its object or log line."""
-    for number, offsets in _batches(scanner, ranges):
+    for number, offsets, records in scanner.batches(ranges):
         lines = None
-        for record in scanner.fetch(number, offsets):
+        for record in records:
             value = decode(cluster, record)
             fields = value.parsed if isinstance(value.parsed, dict) else {}
             if value.format == "Text":

@@ -9,6 +9,7 @@ import math
 import re
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
@@ -17,6 +18,9 @@ import msgspec
 
 from streamlog import Cancellation, Columns, Consumer, Record, TopicPartition
 from streamlog.client.events.reading import has_key_index, records_between
+from streamlog.client.reading.latest import at_offsets
+from streamlog.client.reading.log_follower import LogFollower
+from streamlog.client.reading.record_decoder import records_in
 from streamlog.client.services.staleness import expect_deleted_records, reject_recreated_topics
 from streamlog.errors import OffsetOutOfRangeError, QueryCancelledError, SqlError, StreamlogError
 from streamlog.ui.browsing.descriptions import recent_description
@@ -26,6 +30,8 @@ if TYPE_CHECKING:
     from streamlog import Cluster
 
 POLL_RECORDS_MAX: Final = 5_000
+SLICE_OFFSETS: Final = 50_000
+BATCH_RECORDS: Final = 5_000
 RUN_GAP: Final = 20
 """Offsets that are at most this far apart are fetched with one read."""
 RUN_MAX: Final = 200
@@ -183,6 +189,30 @@ class Scanner:
                 (record.offset, record.timestamp) for record in records if since <= record.timestamp < until
             ]
         return matches
+
+    def batches(self, ranges: Ranges) -> Iterator[tuple[int, Sequence[int], Iterable[Record]]]:
+        """Yield all matches in ranges that reach the topic's end, as a partition, some offsets and their records.
+
+        If compaction replaces records during the scan, their replacements follow.
+        """
+        with closing(LogFollower(self._cluster, self._topic)) as follower:
+            views = follower.views()[1]
+            spans = [(number, range(*bounds)) for number, bounds in sorted(ranges.items())]
+            for number, offsets in spans:
+                for first in offsets[::SLICE_OFFSETS]:
+                    found = self._offsets(number, first, min(offsets.stop, first + SLICE_OFFSETS))
+                    for at in range(0, len(found), BATCH_RECORDS):
+                        batch = found[at : at + BATCH_RECORDS]
+                        yield number, batch, self.fetch(number, batch)
+            for part in follower.replacements(spans, views):
+                if self._filter:
+                    found = self._offsets(part.partition, part.offsets[0], part.offsets[-1] + 1)
+                    part = at_offsets(part, set(found))
+                if part:
+                    yield part.partition, part.offsets, records_in(part)
+
+    def _offsets(self, number: int, start: int, end: int) -> list[int]:
+        return [offset for offset, _ in self.scan({number: (start, end)})[number]]
 
     def fetch(self, number: int, offsets: Sequence[int]) -> Iterator[Record]:
         """Yield the records at ascending offsets, omitting any that have been deleted."""

@@ -8,7 +8,7 @@ import pytest
 
 from streamlog import serde
 from streamlog.files.column_types import HEADER, NATIVE_HEADER
-from streamlog.ui.browsing import export
+from streamlog.ui.browsing import export, scanning
 from tests.ui.consoles import FIELDS, avro
 
 
@@ -26,7 +26,7 @@ def exported(client, query=""):
 
 
 def test_export_has_every_field_and_no_formulas(cluster, client, monkeypatch):
-    monkeypatch.setattr(export, "BATCH_RECORDS", 1)
+    monkeypatch.setattr(scanning, "BATCH_RECORDS", 1)
     monkeypatch.setattr(export, "SPOOL_BYTES", 1)
     write(cluster, b'{"id":-9007199254740993,"@a":"=1+1"}', b'{"@a":"x,\\n\\"y","key":{"b":[1.10]}}')
     write(cluster, {"id": 3}, value_serializer=serde.avro(avro(FIELDS)), partition=1)
