@@ -196,7 +196,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         """Iterate over records, blocking while none are available.
 
         Iteration continues indefinitely. With `stop_at_end=True`, it stops at the end offset that each
-        partition had when it was first assigned.
+        partition had when it was first assigned, or later if compaction has since replaced unread records.
         """
         return self._engine.records(self._lifeline)
 
