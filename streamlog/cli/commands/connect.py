@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.backends.remote import KAFKA
 from streamlog.cli.arguments import CONNECT, Commands, add_command, add_kafka_config, add_sync, header
 from streamlog.cli.commands.connect_control import add_parsers
 from streamlog.cli.commands.connect_tables import (
@@ -90,7 +91,7 @@ COLLECTION_OBJECTS: Final = 100_000
 _NEEDS: Final = {
     "key": "input files or a database to write to, or --poll",
     "replace": "input files",
-    "append": "input files, --poll, or a search index or webhook to write to",
+    "append": "input files, --poll, a cluster to mirror, or a search index or webhook to write to",
     "exclude": "input files, or a database as the first endpoint",
     "strip_cr": "input files",
     "line_time": "input files",
@@ -212,7 +213,8 @@ def _add_input_arguments(parser: argparse.ArgumentParser) -> None:
         "--append",
         action="store_true",
         help="each input file has only new rows or corrections by --key, even under an earlier name; with "
-        "--poll, a search index or a webhook, the copy may keep rows that its source no longer has",
+        "--poll, a search index or a webhook, the copy may keep rows that its source no longer has; "
+        "from kafka://, the topic may have records of its own",
     )
     parser.add_argument(
         "--exclude",
@@ -469,7 +471,9 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
             options = {"poll": arguments.poll, "key": arguments.key}
         elif source.startswith(("http://", "https://")):
             options = {"items": arguments.items, "id": arguments.id}
-        if arguments.append and ("poll" in options or endpoints.takes(target, "append")):
+        if arguments.append and (
+            "poll" in options or source.startswith(KAFKA) or endpoints.takes(target, "append")
+        ):
             options["append"] = True
         if arguments.exclude and endpoints.takes(source, "exclude", is_source=True):
             options["exclude"] = arguments.exclude

@@ -67,6 +67,14 @@ def add_parser(commands: Commands) -> None:
         help="copy only these consumer groups and queues; `*` is a wildcard",
     )
     parser.add_argument("--no-groups", action="store_true", help="do not copy consumer groups and queues")
+    parser.add_argument(
+        "--no-schemas",
+        action="store_true",
+        help="do not copy schemas, because readers will use the source's registry",
+    )
+    parser.add_argument(
+        "--append", action="store_true", help="append to topics that have records of their own in the target"
+    )
     parser.add_argument("--follow", "-f", action="store_true", help="keep copying new data until Ctrl-C")
     parser.add_argument("--dry-run", action="store_true", help="show what would be copied without copying it")
     parser.add_argument(
@@ -103,6 +111,8 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
             groups=groups,
             follow=arguments.follow,
             replication_factor=arguments.replication_factor,
+            append=arguments.append,
+            schemas=not arguments.no_schemas,
         ) as mirror,
     ):
         if arguments.dry_run:
@@ -113,7 +123,8 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
             unfinished = "whatever was not copied yet; mirror again before programs run on the target"
             report = replace(report, left_behind=(*report.left_behind, unfinished))
         _print_report(report, arguments, terminal)
-        mirror.blocked.check()
+        if not arguments.dry_run:
+            mirror.require_complete()
         return interrupts.exit_code
 
 

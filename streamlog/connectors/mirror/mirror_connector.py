@@ -34,7 +34,12 @@ OPTIONS = ("errors_retry_timeout", "errors_retry_delay_max_ms")
 
 
 def mirror(
-    source: Cluster | AsyncCluster | str, topics: Wanted = None, *, groups: Wanted = None
+    source: Cluster | AsyncCluster | str,
+    topics: Wanted = None,
+    *,
+    groups: Wanted = None,
+    append: bool = False,
+    schemas: bool = True,
 ) -> MirrorSource:
     """Create a source that copies topics from another cluster exactly once. See `streamlog.mirror`.
 
@@ -44,6 +49,8 @@ def mirror(
             passed to `Worker.source` as `to`, or to all topics if there is none.
         groups: The consumer groups whose committed offsets are copied, in the same forms as `topics`.
             Defaults to all groups. Pass `[]` to copy none.
+        append: Whether to append to topics that have records of their own in the worker's cluster.
+        schemas: Whether to copy schemas. Pass `False` if the copies will be read with the source's registry.
 
     Returns:
         A source to pass to `Worker.source`.
@@ -53,7 +60,7 @@ def mirror(
     """
     if isinstance(source, str) and not source.startswith(KAFKA):
         check_location(source)
-    return MirrorSource(blocking_of(source), topics, groups)
+    return MirrorSource(blocking_of(source), topics, groups, {"append": append, "schemas": schemas})
 
 
 class MirrorSource(msgspec.Struct, frozen=True):
@@ -62,6 +69,8 @@ class MirrorSource(msgspec.Struct, frozen=True):
     source: Cluster | str
     topics: Any
     groups: Any
+    options: dict[str, Any]
+    """The other arguments of `Mirror`."""
 
     def connector(self, cluster: Cluster, name: str, options: Options, to: str | None) -> MirrorConnector:
         """Create the connector that mirrors into `cluster`. Raise `ConfigError` for unsupported options."""
@@ -85,7 +94,9 @@ class MirrorSource(msgspec.Struct, frozen=True):
             return MirrorConnector(cluster, name, options, self, [])
         if to not in cluster.topics:  # create it now, because a sink may be about to read it
             with ExitStack() as stack:
-                stack.enter_context(Mirror(self.opened(stack), cluster, [to], groups=[])).begin()
+                stack.enter_context(
+                    Mirror(self.opened(stack), cluster, [to], groups=[], **self.options)
+                ).begin()
         return MirrorConnector(cluster, name, options, msgspec.structs.replace(self, topics=[to]), [to])
 
     def opened(self, stack: ExitStack) -> Cluster:
@@ -132,7 +143,9 @@ class MirrorConnector(Connector):
         from streamlog.connectors.mirror.mirror_run import Mirror
 
         subject, follow = self.subject, not self.is_ending
-        with Mirror(source, self.cluster, subject.topics, groups=subject.groups, follow=follow) as run:
+        with Mirror(
+            source, self.cluster, subject.topics, groups=subject.groups, follow=follow, **subject.options
+        ) as run:
             run.begin()
             self.topics = list(run.topics)
             while not run.at_end:
@@ -145,5 +158,5 @@ class MirrorConnector(Connector):
                     run.refresh()
                     self.topics = list(run.topics)
             run.copy_offsets()
-            run.blocked.check()
+            run.require_complete()
             return True

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from streamlog import pitfalls
 from streamlog.errors import DeliveryError, InvalidRecordError, StreamlogError, TransactionAbortableError
+from streamlog.runtime import ERROR, Logger
 
 if TYPE_CHECKING:
     from streamlog.record import Record, TopicPartition
@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 class BlockedPartitions:
     """The offsets at which partitions are blocked by a record without a key."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_following: bool) -> None:
+        self._is_following = is_following
         self._offsets: dict[TopicPartition, int] = {}
 
     def __repr__(self) -> str:
@@ -41,14 +42,8 @@ class BlockedPartitions:
         }
         new = {tp: offset for tp, offset in first_keyless.items() if offset is not None}
         self._offsets |= new
-        for tp, offset in sorted(new.items()):
-            pitfalls.warn(
-                "mirror-stops-at-keyless-record",
-                f"partition {tp}",
-                f"the mirror stopped copying at offset {offset}, because the record has no key and the target "
-                "topic is compacted",
-                count=0,
-            )
+        if new and self._is_following:  # otherwise `check` soon raises the error
+            Logger("streamlog.connectors").log(ERROR, "the mirror has %s", self._error())
         return bool(new)
 
     def filter_records(self, records: list[Record]) -> list[Record]:

@@ -170,6 +170,22 @@ class Positions:
         """Return the point to resume from, or `None` if the partition has never been mirrored."""
         return self._newest.get(place)
 
+    def copied_end(self, place: Place) -> int:
+        """Return the target offset after the last copy to a partition, or 0 if nothing has been copied."""
+        points = self._points.get(place)
+        return (
+            self._newest[place].target
+            if points and self._newest[place].target > next(iter(points.values())).target
+            else 0
+        )
+
+    def copied_ends(self) -> dict[tuple[str, int], int]:
+        """Return the highest `copied_end` for each target topic ID and partition, including that of recreated sources."""
+        return {
+            (place.copy_id, place.partition): self.copied_end(place)
+            for place in sorted(self._points, key=self.copied_end)
+        }
+
     def points(self, place: Place) -> list[Point]:
         """Return the points of a partition that has been mirrored, oldest first."""
         return list(self._points[place].values())

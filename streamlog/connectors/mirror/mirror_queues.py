@@ -1,7 +1,7 @@
 """Move share groups: their options, their progress, and their scheduled jobs.
 
 Invariant: a job is marked as finished in the target only if it has finished on one of the two sides. Kafka accepts
-just a start offset, so there the finished jobs after a partition's first unfinished one run again.
+just a start offset, so a queue does not move there while it has finished jobs after an unfinished one.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
-from streamlog import errors, pitfalls
+from streamlog import errors
 from streamlog.client.queues.backend import QueueProgress, Span
 from streamlog.client.scheduling import stored
 from streamlog.client.services.derived_topics import readable_broker_config
@@ -28,6 +28,7 @@ from streamlog.connectors.mirror.mirror_positions import Place
 from streamlog.connectors.mirror.mirror_topics import Wanted, select_names
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.errors.wording import plural
+from streamlog.runtime import ERROR, Logger
 
 if TYPE_CHECKING:
     from streamlog.backends.kafka.share_groups import KafkaShareGroups
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
     from streamlog.record import TopicPartition
 
 LONGEST_LOCK: Final = "group.share.max.record.lock.duration.ms"
-_HAS_WORKERS: Final = "its progress is not copied, because it has workers on the target"
+_HAS_WORKERS: Final = "it has workers on the target"
 _REJECTIONS: Final = (
     errors.AuthorizationError,
     errors.GroupIdNotFoundError,
@@ -64,7 +65,8 @@ class Queues:
 
     Attributes:
         moved: The names of the groups that read a mirrored topic.
-        notes: Descriptions of what stays behind, without duplicates.
+        refused: The reason for each group that is not moved, although its finished jobs would then run again.
+        notes: Descriptions of what else stays behind, without duplicates.
         cautions: Descriptions of how the moved groups behave differently on the target.
     """
 
@@ -76,6 +78,8 @@ class Queues:
         self._kafka = cast("KafkaShareGroups", self._target) if is_remote(copies.target) else None
         self.cautions: list[str] = []
         self.moved: set[str] = set()
+        self.refused: dict[str, str] = {}
+        self._logged: set[str] = set()
         self.notes: dict[str, None] = {}
 
     def names(self) -> list[str]:
@@ -88,31 +92,19 @@ class Queues:
         return select_names("groups", self._selection, names, required=False)
 
     def check(self, places: Mapping[TopicPartition, Place]) -> None:
-        """Find out what cannot be moved, and warn of finished jobs that will run again. Nothing is written."""
-        for name, progress in self._progress(places):
+        """Find out what cannot be moved. Nothing is written."""
+        for name, progress in self._progress(places, is_final=True):
             with self._unless_rejected(name):
-                count, config = sum(own.unlocated for own in progress.values()), self._source.config(name)
-                if count:
-                    self._warn(
-                        name,
-                        f"up to {plural(count, 'finished job')} will run again, because the source does "
-                        "not identify them; Kafka requires the permission ClusterAction for that",
-                    )
+                config = self._source.config(name)
                 if config.dead_letters in set(self._copies.source.topics) - {tp.topic for tp in places}:
                     self.notes[f"queue {name!r}: its dead letters in {config.dead_letters}"] = None
                 if name in self._target.names() and self._target.status(name, None).members:
-                    self.notes[f"queue {name!r}: {_HAS_WORKERS}"] = None
+                    self._refuse(name, _HAS_WORKERS)
                 if self._kafka is not None:
                     self._check_jobs(name, progress)
                     self._check_options(self._kafka, name)
 
     def _check_jobs(self, name: str, progress: Mapping[Place, QueueProgress]) -> None:
-        if count := sum(self._count_finished(place, own) for place, own in progress.items()):
-            self._warn(
-                name,
-                f"{plural(count, 'finished job')} will run again, because Kafka resumes at "
-                "the first unfinished job of each partition",
-            )
         if any(span.deliveries for own in progress.values() for span in own.unfinished):
             self.notes[f"queue {name!r}: the attempt counts and retry delays of unfinished jobs"] = None
 
@@ -135,9 +127,20 @@ class Queues:
                 + (f"={longest}" if longest else "")
             )
 
-    def copy(self, producer: Producer, places: Mapping[TopicPartition, Place]) -> None:
-        """Copy whatever has changed in the source."""
-        for name, progress in self._progress(places):
+    def require_moved(self) -> None:
+        """Raise `IllegalStateError` if the last `copy` has not moved all selected groups."""
+        if self.refused:
+            problems = "; ".join(
+                f"queue {name!r} is not moved: {reason}" for name, reason in self.refused.items()
+            )
+            raise errors.IllegalStateError(
+                f"{problems}. Correct that and mirror again before workers run on the target, or leave the queue "
+                "out with --groups or --no-groups (groups=)"
+            )
+
+    def copy(self, producer: Producer, places: Mapping[TopicPartition, Place], is_final: bool) -> None:
+        """Copy whatever has changed in the source. Unless `is_final`, the mirror will follow further changes."""
+        for name, progress in self._progress(places, is_final):
             with self._unless_rejected(name):
                 self._copy_options(producer, name, next(iter(progress)))
                 self._copy_progress(name, progress)
@@ -146,10 +149,15 @@ class Queues:
             with self._unless_rejected(schedule):
                 entries = self._scheduled(origins, topics)
                 write_entries(self._copies, producer, schedule, entries, set(topics.values()))
+        for name in () if is_final else sorted(self.refused.keys() - self._logged):
+            self._logged.add(name)
+            Logger("streamlog.connectors").log(ERROR, "queue %r is not moved: %s", name, self.refused[name])
 
     def _progress(
-        self, places: Mapping[TopicPartition, Place]
+        self, places: Mapping[TopicPartition, Place], is_final: bool
     ) -> Iterator[tuple[str, dict[Place, QueueProgress]]]:
+        """Yield the groups that can move, and note the others in `refused`."""
+        self.refused = {}
         for name in self.names():
             with self._unless_rejected(name):
                 if progress := {
@@ -157,22 +165,37 @@ class Queues:
                 }:
                     if self._kafka is not None:
                         self._kafka.check_support()
+                    # While workers run, the start offset is the best that a standby can get.
+                    if is_final and (reason := self._repeated_jobs(progress)):
+                        self._refuse(name, reason)
+                        continue
                     self.moved.add(name)
                     yield name, progress
+
+    def _repeated_jobs(self, progress: Mapping[Place, QueueProgress]) -> str | None:
+        """Describe the finished jobs that the target could not tell from unfinished ones, if there are any."""
+        if count := sum(own.unlocated for own in progress.values()):
+            return (
+                f"up to {plural(count, 'finished job')} would run again, because the source does not identify "
+                "them; Kafka requires the permission ClusterAction for that"
+            )
+        if self._kafka and (
+            count := sum(self._count_finished(place, own) for place, own in progress.items())
+        ):
+            return (
+                f"{plural(count, 'finished job')} would run again, because Kafka resumes at the first unfinished "
+                "job of each partition; let the workers finish their jobs and retries"
+            )
+        return None
 
     @contextmanager
     def _unless_rejected(self, name: str) -> Iterator[None]:
         try:
             yield
         except errors.NonEmptyGroupError:
-            self._warn(name, _HAS_WORKERS)
+            self._refuse(name, _HAS_WORKERS)
         except _REJECTIONS as error:
-            self.moved.discard(name)
-            self._warn(
-                name,
-                f"it cannot be moved: {error}",
-                "Correct that and mirror again, or keep its workers on the source",
-            )
+            self._refuse(name, str(error))
 
     @contextmanager
     def _unless_invalid(self, name: str, option: str, value: str | None) -> Iterator[None]:
@@ -181,9 +204,9 @@ class Queues:
         except errors.ConfigError as error:
             self.notes[f"queue {name!r}: {option}={value}, which the target rejects: {error}"] = None
 
-    def _warn(self, name: str, message: str, remedy: str | None = None) -> None:
-        self.notes[f"queue {name!r}: {message}"] = None
-        pitfalls.warn("mirror-repeats-jobs", f"queue {name!r}", message, count=0, remedy=remedy)
+    def _refuse(self, name: str, reason: str) -> None:
+        self.moved.discard(name)
+        self.refused[name] = reason
 
     def _count_finished(self, place: Place, progress: QueueProgress) -> int:
         """Count the finished jobs after the first unfinished one."""
@@ -256,6 +279,8 @@ class Queues:
         for name in self.names():
             jobs, retries = stored.schedule_name(name), stored.schedule_name(name + stored.RETRIES_SUFFIX)
             targets |= {jobs: jobs, retries: retries if is_remote(self._copies.target) else jobs}
+            if name in self.refused:
+                del targets[jobs], targets[retries]
         schedules: dict[str, list[str]] = defaultdict(list)
         for origin, target in sorted(targets.items()):
             schedules[target] += existing & {origin}

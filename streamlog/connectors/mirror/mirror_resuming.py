@@ -2,64 +2,83 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
-from streamlog import pitfalls
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.internals import runtime_of
+from streamlog.client.services.schema_presence import TOPIC as SCHEMAS
 from streamlog.client.services.sql_exports import CATALOGUE
-from streamlog.connectors.mirror.mirror_positions import PREFIX, Place
+from streamlog.connectors.mirror.mirror_positions import PREFIX, Place, Positions
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.positions import TOPIC as POSITIONS
 from streamlog.connectors.running.resending import marks_topic
-from streamlog.errors import AuthorizationError, CorruptRecordError
+from streamlog.errors import AuthorizationError, CorruptRecordError, IllegalStateError
 from streamlog.record import Record
 from streamlog.streams.deployment.moving import STORES, applications
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.connectors.mirror.mirror_copies import Copies
     from streamlog.connectors.mirror.mirror_topics import MirroredTopic
 
 
-def warn_of_used_copies(copies: Copies, topics: Collection[MirroredTopic]) -> None:
-    """Warn of topics that were written on both sides, and of state that would be appended to other state."""
-    state = {name for own in applications([topic.name for topic in topics]).values() for name in own}
-    has_other_sources = any(
-        name.startswith(PREFIX) and name != copies.positions.topic for name in copies.target.topics
+def require_unused(
+    copies: Copies, target: Consumer, places: Collection[Place], topics: Collection[str]
+) -> None:
+    """Raise `IllegalStateError` if the target has written records of its own since the last copy to some places.
+
+    Args:
+        copies: The mirror's copies.
+        target: A consumer of the target that reads committed records.
+        places: The existing partitions to which the mirror is about to append.
+        topics: The names of all mirrored topics.
+    """
+    places = [place for place in places if not _has_entries(place.topic)]
+    ends = target.end_offsets([place.tp for place in places]) if places else {}
+    starts = {place: copies.positions.copied_end(place) for place in places}
+    # A transaction marker follows the last copy.
+    starts = {place: start for place, start in starts.items() if ends[place.tp] > start + bool(start)}
+    if not starts:
+        return
+    # Several sources may share a topic, but not the state of an application.
+    state = {name for own in applications(topics).values() for name in own}
+    for name in (name for name in copies.target.topics if name.startswith(PREFIX)):
+        positions = copies.positions
+        if name != positions.topic:
+            positions = Positions(copies.target, name.removeprefix(PREFIX))
+            positions.load()
+        copied = positions.copied_ends()
+        for place in (place for place in starts if place.topic not in state):
+            starts[place] = max(starts[place], copied.get((place.copy_id, place.partition), 0))
+    if used := {
+        place.topic for place, start in starts.items() if _has_record(copies, place, start, ends[place.tp])
+    }:
+        raise IllegalStateError(
+            f"cannot append to {', '.join(sorted(used))}: the target has records of its own, which would be mixed "
+            "with those of the source. After a rehearsal, delete the copied topics, groups and queues from the "
+            "target. To merge the records, pass --append (append=True)",
+            topic=min(used),
+        )
+
+
+def _has_entries(topic: str) -> bool:
+    """Return whether a topic has keyed entries of streamlog's, to which both sides may add."""
+    return (
+        topic in (CATALOGUE, POSITIONS, SCHEMAS)
+        or topic.endswith(STORES)
+        or topic.startswith(marks_topic(""))
     )
-    used = []
-    for topic in topics:
-        name = topic.name
-        has_entries = (
-            name in (CATALOGUE, POSITIONS) or name.endswith(STORES) or name.startswith(marks_topic(""))
-        )
-        if topic.is_new or not topic.offsets or has_entries or (has_other_sources and name not in state):
-            continue
-        points = {
-            place: copies.positions.newest(place)
-            for place in topic.places[: topic.partitions - topic.lacking]
-        }
-        starts = [
-            (place, point.target if point else 0) for place, point in points.items() if point or name in state
-        ]
-        if _has_records(copies.target, starts):
-            used.append(name)
-    if used:
-        message = "the target has records of its own, and those of the source are appended to them"
-        pitfalls.warn("mirror-target-was-used", f"copy of {', '.join(used)}", message, count=0)
 
 
-def _has_records(cluster: Cluster, starts: Iterable[tuple[Place, int]]) -> bool:
-    try:
-        return any(
-            cluster.topic(place.topic)[place.partition].high_watermark > start + 1  # one offset is a marker
-            and next(read_records(cluster, place.tp, start), None) is not None
-            for place, start in starts
-        )
-    except (AuthorizationError, CorruptRecordError):
-        return False
+def _has_record(copies: Copies, place: Place, start: int, end: int) -> bool:
+    with (
+        suppress(AuthorizationError, CorruptRecordError),
+        closing(read_records(copies.target, place.tp, start)) as records,
+    ):
+        return (record := next(records, None)) is not None and record.offset < end
+    return False
 
 
 def missed_tombstones(copies: Copies, topic: MirroredTopic) -> dict[Place, list[Record]]:

@@ -37,13 +37,14 @@ from streamlog.client.services.internals import (
     runtime_of,
 )
 from streamlog.client.services.internals import backend_of as cluster_backend_of
+from streamlog.client.services.schema_presence import TOPIC as SCHEMAS
 from streamlog.connectors.mirror.mirror_copies import Copies, encode_runs
 from streamlog.connectors.mirror.mirror_groups import GroupOffsets
 from streamlog.connectors.mirror.mirror_keyless import BlockedPartitions, cause_of
 from streamlog.connectors.mirror.mirror_marks import marks_after, require_no_divergence
 from streamlog.connectors.mirror.mirror_positions import PREFIX, Place, Point, Positions
 from streamlog.connectors.mirror.mirror_queues import Queues
-from streamlog.connectors.mirror.mirror_resuming import missed_tombstones, warn_of_used_copies
+from streamlog.connectors.mirror.mirror_resuming import missed_tombstones, require_unused
 from streamlog.connectors.mirror.mirror_retention import synchronized_options
 from streamlog.connectors.mirror.mirror_schemas import Schemas
 from streamlog.connectors.mirror.mirror_state import copy_state, stored_states
@@ -141,29 +142,35 @@ class Mirror:
         groups: Wanted = None,
         follow: bool = False,
         replication_factor: int | None = None,
+        append: bool = False,
+        schemas: bool = True,
     ) -> None:
         """Inspect both clusters without writing to either.
 
         Raises:
             ConfigError: A topic or group does not exist, or the source cannot be mirrored to this target.
             InvalidPartitionsError: A topic has more partitions in the target than in the source.
+            IllegalStateError: A topic has records of its own in the target.
         """
         self._source = source
         self._target = target
         self._topic_selection = topics
         self._follow = follow
+        self._append = append
+        self._has_schemas = schemas
         self._runtime = runtime_of(target)
         source_id = source.cluster_id
         self._positions = Positions(target, source_id)
         self._copies = Copies(source, target, self._positions)
         self._offsets = GroupOffsets(self._copies, groups)
         self._queues = Queues(self._copies, groups)
-        self._schemas = Schemas(self._copies)
+        self._schemas = Schemas(self._copies, schemas)
         self._planner = TopicPlanner(self._copies, replication_factor)
         self._planned_ends: dict[TopicPartition, int] = {}
         self._consumer: Consumer | None = None
         self._producer: Producer | None = None
-        self.blocked = BlockedPartitions()
+        self._target_consumer: Consumer | None = None
+        self._blocked = BlockedPartitions(follow)
         self._described: dict[Place, set[bytes]] = {}
         """The keys of the descriptions that this run has copied."""
         self._attempts = 0
@@ -171,7 +178,7 @@ class Mirror:
         self.records = 0
         self._gaps: dict[tuple[TopicPartition, int], int] = {}
         """The number of offsets deleted before they were copied, by partition and start offset."""
-        names = select_topics(source, topics)
+        names = self._selected_topics()
         self._check_direction(names, source_id)
         self._positions.load(read_only=True)
         with source.consumer(isolation_level="read_committed") as consumer:
@@ -182,7 +189,12 @@ class Mirror:
         if groups is not None:
             select_names("groups", groups, [*source.groups, *self._queues.names()])
         self._schemas.check(self.topics)
-        warn_of_used_copies(self._copies, self.topics.values())
+        with target.consumer(isolation_level="read_committed") as consumer:
+            growing = [topic for topic in self.topics.values() if topic.offsets and not topic.is_new]
+            self._require_unused(
+                consumer,
+                [place for topic in growing for place in topic.places[: topic.partitions - topic.lacking]],
+            )
         if not follow:
             self._queues.check(self._places)
 
@@ -191,6 +203,14 @@ class Mirror:
 
     def __exit__(self, *_: object) -> None:
         self._close_clients()
+
+    def _selected_topics(self) -> list[str]:
+        names = select_topics(self._source, self._topic_selection)
+        return [name for name in names if self._has_schemas or name != SCHEMAS]
+
+    def _require_unused(self, target: Consumer, places: list[Place]) -> None:
+        if not self._append:
+            require_unused(self._copies, target, places, self.topics)
 
     def _check_direction(self, names: list[str], source_id: str) -> None:
         target_id = self._target.cluster_id
@@ -245,6 +265,11 @@ class Mirror:
             require_not_recreated(self._source, [self.topics[str(error.topic)]])
             raise
 
+    def require_complete(self) -> None:
+        """Raise if the run has left out a partition's records or a queue. Call this after the last `copy_offsets`."""
+        self._blocked.check()
+        self._queues.require_moved()
+
     def predict(self) -> MirrorReport:
         """Return the report of a dry run. Raises the same error as `check`."""
         self.check()
@@ -259,7 +284,9 @@ class Mirror:
 
         Raises:
             LogTruncationError: The source log has diverged. See `check`.
+            ConfigError: The target's registry could not decode the records.
         """
+        self._schemas.require_readable()
         for problem in self._planner.problems:  # Kafka reports some of them only as a timeout
             Logger("streamlog.connectors").log(WARNING, "the mirror may be unable to copy %s", problem)
         self._positions.ensure_topic()
@@ -349,6 +376,7 @@ class Mirror:
         )
         backend_of(producer).expired.is_expected = self._expires_at_source
         self._positions.load()
+        self._target_consumer = self._target.consumer(isolation_level="read_committed")
         self._consumer = consumer = self._source.consumer(
             isolation_level="read_committed",
             auto_offset_reset="none",
@@ -445,7 +473,7 @@ class Mirror:
         if not self.topics:
             self._runtime.waiter().wait(int(wait_seconds * 1000))
             return 0
-        records = self.blocked.filter_records(self._read(consumer, wait_seconds))
+        records = self._blocked.filter_records(self._read(consumer, wait_seconds))
         if not records:
             return 0
         timestamp_min_ms = backend_of(producer).timestamp_ms_min
@@ -456,6 +484,9 @@ class Mirror:
             by_partition[TopicPartition(record.topic, record.partition)].append(record)
         # Topics are fetched by name, so these records could come from the middle of a recreated topic.
         require_not_recreated(self._source, [self.topics[name] for name in {tp.topic for tp in by_partition}])
+        assert self._target_consumer is not None
+        places = self._places
+        self._require_unused(self._target_consumer, [places[tp] for tp in by_partition])
         if self._schemas.has_new_ids(records):
             self._schemas.copy(producer, self._first_places)
         # A sink on the target needs the default of an added column before the first record that has the column.
@@ -464,7 +495,7 @@ class Mirror:
         try:
             self._write(consumer, producer, by_partition)
         except StreamlogError as error:
-            if not self.blocked.block_keyless(cause_of(error), by_partition):
+            if not self._blocked.block_keyless(cause_of(error), by_partition):
                 raise
             self._close_clients()
             return 0
@@ -485,7 +516,7 @@ class Mirror:
                 targets: Sequence[int] = range(futures[0].result().offset, futures[-1].result().offset + 1)
                 if len(targets) != len(futures):  # another producer has written in between
                     targets = [future.result().offset for future in futures]
-                source = self.blocked.position(tp, consumer.position(tp))
+                source = self._blocked.position(tp, consumer.position(tp))
                 points[places[tp]] = self._next_point(
                     places[tp], by_partition[tp], targets, source=source, target=targets[-1] + 1
                 )
@@ -511,14 +542,14 @@ class Mirror:
             records = records + more
         return records
 
-    def copy_offsets(self) -> dict[str, dict[TopicPartition, int]]:
+    def copy_offsets(self, is_final: bool = True) -> dict[str, dict[TopicPartition, int]]:
         """Copy the progress of all programs, and the schemas. Return the committed offsets that moved."""
         if self._producer is None:
             self._restart_clients()
         assert self._producer is not None
         moved = self._offsets.copy(self._places)
         self._schemas.copy(self._producer, self._first_places)
-        self._queues.copy(self._producer, self._places)
+        self._queues.copy(self._producer, self._places, is_final)
         # Applications refuse to run until this step, so they never see their state without their offsets.
         copy_state(self._copies, self._producer, self._first_places)
         return moved
@@ -539,21 +570,22 @@ class Mirror:
         return moved
 
     def _refresh(self) -> dict[str, dict[TopicPartition, int]]:
-        found = describe_topics(
-            self._source, self._target, select_topics(self._source, self._topic_selection)
-        )
+        found = describe_topics(self._source, self._target, self._selected_topics())
         known = set(self._places.values())
         new = [self._planner.plan(topic) for topic in found if not known.issuperset(topic.places)]
         has_changed = bool(new) or len(found) < len(self.topics)
         created = self._ensure_topics(new)  # before updating `self.topics`, so that a failure is retried
         self.topics = {topic.name: self._with_statistics(created.get(topic.name, topic)) for topic in found}
         if has_changed:
-            self.blocked = BlockedPartitions()  # a blocked topic may have been recreated
+            self._blocked = BlockedPartitions(self._follow)  # a blocked topic may have been recreated
+        if new:
+            self._schemas.check(self.topics)
+            self._schemas.require_readable()
         if has_changed or self._producer is None:
             self._restart_clients()
         self._sync_options()
         self._sync_descriptions()
-        return self.copy_offsets()
+        return self.copy_offsets(is_final=False)
 
     def _with_statistics(self, topic: MirroredTopic) -> MirroredTopic:
         """Return the current metadata of a topic, merged with the statistics from the start of the run."""
@@ -570,8 +602,8 @@ class Mirror:
 
     def _close_clients(self) -> None:
         """Close the clients, aborting any open transaction."""
-        clients = self._producer, self._consumer
-        self._producer = self._consumer = None
+        clients = self._producer, self._consumer, self._target_consumer
+        self._producer = self._consumer = self._target_consumer = None
         with ExitStack() as stack:
             for client in clients:
                 if client is None:
@@ -587,6 +619,7 @@ class Mirror:
                 deleted[tp] += count
         moved, left = summarize(self._source, self._target, self.topics, self._offsets.names())
         moved += [f"queue {name!r}" for name in sorted(self._queues.moved)]
+        left += [f"queue {name!r}: {reason}" for name, reason in self._queues.refused.items()]
         left += [*self._queues.notes, *self._offsets.notes(self._places)]
         if self._schemas.problem:
             left.append(f"schemas: {self._schemas.problem}")
@@ -631,6 +664,8 @@ def mirror(
     dry_run: bool = False,
     on_progress: Callable[[int], object] | None = None,
     replication_factor: int | None = None,
+    append: bool = False,
+    schemas: bool = True,
 ) -> MirrorReport:
     """Copy topics to another cluster, with their configuration, schemas and the progress of their programs.
 
@@ -650,12 +685,17 @@ def mirror(
         on_progress: A function called after each transaction with the number of records in it.
         replication_factor: The replication factor of new copies. Defaults to that of the target's own topics,
             or to the source's if that is higher.
+        append: Whether to append to topics that have records of their own in the target.
+        schemas: Whether to copy schemas. Pass `False` if the copies will be read with the source's registry.
 
     Returns:
         A report of the topics, records and offsets that were copied, and of what stays behind.
 
     Raises:
-        ConfigError: A topic or group does not exist, or the source cannot be mirrored to this target.
+        ConfigError: A topic or group does not exist, or the source cannot be mirrored to this target, for
+            example because its schema IDs mean something else there.
+        IllegalStateError: A topic has records of its own in the target. Or a queue was not moved, because its
+            finished jobs would run again; everything else is still copied.
         InvalidPartitionsError: A topic has more partitions in the target than in the source.
         LogTruncationError: The source was restored from a backup that is older than the copy.
         ProducerFencedError: Another mirror of the same source has taken over.
@@ -675,6 +715,8 @@ def mirror(
                 groups=groups,
                 follow=follow,
                 replication_factor=replication_factor,
+                append=append,
+                schemas=schemas,
             )
         )
         if dry_run:
@@ -682,7 +724,7 @@ def mirror(
         run.begin()
         _copy_all(run, follow, on_progress)
         report = run.report(run.copy_offsets())
-        run.blocked.check()
+        run.require_complete()
         return report
 
 

@@ -11,7 +11,6 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from streamlog import pitfalls
 from streamlog.client.services.schema_presence import TOPIC, has_remote_registry
 from streamlog.connectors.mirror.mirror_entries import Entry, write_entries
 from streamlog.connectors.running.committed_records import read_records
@@ -44,18 +43,20 @@ class Schemas:
         problem: The reason why they stay behind, if they do.
     """
 
-    def __init__(self, copies: Copies) -> None:
+    def __init__(self, copies: Copies, is_wanted: bool) -> None:
+        self._is_wanted = is_wanted
         self._copies = copies
         self._source, self._target = SchemaLog(copies.source), SchemaLog(copies.target)
         self._used_ids: set[int] = set()
         self._is_needed = False
         self.subjects: set[str] = set()
         self.problem = ""
+        self._has_misfits = False
 
     def check(self, topics: Collection[str]) -> list[RegisteredSchema]:
         """Return the schemas to copy. Raise `ConfigError` if the registry's topic would replace the target's IDs."""
-        self._is_needed, self.problem = False, ""
-        if not self._source.exists:
+        self._is_needed, self.problem, self._has_misfits = False, "", False
+        if not (self._is_wanted and self._source.exists):
             return []
         try:
             schemas = self._source.read(partial(self._select, topics))
@@ -63,17 +64,25 @@ class Schemas:
             problem = obstacle
             if schemas and has_remote_registry(self._copies.target):  # programs use it, and not the topic
                 problem = self._ask_registry(schemas, are_written=not obstacle)
+            elif obstacle and self._target.read(partial(_has_all, schemas)):  # the user has imported them
+                problem = ""
         except AuthorizationError as error:
             self.problem = str(error)
             return []
         if problem:
-            self.problem = f"{problem}; {IMPORT_ADVICE}"
-            message = f"they are not copied, because {problem}"
-            pitfalls.warn(
-                "mirror-omits-schemas", f"schemas of {', '.join(sorted(self.subjects))}", message, count=0
+            self.problem, self._has_misfits = f"{problem}; {IMPORT_ADVICE}", True
+        self._is_needed = TOPIC not in topics
+        return schemas if self._is_needed and not obstacle else []
+
+    def require_readable(self) -> None:
+        """Raise `ConfigError` if the last `check` found that the target's registry could not decode the copies."""
+        if self._has_misfits:
+            raise ConfigError(
+                f"cannot copy the schemas of {', '.join(sorted(self.subjects))}, because {self.problem}. Or leave "
+                "their topics out with --topics (topics=). If the copies will be read with the source's registry, "
+                "pass --no-schemas (schemas=False)",
+                option="schemas",
             )
-        self._is_needed = TOPIC not in topics and not obstacle
-        return schemas if self._is_needed else []
 
     def _obstacle(self, schemas: list[RegisteredSchema], is_whole_topic: bool) -> str:
         """Return why the schemas must not be written to the target's topic, or an empty string."""
@@ -142,7 +151,9 @@ class Schemas:
 
     def copy(self, producer: Producer, topics: Mapping[str, Place]) -> None:
         """Write the versions and compatibility levels that are new or have changed."""
-        if schemas := self.check(topics):
+        schemas = self.check(topics)
+        self.require_readable()
+        if schemas:
             levels = self._source.read(lambda state: dict(state.levels))
             changes = [
                 *map(stored, schemas),
@@ -175,6 +186,16 @@ def _conflict(schemas: list[RegisteredSchema], compares_versions: bool, target: 
         if compares_versions and taken is not None and taken.id != schema.id:
             return f"version {schema.version} of {schema.subject} has another ID in the target"
     return ""
+
+
+def _has_all(schemas: list[RegisteredSchema], target: State) -> bool:
+    return all(
+        any(
+            (other.context, other.schema) == (schema.context, schema.schema)
+            for other in target.uses.get(schema.id, {}).values()
+        )
+        for schema in schemas
+    )
 
 
 def _is_registered(registry: SchemaRegistry, schema: RegisteredSchema) -> bool:

@@ -50,7 +50,7 @@ def run(cluster: Cluster, other: Cluster, monkeypatch: pytest.MonkeyPatch) -> It
     monkeypatch.setattr(mirror_positions, "RANGE_OFFSETS", 40)
     fill(cluster, "orders", 150, partitions=1)
     other.create_topic("orders", retention_ms=-1)  # the records have old timestamps
-    with Mirror(cluster, other) as run, other.producer() as producer:
+    with Mirror(cluster, other, append=True) as run, other.producer() as producer:
         producer.send("orders", b"not mirrored").result()
         run.begin()
         while not run.at_end:

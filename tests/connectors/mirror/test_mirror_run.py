@@ -152,10 +152,10 @@ def test_keyless_record_for_a_compacted_topic_blocks_only_its_partition(
         with pytest.raises(InvalidRecordError, match=r"latest-1 at offset 7: .*cleanup.policy") as raised:
             streamlog.mirror(cluster, destination)
     assert (raised.value.topic, raised.value.partition, raised.value.offset) == ("latest", 1, 7)
-    [warning] = [
-        message for message in caplog.messages if message.endswith("[mirror-stops-at-keyless-record]")
-    ]
-    assert warning.startswith("partition latest-1: the mirror stopped copying at offset 7")
+    with Mirror(cluster, other, follow=True) as run:
+        run.begin()
+        run.step()
+    assert "ERROR" in caplog.text and "stopped copying latest-1 at offset 7" in caplog.text
     source = contents(cluster, "latest")
     assert contents(other, "latest") == [source[0], source[1][:7]]
     assert [contents(other, name) for name in ("alpha", "zeta")] == [

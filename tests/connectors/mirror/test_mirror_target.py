@@ -11,7 +11,7 @@ import streamlog
 from streamlog import Streams
 from streamlog.client.services.internals import backend_of
 from streamlog.connectors.mirror import mirror_target
-from streamlog.errors import ConfigError, PolicyViolationError
+from streamlog.errors import ConfigError, IllegalStateError, PolicyViolationError
 from streamlog.wire.handlers.requests import SERVED
 from tests.integration.moved_shop import predicted_mirror, send
 from tests.support.backend_kinds import skip_without_kafka_queues
@@ -118,7 +118,9 @@ def test_queue_moves_once_the_brokers_are_new_enough(cluster, kafka, monkeypatch
     add_queue(cluster)
     with monkeypatch.context() as older:
         older.delitem(SERVED, 90)  # DescribeShareGroupOffsets
-        report = predicted_mirror(cluster, kafka)
+        report = streamlog.mirror(cluster, kafka, dry_run=True)
+        with pytest.raises(IllegalStateError, match=r"'workers' is not moved: .*need Apache Kafka 4\.4"):
+            streamlog.mirror(cluster, kafka)
     assert report.moved == () and report.left_behind[0].endswith("need Apache Kafka 4.4")
     assert predicted_mirror(cluster, kafka).left_behind == ()
     assert kafka.share_group("workers").status().waiting >= 2
@@ -131,7 +133,9 @@ def test_workers_on_the_target_are_predicted(cluster, tmp_path):
         cluster.share_group("workers", "jobs").run(lambda job: None, stop_at_end=True)
         with target.share_group("workers", "jobs").consumer() as worker:
             worker.poll(0)
-            [note] = predicted_mirror(cluster, target).left_behind
+            [note] = streamlog.mirror(cluster, target, dry_run=True).left_behind
+            with pytest.raises(IllegalStateError, match="has workers on the target"):
+                streamlog.mirror(cluster, target)
     assert "has workers on the target" in note
     assert streamlog.mirror(cluster, str(tmp_path / "copy"), dry_run=True).left_behind == ()
 
@@ -158,7 +162,9 @@ def test_conflicting_schema_is_predicted_and_can_be_imported_as_advised(cluster,
         for registry, problem in ((taken, "uses the ID 1"), (free, "lacks 1 ID")):
             url = registry.schemas.listen(port=0).url
             with streamlog.connect(":memory:", schema_registry_url=url) as target:
-                [note] = predicted_mirror(cluster, target, topics="in").left_behind
+                [note] = streamlog.mirror(cluster, target, "in", dry_run=True).left_behind
+                with pytest.raises(ConfigError, match=problem):
+                    streamlog.mirror(cluster, target, "in")
             assert problem in note and "IMPORT" in note
         for method, path, body in (
             ("PUT", "mode/shop.Name", {"mode": "IMPORT"}),

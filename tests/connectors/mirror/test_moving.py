@@ -18,7 +18,7 @@ from streamlog.connectors.mirror.mirror_queues import merged
 from streamlog.connectors.resetting import slots
 from streamlog.connectors.running.positions import Positions
 from streamlog.connectors.running.sink_positions import SinkPositions
-from streamlog.errors import ConfigError, StreamlogError, TopologyChangedError
+from streamlog.errors import ConfigError, IllegalStateError, StreamlogError, TopologyChangedError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams import col, tumbling
 from streamlog.streams.tasks.progress import TimeProgress, decode_progress
@@ -30,7 +30,6 @@ from tests.integration.moved_shop import (
     send,
     values,
 )
-from tests.support.backend_kinds import skip_without_kafka_queues
 
 
 @pytest.fixture
@@ -50,7 +49,7 @@ def count(cluster: Cluster) -> int:
     return int(values(cluster, "counts")[-1][1])
 
 
-def test_whole_application_moves_there_and_back(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_whole_application_moves_there_and_back(tmp_path: Path) -> None:
     def mirror(source: str, target: str) -> None:
         with streamlog.open(target, sync="off") as opened:
             report = streamlog.mirror(source, opened)
@@ -64,7 +63,6 @@ def test_whole_application_moves_there_and_back(tmp_path: Path, caplog: pytest.L
         ]
 
     check_move_there_and_back(tmp_path, str(tmp_path / "there"), mirror)
-    assert "[mirror-" not in caplog.text
 
 
 def test_copy_of_a_copy_resumes_and_tolerates_accept(cluster: Cluster, other: Cluster) -> None:
@@ -121,17 +119,15 @@ def test_open_windows_continue(cluster: Cluster, other: Cluster) -> None:
     assert dict(values(other, "out")) == dict(values(cluster, "out")) != {}
 
 
-def test_rehearsal_that_ran_programs_is_reported_and_can_be_deleted(
-    cluster: Cluster, other: Cluster, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_rehearsal_that_ran_programs_is_rejected_and_can_be_deleted(cluster: Cluster, other: Cluster) -> None:
     send(cluster, "in", range(4))
     count(cluster)
     send(cluster, "in", range(4))
     streamlog.mirror(cluster, other)
     assert count(other) == count(cluster) == 8
     send(cluster, "in", range(1))
-    streamlog.mirror(cluster, other, dry_run=True)
-    assert "[mirror-target-was-used]" in caplog.text
+    with pytest.raises(IllegalStateError, match=r"cannot append to app-.*, counts: "):
+        streamlog.mirror(cluster, other, dry_run=True)
     for topic in cluster.topics:
         other.delete_topic(topic)
     streamlog.mirror(cluster, other)
@@ -236,21 +232,13 @@ def test_records_processed_ahead_of_the_commit_stay_processed(cluster: Cluster, 
 def test_queue_keeps_attempts_and_the_jobs_of_the_target(cluster: Cluster, other: Cluster) -> None:
     finish_all_but(cluster, "jobs", b"4")
     send(other, "jobs", range(50, 51))
-    streamlog.mirror(cluster, other, groups="jobs")
+    streamlog.mirror(cluster, other, groups="jobs", append=True)
     assert [(job.value, job.delivery_count) for job in remaining_jobs(other, "jobs")] == [
         (b"4", 2),
         (b"50", 1),
     ]
     streamlog.mirror(cluster, other)
     assert remaining_jobs(other, "jobs") == []
-
-
-def test_queue_moves_through_the_listener(cluster: Cluster, other: Cluster) -> None:
-    skip_without_kafka_queues()
-    finish_all_but(cluster, "jobs", b"4")
-    report = streamlog.mirror(cluster, f"kafka://{other.listen(port=0).bootstrap_servers}")
-    assert "2 finished jobs will run again" in report.left_behind[0]
-    assert [job.value for job in remaining_jobs(other, "jobs")] == [b"4", b"6", b"8"]
 
 
 def test_merged_progress_has_the_jobs_that_neither_side_has_finished() -> None:
@@ -311,7 +299,7 @@ def test_schemas_of_the_target_are_never_replaced(cluster: Cluster, other: Clust
     other.schemas.register("own-value", '"int"')
     with pytest.raises(ConfigError, match="uses the ID 1"):
         streamlog.mirror(cluster, other)
-    assert "uses the ID 1" in streamlog.mirror(cluster, other, "in").left_behind[0]
+    assert "uses the ID 1" in streamlog.mirror(cluster, other, "in", dry_run=True).left_behind[0]
     assert other.schemas.subjects() == ["own-value"]
 
 

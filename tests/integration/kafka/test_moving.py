@@ -12,7 +12,7 @@ import pytest
 import streamlog
 from streamlog import Cluster
 from streamlog.backends.kafka.direct_requests import DirectRequests
-from streamlog.errors import ClusterAuthorizationError
+from streamlog.errors import ClusterAuthorizationError, IllegalStateError
 from tests.integration.kafka.conftest import running
 from tests.integration.moved_shop import check_move_there_and_back, finish_all_but, remaining_jobs
 
@@ -34,16 +34,16 @@ def test_whole_application_moves_there_and_back(
         check_move_there_and_back(tmp_path, f"kafka://{addresses[0]}", mirror)
 
 
-def test_finished_jobs_that_kafka_runs_again_are_announced(
+def test_queue_moves_once_kafka_would_run_no_finished_job_again(
     cluster: Cluster, connected: Cluster, name: str
 ) -> None:
     finish_all_but(cluster, name, b"4")
     cluster.share_group(name, record_lock_duration_ms=7_200_000)
-    assert (
-        "2 finished jobs will run again" in streamlog.mirror(cluster, connected, dry_run=True).left_behind[0]
-    )
+    with pytest.raises(IllegalStateError, match="2 finished jobs would run again"):
+        streamlog.mirror(cluster, connected)
+    assert [job.value for job in remaining_jobs(cluster, name)] == [b"4"]
     assert "7200000, which the target rejects" in streamlog.mirror(cluster, connected).left_behind[-1]
-    assert [job.value for job in remaining_jobs(connected, name)] == [b"4", b"6", b"8"]
+    assert remaining_jobs(connected, name) == []
 
 
 def test_half_finished_queue_moves_from_kafka(
@@ -60,8 +60,8 @@ def test_half_finished_queue_moves_from_kafka(
         raise ClusterAuthorizationError("denied")
 
     monkeypatch.setattr(DirectRequests, "read_share_state", deny)
-    [note] = streamlog.mirror(connected, ":memory:", name, groups=name).left_behind
-    assert "will run again" in note and "ClusterAction" in note
+    with pytest.raises(IllegalStateError, match=r"would run again.*ClusterAction"):
+        streamlog.mirror(connected, ":memory:", name, groups=name)
 
 
 @pytest.fixture

@@ -146,7 +146,9 @@ def source():
 @pytest.mark.parametrize("version", ["3.9.1", "4.1.2"])
 def test_dry_run_predicts_an_older_kafka(source, tmp_path, version):
     with brokers(tmp_path, 1, {}, version) as (url, _), streamlog.connect(url) as target:
-        report = predicted_mirror(source, target)
+        report = streamlog.mirror(source, target, dry_run=True)
+        with pytest.raises(StreamlogError, match=r"is not moved: .*need Apache Kafka 4\.4"):
+            streamlog.mirror(source, target)
         assert report.moved == ("application 'app'", "the schemas of 1 subject")
         events, *options, queue = report.left_behind
         assert events.startswith("event store") and queue.endswith("need Apache Kafka 4.4")
@@ -165,9 +167,10 @@ def test_dry_run_names_the_settings_that_make_a_queue_move(source, tmp_path):
                     properties.writelines(f"{name}={value}\n" for name, value in settings.items())
                 restart_brokers(url.removeprefix("kafka://"), processes)
             with streamlog.connect(url) as target:
-                return [
-                    note for note in predicted_mirror(source, target).left_behind if note.startswith("queue")
-                ]
+                report = streamlog.mirror(source, target, dry_run=True)
+                if any(item.startswith("queue") for item in report.moved):
+                    predicted_mirror(source, target)
+                return [note for note in report.left_behind if note.startswith("queue")]
 
         [note] = notes_with({})
         assert f"set {factor} " in note
