@@ -42,7 +42,8 @@ class RegisteredSchema(msgspec.Struct, frozen=True):
         context: The context of Confluent's registry in which the id is valid, such as `".staging"`.
         rules: The name and type of each rule of Confluent's registry that writers must apply, such as the
             encryption of a field. streamlog applies none, so it does not write with a schema that has any.
-        reader_rules: Likewise, the rules that only readers apply, such as migrations. Reading logs a warning.
+        reader_rules: Likewise, the rules that only readers apply, such as migrations.
+        transforms: Those of both kinds that change values. streamlog does not decode data of a schema that has any.
     """
 
     id: int
@@ -56,6 +57,7 @@ class RegisteredSchema(msgspec.Struct, frozen=True):
     context: str = "."
     rules: tuple[str, ...] = ()
     reader_rules: tuple[str, ...] = ()
+    transforms: tuple[str, ...] = ()
 
 
 class Compatibility(msgspec.Struct, frozen=True):
@@ -64,7 +66,7 @@ class Compatibility(msgspec.Struct, frozen=True):
     Attributes:
         is_compatible: Whether the subject would accept the schema.
         messages: The field and the rule of each incompatible change.
-        warnings: Changes that are allowed but alter the meaning of values, such as a new decimal scale.
+        warnings: Changes that alter the type of values, such as a number that becomes a timestamp.
     """
 
     is_compatible: bool
@@ -117,7 +119,8 @@ class SchemaRegistry(Protocol):
 
         Raises:
             InvalidSchemaError: The schema is invalid, or a reference is missing.
-            IncompatibleSchemaError: The schema violates the subject's compatibility level.
+            IncompatibleSchemaError: The schema violates the subject's compatibility level, or changes the meaning of
+                stored values, such as a decimal's scale. The level NONE allows both.
         """
 
     def lookup(

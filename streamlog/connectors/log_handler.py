@@ -9,7 +9,7 @@ Invariants:
  2. Records logged by streamlog itself, or by a sink that reads the same topic, are ignored. Otherwise each
     record would trigger another one.
  3. The queue is flushed when the cluster is closed and when the interpreter exits.
- 4. A forked child starts with an empty queue. If the cluster is exclusive, its records are dropped with a warning.
+ 4. A forked child starts with an empty queue. If the cluster is exclusive, it writes its records to stderr.
 
 Modeled on `logging.handlers.QueueHandler`. Field names follow the Elastic Common Schema.
 """
@@ -27,7 +27,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.client.cluster.worker_exit import worker_exit
 from streamlog.client.handles import Handle, name_of
 from streamlog.client.services.internals import (
@@ -90,6 +89,8 @@ class LogHandler(logging.Handler):
         self._buffer_memory = buffer_memory
         self._cluster, self._reconnects = weakref.ref(cluster), is_shared(cluster) or is_remote(cluster)
         self._is_closed = self._may_warn = False
+        self._explained_in = 0
+        """The forked process that has explained why it writes to stderr."""
         self._producer = internal_producer(cluster)
         self._start(cluster)
 
@@ -135,15 +136,11 @@ class LogHandler(logging.Handler):
         except Exception:
             self.handleError(record)
             return
-        is_usable = not self._is_closed and self._is_usable()
-        is_full = self._added_bytes - self._taken_bytes + len(value) > self._buffer_memory
-        if is_full or not is_usable:
+        if not (self._is_closed or self._is_usable()):
+            self._write_to_stderr(record, value)
+            return
+        if self._is_closed or self._added_bytes - self._taken_bytes + len(value) > self._buffer_memory:
             self._discarded += 1
-            if not (is_usable or self._is_closed):
-                message = "its LogHandler drops the records of this forked process"
-                if text := pitfalls.record("log-handler-after-fork", f"topic {self._topic!r}", message):
-                    # A log message would be lost too if this is the only handler.
-                    warnings.warn(text, RuntimeWarning, stacklevel=1)
             if self._may_warn and not sys.is_finalizing():
                 self._may_warn = False
                 warnings.warn(
@@ -159,6 +156,22 @@ class LogHandler(logging.Handler):
             self._service.wake()
         except RuntimeError:
             pass  # threads cannot start during interpreter shutdown; `close` sends the record
+
+    def _write_to_stderr(self, record: logging.LogRecord, value: bytes) -> None:
+        """Write a record of a forked process that cannot use its parent's directory."""
+        text = value.decode() + "\n"
+        if self._explained_in != os.getpid():
+            self._explained_in = os.getpid()
+            text = (
+                f"streamlog: this forked process logs to stderr, because it cannot reach the topic {self._topic!r}; "
+                f"open the directory with shared=True\n{text}"
+            )
+        try:
+            sys.stderr.write(text)
+            sys.stderr.flush()
+        except Exception:
+            self._discarded += 1
+            self.handleError(record)
 
     def _fields(self, record: logging.LogRecord) -> bytes:
         """Encode a record as JSON."""

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Container, Mapping
+from hashlib import blake2b
 from typing import Any, Final
-
-from streamlog.connectors.servers.seen_items import digest
 
 VERSION_FIELD: Final = "streamlog.version"
 VERSION: Final = 1
@@ -53,4 +52,4 @@ def has_written_page(
     """
     stored = {name: position[name] for name in ("etag", "modified") if name in position}
     is_unchanged = bool(stored) and stored == validators and "fetched_ms" not in position
-    return is_unchanged or digest(target.encode() + body) in seen
+    return is_unchanged or blake2b(target.encode() + body, digest_size=8).hexdigest() in seen

@@ -59,7 +59,10 @@ def is_mistake(error: BaseException) -> bool:
 
     It ends a run without a retry. The record is not committed, and a job does not use an attempt.
     """
-    return "is_mistake" in vars(error)
+    cause = (
+        error.__cause__ if isinstance(error, StreamlogError) else None
+    )  # serdes wrap it to name the record
+    return "is_mistake" in vars(error) or (cause is not None and is_mistake(cause))
 
 
 def as_mistake(error: Exception) -> Exception:

@@ -19,7 +19,7 @@ from streamlog.errors.schemas import (
     is_denied,
 )
 from streamlog.schemas import frames
-from streamlog.schemas.registry import Registry, check_rules, if_available
+from streamlog.schemas.registry import GRANT_ACCESS, Registry, check_rules, if_available
 
 if TYPE_CHECKING:
     from streamlog.client.schema_registry import RegisteredSchema
@@ -57,7 +57,9 @@ class Adoption:
             if needs_access or not is_denied(error):
                 raise
             message = f"the schema {schema.id} is not added to it, or checked against it: {error}"
-            pitfalls.warn("subject-not-accessible", f"subject {self._subject!r}", message, count=0)
+            pitfalls.warn(
+                "description-unavailable", f"subject {self._subject!r}", message, count=0, remedy=GRANT_ACCESS
+            )
             return None
 
     def _add(self, schema: RegisteredSchema) -> RegisteredSchema | None:
@@ -81,7 +83,9 @@ class Adoption:
         return None
 
     def _register(self, subject: str, schema: RegisteredSchema) -> RegisteredSchema:
-        added = self._target.register(subject, schema.schema, schema.type, self._target.references(schema))
+        added = self._target.register_copy(
+            subject, schema.schema, schema.type, self._target.references(schema)
+        )
         check_rules(added, schema.rules)
         return added
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from streamlog.errors import DeserializationError
 from streamlog.errors.schemas import InvalidSchemaError
 from streamlog.schemas import frames
 from streamlog.schemas.formats.parsed import Codec, Parsed
@@ -143,6 +144,7 @@ class Decoder:
         is_typed: bool,
         result: DecodedColumn,
     ) -> None:
+        reject_transforms(schema)
         try:
             writer, start = self.writer(column[rows[0]])
         except InvalidSchemaError:
@@ -165,6 +167,16 @@ class Decoder:
             rows = [row for row in rows if row not in result.failures]
         if values:
             result.groups.append(Group(writer, rows, values))
+
+
+def reject_transforms(schema: RegisteredSchema) -> None:
+    """Raise `DeserializationError` if the stored values of a schema are not those that its readers should get."""
+    if schema.transforms:
+        raise DeserializationError(
+            f"the schema {schema.id} has rules that change values, which streamlog cannot apply: "
+            f"{', '.join(schema.transforms)}; read the topic as bytes, or with Confluent's deserializers",
+            is_mistake=True,
+        )
 
 
 def mismatch(schema: RegisteredSchema, error: Exception) -> str:

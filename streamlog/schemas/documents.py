@@ -24,6 +24,7 @@ class _Rule(msgspec.Struct):
     name: str | None = None
     type: str | None = None
     mode: str | None = None
+    kind: str | None = None
     disabled: bool | None = None
 
 
@@ -33,14 +34,18 @@ class _RuleSet(msgspec.Struct, rename="camel"):
     migration_rules: list[_Rule] | None = None
     enable_at: str | None = None
 
-    def for_clients(self) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        """Describe the rules that a client must apply when it writes, and those that only readers apply."""
+    def for_clients(self) -> list[tuple[str, ...]]:
+        """Describe the rules that a client must apply when it writes, those only for readers, and all transforms."""
         if self.enable_at in ("GATEWAY", "SERVER", "NONE"):
-            return (), ()
+            return []
         rules = [*(self.domain_rules or ()), *(self.encoding_rules or ())]
         writing = [rule for rule in rules if rule.mode != "READ"]
         reading = [rule for rule in rules if rule.mode == "READ"] + (self.migration_rules or [])
-        return _described(writing), _described(reading)
+        # A rule for writers has done its work, unless readers must undo it, as they do an encryption.
+        transforms = [
+            rule for rule in (*writing, *reading) if rule.kind != "CONDITION" and rule.mode != "WRITE"
+        ]
+        return [_described(writing), _described(reading), _described(transforms)]
 
 
 def _described(rules: list[_Rule]) -> tuple[str, ...]:
@@ -77,7 +82,7 @@ class SchemaDocument(msgspec.Struct, rename="camel"):
             version,
             subject is not None and bool(self.deleted),
             context,
-            *(self.rule_set.for_clients() if self.rule_set else ((), ())),
+            *(self.rule_set.for_clients() if self.rule_set else ()),
         )
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from streamlog import pitfalls
 from streamlog.client.schema_registry import Compatibility, References, RegisteredSchema
 from streamlog.client.services.schema_presence import may_have_schemas
 from streamlog.errors import AuthorizationError
@@ -52,22 +51,14 @@ class EmbeddedRegistry(Registry):
         except AuthorizationError:
             return None
 
-    def register(
-        self, subject: str, schema: str | Mapping[str, Any], type: str = "AVRO", references: References = ()
-    ) -> RegisteredSchema:
+    def register_copy(self, subject: str, schema: str, type: str, references: References) -> RegisteredSchema:
         return self.add(checked_subject(subject), candidate_of(schema, type, references))
 
     def add(
         self, subject: str, candidate: Candidate, id: int | None = None, version: int | None = None
     ) -> RegisteredSchema:
         """Register a schema. In the mode IMPORT, it gets the given id and version."""
-        schema, warnings = self.log.change(
-            lambda state: rules.register(state, subject, candidate, id, version)
-        )
-        if warnings:
-            version_name = f"version {schema.version} of subject {subject!r}"
-            pitfalls.warn("schema-change-misreads", version_name, "; ".join(warnings), count=0)
-        return schema
+        return self.log.change(lambda state: rules.register(state, subject, candidate, id, version))
 
     def lookup(
         self, subject: str, schema: str | Mapping[str, Any], type: str = "AVRO", references: References = ()
@@ -75,16 +66,8 @@ class EmbeddedRegistry(Registry):
         name, candidate = checked_subject(subject), candidate_of(schema, type, references)
         return self.log.read(lambda state: rules.lookup(state, name, candidate))
 
-    def check(
-        self,
-        subject: str,
-        schema: str | Mapping[str, Any],
-        type: str = "AVRO",
-        references: References = (),
-        *,
-        version: int | str | None = None,
-    ) -> Compatibility:
-        name, candidate = checked_subject(subject), candidate_of(schema, type, references)
+    def check_level(self, subject: str, candidate: Candidate, version: int | str | None) -> Compatibility:
+        name = checked_subject(subject)
         number = None if version is None else checked_version(version)
         return self.log.read(lambda state: rules.check(state, name, candidate, number))
 

@@ -1,4 +1,4 @@
-"""Find the subject that has the versions of a topic's keys, and warn if there is none."""
+"""Find the subject that has the versions of a topic's keys."""
 
 from __future__ import annotations
 
@@ -7,8 +7,7 @@ from typing import TYPE_CHECKING
 
 from streamlog import pitfalls
 from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError, is_denied
-from streamlog.schemas.registry import Registry, if_available
-from streamlog.values.shapes import may_be_versions
+from streamlog.schemas.registry import GRANT_ACCESS, Registry, if_available
 
 if TYPE_CHECKING:
     from streamlog.client.schema_registry import RegisteredSchema
@@ -69,23 +68,7 @@ def readable_versions(registry: Registry, subject: str) -> list[int]:
         if not is_denied(error) or str(error.error_code).startswith("401"):  # a token may have expired
             raise
         message = f"equal keys of different versions are treated as different keys: {error}"
-        pitfalls.warn("subject-not-accessible", f"subject {subject!r}", message, count=0)
+        pitfalls.warn(
+            "description-unavailable", f"subject {subject!r}", message, count=0, remedy=GRANT_ACCESS
+        )
         return []
-
-
-def warn_of_unrelated_keys(registry: Registry, topic: str, writer: Writer, subject: str | None) -> None:
-    """Note the subject through which a writer's keys are converted. Warn if similar keys do not share it."""
-    seen, shape = registry.key_writers.setdefault(topic, {}), writer.codec.shape
-    if (entry := (subject, writer.schema.id, writer.indexes)) in seen:
-        return
-    seen[entry] = shape
-    for (other_subject, id, _), other in list(seen.items()):
-        if (not subject or subject != other_subject) and shape != other and may_be_versions(shape, other):
-            pitfalls.warn(
-                "unrelated-key-schemas",
-                f"topic {topic!r}",
-                f"its keys have the schemas {id} and {writer.schema.id}, so equal keys can be different keys",
-                count=0,
-                remedy=f"If these are versions of one schema, register them under {topic}-key",
-            )
-            return

@@ -2,31 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import msgspec
 from msgspec.structs import replace
 
-from streamlog import pitfalls
-from streamlog.client.schema_registry import Decoded, RegisteredSchema, SchemaReference, SchemaRegistry
+from streamlog.client.schema_registry import (
+    Compatibility,
+    Decoded,
+    References,
+    RegisteredSchema,
+    SchemaReference,
+    SchemaRegistry,
+)
 from streamlog.errors import SerializationError
-from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError
+from streamlog.errors.schemas import (
+    IncompatibleSchemaError,
+    SchemaNotFoundError,
+    SchemaRegistryError,
+)
 from streamlog.record import Record
 from streamlog.schemas import frames
-from streamlog.schemas.arguments import dependencies_of
+from streamlog.schemas.arguments import Candidate, candidate_of, dependencies_of
 from streamlog.schemas.decoding import DecodedColumn, Decoder, Writer, may_be_registered
 from streamlog.schemas.documents import context_of
 from streamlog.schemas.formats.parsed import Dependencies, Parsed
 from streamlog.schemas.formats.parsing import parse
 from streamlog.values.branches import with_tags
-from streamlog.values.shapes import Misfit, TypeShape, decode_exactly, to_json
+from streamlog.values.shapes import Misfit, decode_exactly, to_json
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 T = TypeVar("T")
+GRANT_ACCESS: Final = "Give the registry's user access to the subject"
 _headers: Final = attrgetter("headers")
 
 
@@ -35,8 +47,6 @@ class Registry(SchemaRegistry):
 
     def __init__(self) -> None:
         self.decoder = Decoder(self.find, self._parse)
-        self.key_writers: dict[str, dict[tuple[str | None, int, tuple[int, ...]], TypeShape]] = {}
-        """The key shapes that have been read from each topic, by subject, id and message indexes."""
 
     @property
     def may_have_schemas(self) -> bool:
@@ -63,11 +73,80 @@ class Registry(SchemaRegistry):
         return found
 
     def latest(self, subject: str) -> RegisteredSchema | None:
-        """Return a subject's latest version, or None if it does not exist."""
+        """Return a subject's latest version, or None if it does not exist in any context."""
         try:
             return self.get(subject) if self.may_have_schemas else None
-        except SchemaNotFoundError:
+        except SchemaNotFoundError as error:
+            if "context" in error.facts:
+                raise
             return None
+
+    def register(
+        self, subject: str, schema: str | Mapping[str, Any], type: str = "AVRO", references: References = ()
+    ) -> RegisteredSchema:
+        candidate = candidate_of(schema, type, references)
+        if messages := self._misreadings(subject, candidate, None):
+            raise IncompatibleSchemaError(
+                f"the schema is incompatible with subject {subject!r}: {'; '.join(messages)}. Use a new field, or "
+                "set the subject's compatibility to NONE",
+                messages=messages,
+                subject=subject,
+            )
+        return self.register_copy(subject, candidate.text, candidate.type, candidate.references)
+
+    def register_copy(self, subject: str, schema: str, type: str, references: References) -> RegisteredSchema:
+        """Register the schema of data that exists, applying only the checks of Confluent's registry."""
+        raise NotImplementedError
+
+    def check(
+        self,
+        subject: str,
+        schema: str | Mapping[str, Any],
+        type: str = "AVRO",
+        references: References = (),
+        *,
+        version: int | str | None = None,
+    ) -> Compatibility:
+        candidate = candidate_of(schema, type, references)
+        verdict = self.check_level(subject, candidate, version)
+        if verdict and (messages := self._misreadings(subject, candidate, version)):
+            return Compatibility(
+                False, messages, tuple(text for text in verdict.warnings if text not in messages)
+            )
+        return verdict
+
+    def check_level(self, subject: str, candidate: Candidate, version: int | str | None) -> Compatibility:
+        """Check a schema as Confluent's registry does."""
+        raise NotImplementedError
+
+    def _misreadings(self, subject: str, candidate: Candidate, version: int | str | None) -> tuple[str, ...]:
+        """Describe how a new version would change the meaning of stored values. The format's rules ignore that."""
+        if candidate.type != "AVRO":
+            return ()
+        try:
+            olds = [self.get(subject, version or "latest")]
+            if (level := self.compatibility(subject)) == "NONE":
+                return ()
+            if version is None and level.endswith("_TRANSITIVE"):
+                olds = [self.get(subject, number) for number in self.versions(subject)]
+            new = parse(
+                candidate.type, candidate.text, self.for_subject(subject).dependencies(candidate.references)
+            )
+            messages = [
+                text
+                for old in olds
+                if old.type == "AVRO"
+                for text in new.misreadings(self.decoder.parsed(old))
+            ]
+            if messages and version is None:
+                with suppress(SchemaNotFoundError):  # unless it is a version already
+                    self.lookup(subject, candidate.text, candidate.type, candidate.references)
+                    return ()
+        except SchemaRegistryError as error:
+            if error.retriable:
+                raise
+            return ()  # the subject is new or hidden, or the registration will report the problem
+        return tuple(dict.fromkeys(messages))
 
     def subjects_of(self, id: int) -> list[str]:
         """Return the subjects that have, or had, the schema with an id."""
@@ -82,9 +161,6 @@ class Registry(SchemaRegistry):
         return dependencies_of(references, lambda subject, version: self.get(subject, version, deleted=True))
 
     def _parse(self, schema: RegisteredSchema) -> Parsed:
-        if rules := schema.rules + schema.reader_rules:
-            message = f"streamlog does not apply its rules, so values are read as stored: {', '.join(rules)}"
-            pitfalls.warn("schema-rules-ignored", f"schema {schema.id}", message, count=0)
         return parse(
             schema.type, schema.schema, self.in_context(schema.context).dependencies(schema.references)
         )

@@ -19,7 +19,6 @@ from urllib.parse import unquote
 import msgspec
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.client.schema_registry import Compatibility, References, RegisteredSchema, SchemaReference
 from streamlog.errors import UnsupportedOperationError
 from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError
@@ -90,7 +89,6 @@ class RemoteRegistry(Registry):
         self._contexts = contexts or {self._context: self}
         self._by_id: dict[int | str, RegisteredSchema] = {}
         self._waits_from_ms = self._tries_guids_from_ms = connection.clock.monotonic_ms()
-        """The subjects that were reported to exist only in another context."""
 
     def __repr__(self) -> str:
         return f"<SchemaRegistry at {self._connection.url}>"
@@ -114,11 +112,13 @@ class RemoteRegistry(Registry):
         """Reject what Confluent's registry returns for a missing subject: its namesake in another context."""
         if schema.context == context_of(subject, self._context):
             return schema
-        problem = f"was found only in the context {schema.context}, whose ids have other meanings"
-        remedy = f"use that context, add /contexts/{schema.context} to schema_registry_url"
-        named = f"subject {subject!r}"
-        pitfalls.warn("subject-in-other-context", named, f"it {problem}", count=0, remedy=f"To {remedy}")
-        raise SchemaNotFoundError(f"{named} {problem}; to {remedy}", error_code=40401)
+        raise SchemaNotFoundError(
+            f"subject {subject!r} was found only in the context {schema.context}, whose ids have other meanings; to "
+            f"use that context, add /contexts/{schema.context} to schema_registry_url. Otherwise register the "
+            "subject with cluster.schemas.register",
+            error_code=40401,
+            context=schema.context,
+        )
 
     # -- ids ---------------------------------------------------------------------------------------------
 
@@ -223,9 +223,7 @@ class RemoteRegistry(Registry):
 
         return dependencies_of(references, referenced)
 
-    def register(
-        self, subject: str, schema: str | Mapping[str, Any], type: str = "AVRO", references: References = ()
-    ) -> RegisteredSchema:
+    def register_copy(self, subject: str, schema: str, type: str, references: References) -> RegisteredSchema:
         candidate, path = (
             candidate_of(schema, type, references),
             ("subjects", self._qualified(subject), "versions"),
@@ -308,16 +306,7 @@ class RemoteRegistry(Registry):
 
     # -- compatibility -----------------------------------------------------------------------------------
 
-    def check(
-        self,
-        subject: str,
-        schema: str | Mapping[str, Any],
-        type: str = "AVRO",
-        references: References = (),
-        *,
-        version: int | str | None = None,
-    ) -> Compatibility:
-        candidate = candidate_of(schema, type, references)
+    def check_level(self, subject: str, candidate: Candidate, version: int | str | None) -> Compatibility:
         try:
             return self._verdict(subject, candidate, version)
         except SchemaRegistryError as error:

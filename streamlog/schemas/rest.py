@@ -134,10 +134,7 @@ class Request:
 
     def check(self, subject: str, version: str | None = None) -> dict[str, Any]:
         try:
-            candidate = self._candidate()
-            verdict = self._registry.check(
-                subject, candidate.text, candidate.type, candidate.references, version=version
-            )
+            verdict = self._registry.check_level(subject, self._candidate(), version)
         except SchemaNotFoundError as error:
             raise SchemaNotFoundError(str(error), error_code=40402) from None
         warnings = {"warnings": verdict.warnings} if verdict.warnings else {}

@@ -210,8 +210,8 @@ def _check_writable(state: State, subject: str | None) -> None:
 
 def register(
     state: State, subject: str, candidate: Candidate, id: int | None = None, version: int | None = None
-) -> tuple[tuple[RegisteredSchema, tuple[str, ...]], list[Change]]:
-    """Add a version, and return it with any warnings. Only the mode IMPORT allows choosing `id` and `version`."""
+) -> tuple[RegisteredSchema, list[Change]]:
+    """Add a version, and return it. Only the mode IMPORT allows choosing `id` and `version`."""
     if subject.startswith(":.") or subject == "__GLOBAL":
         raise SchemaRegistryError(
             f"invalid subject {subject!r}: contexts are not supported", error_code=42208
@@ -221,13 +221,12 @@ def register(
     live = [registered for registered in every if not registered.deleted]
     for schema in reversed(live):
         if schema.id in ids and id in (None, schema.id) and version in (None, schema.version):
-            return (schema, ()), []
+            return schema, []
     _check_writable(state, subject)
     for name, other, number in candidate.references:
         if state.subjects[other][number].deleted:
             raise InvalidSchemaError(f"the reference {name!r:.200} is to a version that has been deleted")
     next_version = (every[-1].version or 0) + 1 if every else 1
-    verdict = Compatibility(True)
     if mode_of(state, subject) == "IMPORT":
         _check_import(state, subject, ids, id, version)
     elif id not in (None, *ids) or version not in (None, next_version):
@@ -258,7 +257,7 @@ def register(
         and registered.version != schema.version
         and not referrers(state, [registered], True)
     ]
-    return (schema, verdict.warnings), [records.stored(schema), *records.removed(superseded)]
+    return schema, [records.stored(schema), *records.removed(superseded)]
 
 
 def _check_import(state: State, subject: str, ids: list[int], id: int | None, version: int | None) -> None:

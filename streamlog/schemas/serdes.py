@@ -12,7 +12,7 @@ from streamlog.errors import AuthorizationError, DeserializationError, Serializa
 from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError, is_denied, is_fault_of_record
 from streamlog.schemas import frames
 from streamlog.schemas.arguments import Candidate
-from streamlog.schemas.decoding import Writer, mismatch
+from streamlog.schemas.decoding import Writer, mismatch, reject_transforms
 from streamlog.schemas.models import Decode, Model, model_of
 from streamlog.schemas.registry import check_rules, prefix_of, registry_of
 from streamlog.schemas.tables import topic_messages
@@ -141,7 +141,7 @@ class Bound:
         try:
             writer, start = self._registry.decoder.writer(data)
             if data[:start] not in self._reading:
-                schema = writer.schema
+                reject_transforms(schema := writer.schema)
                 if model is not None and model.candidate.type != schema.type:
                     raise ValueError(
                         f'its schema, with the id {schema.id}, is of type {schema.type}; "schema" reads all types'
@@ -150,7 +150,7 @@ class Bound:
                 self._reading[data[:start]] = decode, start, schema
                 if schema.type == "JSON" and writer.codec.shape.contains("decimal"):
                     self.has_text_decimals |= writer.codec.has_text_decimals
-        except SchemaRegistryError:
+        except (SchemaRegistryError, DeserializationError):
             raise
         except ValueError as error:
             raise DeserializationError(str(error)) from None

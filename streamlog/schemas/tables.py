@@ -18,7 +18,7 @@ from streamlog.client.schema_registry import RegisteredSchema
 from streamlog.errors.schemas import SchemaNotFoundError
 from streamlog.record import TopicPartition
 from streamlog.schemas.decoding import Group, Writer
-from streamlog.schemas.key_subjects import readable_versions, warn_of_unrelated_keys
+from streamlog.schemas.key_subjects import readable_versions
 from streamlog.schemas.registry import Registry
 from streamlog.values.shapes import (
     Convert,
@@ -73,11 +73,6 @@ class TopicSchema:
         """Whether further records could add fields, because they have another message or an unrelated schema."""
         parsed = self._latest and self._registry.decoder.parsed(self._latest)
         return parsed is None or getattr(parsed, "has_several_messages", False)
-
-    def check_keys(self, topic: str, groups: Sequence[Group]) -> None:
-        """Warn if keys have several schemas, and no subject that relates them."""
-        for group in () if self._latest else groups:
-            warn_of_unrelated_keys(self._registry, topic, group.writer, None)
 
     def _shape_of(self, schema: Any) -> TypeShape | None:
         if schema.type != "PROTOBUF":
@@ -178,7 +173,6 @@ def key_shapes(
         shape = without_deferred(shape)
         if not any(shape == old and (at >= first_version or version < first_version) for at, old in history):
             history.append((version, shape))
-    warn_of_unrelated_keys(registry, topic, writer, subject if history else None)
     written = [shape for _, shape in history]
     own = without_deferred(codec.shape)  # their conversion is not reversible, which respelling requires
     written += [own] * (own not in written)

@@ -1,20 +1,15 @@
 """Times without a zone, on a machine that is not in UTC."""
 
 import time
-from dataclasses import dataclass
 from datetime import datetime, timezone
 
 import pytest
 
-from streamlog import connectors, serde
+from streamlog import Streams, connectors
+from streamlog.errors import SerializationError, StreamlogError
 from tests.connectors.importing import copy
 
 pytestmark = pytest.mark.posix("time.tzset")
-
-
-@dataclass
-class Payment:
-    at: datetime
 
 
 @pytest.fixture(autouse=True)
@@ -41,10 +36,41 @@ def test_last_hour_of_a_log(cluster, tmp_path, pattern, zone, suffix):
     assert len(rows) == 1 and not rows.warnings
 
 
-def test_naive_datetime_in_avro(cluster, caplog):
+@pytest.mark.parametrize("format", ["AVRO", "PROTOBUF"])
+def test_naive_datetime_is_no_instant(cluster, format):
     pytest.importorskip("fastavro")
-    payments, local = cluster.declare_topic("t", value=serde.avro(Payment)), datetime(2026, 1, 15, 9, 30)
-    payments.write(Payment(local.astimezone()))
-    assert next(payments.read()).value.at.timestamp() == local.timestamp() and not caplog.text
-    payments.write(Payment(local))
-    assert "naive-datetime" in caplog.text
+    pytest.importorskip("google.protobuf")
+    cluster.sql(f"CREATE STREAM t (\"at\" TIMESTAMP) WITH (value_format='{format}', partitions=2)")
+    cluster.sql("INSERT INTO t VALUES (NULL)")
+    payments = cluster.declare_topic("t", value="schema", partitions=2)
+    local = datetime(2026, 1, 15, 9, 30)
+    with pytest.raises(SerializationError, match=r"no time zone.*astimezone"):
+        payments.write({"at": local})
+    times = cluster.declare_topic("times", value=str, partitions=2)
+    times.write(local.isoformat())
+
+    def convert(parse):
+        app = Streams(cluster, "app", dead_letters="letters")
+        app.stream(times).map(lambda text: {"at": parse(text)}).to(payments)
+        app.run(stop_at_end=True)
+
+    with pytest.raises(StreamlogError, match="no time zone"):
+        convert(datetime.fromisoformat)
+    convert(lambda text: datetime.fromisoformat(text).astimezone())
+    assert [at.timestamp() for record in payments.read() if (at := record.value["at"])] == [local.timestamp()]
+    assert "letters" not in cluster.topics or not list(cluster.topic("letters").read())
+
+
+@pytest.mark.parametrize("format", ["AVRO", "PROTOBUF"])
+def test_timestamps_of_sql_are_in_utc(cluster, format):
+    pytest.importorskip("fastavro")
+    pytest.importorskip("google.protobuf")
+    cluster.sql(
+        f"CREATE STREAM t (at TIMESTAMP, more ARRAY<TIMESTAMP>) WITH (value_format='{format}', partitions=2)"
+    )
+    cluster.sql(
+        "INSERT INTO t VALUES (TIMESTAMP '2026-01-15 09:30:00', ARRAY[TIMESTAMP '2026-01-15 09:30:00'])"
+    )
+    at = datetime(2026, 1, 15, 9, 30, tzinfo=timezone.utc)
+    [record] = cluster.topic("t").read()
+    assert list(cluster.schemas.decode(record).value.values()) == [at, [at]]

@@ -173,8 +173,11 @@ def test_fork_and_interpreter_exit(tmp_path: Path, end: str) -> None:
         text=True,
         timeout=120,
     )
-    assert (done.returncode, done.stdout) == (0, "1\n"), done.stderr
-    assert done.stderr.count("[log-handler-after-fork]") == 1
+    assert (done.returncode, done.stdout) == (0, "0\n"), done.stderr
+    explanation, line = [
+        line for line in done.stderr.splitlines() if "fork()" not in line and "os.fork" not in line
+    ]
+    assert "shared=True" in explanation and json.loads(line)["message"] == "child"
     with streamlog.open(tmp_path / "data") as cluster:
         messages = [line["message"] for line in lines(cluster)]
     assert [message for message in messages if message != "parent"] == [str(number) for number in range(500)]

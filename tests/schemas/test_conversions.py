@@ -39,6 +39,8 @@ def column(cluster, name):
     ],
 )
 def test_field_gains_or_loses_a_logical_type(cluster, old, before, new, after):
+    if isinstance(old, dict) and isinstance(new, dict):
+        cluster.schemas.set_compatibility("NONE")
     for type, value in ((old, before), (new, after)):
         send(cluster, "a", serde.avro(record(field("x", type))), {"x": value})
     assert column(cluster, "x") == [after, after]

@@ -39,12 +39,12 @@ def test_writer_that_is_overtaken_decides_again(cluster):
 
     def decide(state):
         result = rules.register(state, "slow", Candidate("AVRO", '"int"'))
-        chosen.append(result[0][0].id)
+        chosen.append(result[0].id)
         if len(chosen) == 2:
             other.register("fast", '"string"')
         return result
 
-    slow, _ = cluster.schemas.log.change(decide)
+    slow = cluster.schemas.log.change(decide)
     assert (chosen, slow.id, other.get("fast").id) == ([1, 1, 2], 2, 1)
     assert [EmbeddedRegistry(cluster).by_id(id).schema for id in (1, 2)] == ['"string"', '"int"']
 

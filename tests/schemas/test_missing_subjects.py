@@ -47,20 +47,6 @@ def test_equal_keys_of_two_versions_are_one_key(remote, subject, is_deleted, cap
     assert "different keys" not in caplog.text
 
 
-@pytest.mark.parametrize("reader", ["query", "stream", "sink"])
-def test_keys_of_a_hidden_subject_get_a_warning(mock, remote, reader, tmp_path, caplog):
-    write_keys(remote, "t-key")
-    mock.overrides["GET /subjects/t-key/.*"] = 404, {"error_code": 40401}
-    if reader == "sink":
-        run_sink(remote, tmp_path)
-    elif reader == "stream":
-        remote.sql("CREATE STREAM t (id BIGINT KEY, city STRING KEY, v INT) WITH (key_format='AVRO')")
-        list(remote.sql("SELECT city FROM t"))
-    else:
-        list(remote.sql("SELECT key FROM t"))
-    assert caplog.text.count("equal keys can be different keys") == 1
-
-
 @pytest.mark.parametrize("part", ["key", "value"])
 def test_eight_bytes_get_one_warning_and_need_no_subject(mock, remote, part, tmp_path, caplog):
     mock.overrides[".* /subjects/.*"] = 403, {}

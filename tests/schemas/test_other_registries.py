@@ -6,7 +6,7 @@ import ssl
 import pytest
 
 import streamlog
-from streamlog import Record, errors, serde
+from streamlog import Record, connectors, errors, serde
 from streamlog.schemas import connection, remote
 from streamlog.schemas.state import State
 from tests.connectors.http_server import serving
@@ -172,14 +172,22 @@ def test_guid_of_another_context_does_not_replace_an_id(contexts):
         assert cluster.schemas.decode(Record(value=b"\0\0\0\0\1\4")).value == {"cents": 2}
 
 
-def test_namesake_in_another_context_is_not_used(contexts, caplog):
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda cluster: send(cluster, "names", "schema", "Ann"),
+        lambda cluster: send(cluster, "names", serde.avro('"string"'), "Ann"),
+        lambda cluster: cluster.schemas.latest("names-value"),
+    ],
+    ids=["latest", "registering", "optional"],
+)
+def test_namesake_in_another_context_is_not_used(contexts, use):
     contexts.cluster(".staging").schemas.register("names-value", '"string"')
-    with (
-        contexts.connect() as cluster,
-        pytest.raises(errors.SchemaNotFoundError, match="only in the context"),
-    ):
-        send(cluster, "names", "schema", "Ann")
-    assert "/contexts/.staging" in caplog.text
+    with contexts.connect() as cluster:
+        with pytest.raises(errors.SchemaNotFoundError, match=r"only in the context.*/contexts/\.staging"):
+            use(cluster)
+        cluster.schemas.register("names-value", '"string"')
+        use(cluster)
 
 
 def test_contexts_and_rules_in_the_topic_of_confluents_registry():
@@ -240,10 +248,66 @@ def test_only_rules_for_writers_count(confluent, caplog):
         confluent.rule_sets[1] = rule_set
         with confluent.connect() as cluster:
             send(cluster, "orders", "schema", {"id": 7})
-    confluent.rule_sets[1] = {"encodingRules": [ENCRYPT]}
+
+
+def consume(cluster):
+    group = cluster.consumer_group("g", "orders", value_deserializer="schema")
+    group.run(lambda record: None, stop_at_end=True, dead_letters="letters")
+
+
+def pipe(cluster):
+    app = streamlog.Streams(cluster, "shop", dead_letters="letters")
+    app.stream("orders", value="schema").map(lambda order: order["id"]).to("ids")
+    app.run(stop_at_end=True)
+
+
+def export(cluster):
+    with connectors.Worker(cluster) as worker:
+        worker.sink(
+            "out", connectors.file("out.jsonl"), "orders", errors_deadletterqueue_topic_name="letters"
+        )
+        worker.run(stop_at_end=True)
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda cluster: rows(cluster, "SELECT id FROM orders"),
+        lambda cluster: cluster.schemas.decode(next(iter(cluster.topic("orders").read()))),
+        consume,
+        pipe,
+        export,
+    ],
+    ids=["sql", "decode", "group", "stream", "sink"],
+)
+@pytest.mark.parametrize(
+    "rule_set",
+    [
+        {"domainRules": [ENCRYPT]},
+        {"encodingRules": [ENCRYPT]},
+        {"migrationRules": [ENCRYPT | {"mode": "UPGRADE"}]},
+    ],
+    ids=lambda rule_set: next(iter(rule_set)),
+)
+def test_rules_that_change_values_prevent_decoding(confluent, read, rule_set, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    confluent.cluster().schemas.register("orders-value", record(ID))
+    confluent.rule_sets[1] = rule_set
+    with confluent.connect() as cluster:
+        cluster.create_topic("orders", partitions=2).write(b"\0\0\0\0\1\x0e")
+        with pytest.raises(errors.StreamlogError, match=r"cannot apply: protect \(ENCRYPT\)"):
+            read(cluster)
+        assert [one.value for one in cluster.topic("orders").read()] == [b"\0\0\0\0\1\x0e"]
+        assert "letters" not in cluster.topics or not list(cluster.topic("letters").read())
+
+
+@pytest.mark.parametrize("change", [{"kind": "CONDITION"}, {"mode": "WRITE"}, {"disabled": True}])
+def test_other_rules_are_ignored_by_readers(confluent, change, caplog):
+    confluent.cluster().schemas.register("orders-value", record(ID))
+    confluent.rule_sets[1] = {"domainRules": [ENCRYPT | change]}
     with confluent.connect() as cluster:
         send(cluster, "orders", None, b"\0\0\0\0\1\x0e")
-        assert rows(cluster, "SELECT id FROM orders") == [(7,)] and "read as stored" in caplog.text
+        assert rows(cluster, "SELECT id FROM orders") == [(7,)] and not caplog.text
 
 
 # -- connections -----------------------------------------------------------------------------------------
@@ -289,16 +353,7 @@ def test_malformed_response_is_an_error():
             for call in (registry.subjects, registry.compatibility, lambda: registry.register("a", '"int"')):
                 with pytest.raises(errors.SchemaRegistryUnavailableError, match="response is invalid"):
                     call()
-        assert len(server.requests) == 3
-
-
-@pytest.mark.parametrize(("kind", "mode"), [("domainRules", "READ"), ("migrationRules", "UPGRADE")])
-def test_rule_for_readers_gives_a_warning(confluent, caplog, kind, mode):
-    confluent.rule_sets[1] = {kind: [{"name": "scale", "type": "CEL", "mode": mode}]}
-    with confluent.connect() as cluster:
-        bound = serde.avro(Order).bind(cluster, "orders")
-        assert bound.deserialize(bound.serialize(Order(1))) == Order(1)
-    assert "read as stored: scale (CEL)" in caplog.text
+        assert len(server.requests) == 4  # `register` first asks for the latest version
 
 
 def test_subject_may_have_a_no_break_space(registry):

@@ -3,11 +3,13 @@
 import json
 import subprocess
 import sys
+from decimal import Decimal
 
 import pytest
 
-from streamlog import errors
-from tests.schemas.samples import CITY, ID, decimal, field, record
+from streamlog import Streams, errors, serde
+from streamlog.schemas.arguments import candidate_of
+from tests.schemas.samples import CITY, ID, decimal, field, record, rows, send
 
 
 def test_spelling_and_subject_do_not_change_the_id(registry):
@@ -105,16 +107,58 @@ def test_referenced_schema_cannot_be_deleted(registry):
         registry.delete("money")
 
 
-def test_changed_logical_type_is_accepted_with_a_warning(registry, caplog):
-    def order(scale, unit):
-        placed = ["null", {"type": "long", "logicalType": f"timestamp-{unit}"}]
-        return record(field("total", decimal(9, scale)), field("placed", placed))
+def order(scale, unit, *more):
+    placed = ["null", {"type": "long", "logicalType": f"timestamp-{unit}"}]
+    return record(field("total", decimal(9, scale)), field("placed", placed), *more)
 
+
+def test_change_of_meaning_is_rejected_unless_compatibility_is_none(registry):
     registry.register("a", order(2, "millis"))
-    verdict = registry.check("a", order(3, "micros"))
-    assert verdict and [warning.split()[1] for warning in verdict.warnings] == ["'total'", "'placed'"]
-    registry.register("a", order(3, "millis"))
-    assert "'total' changes from a decimal with scale 2 to a decimal with scale 3" in caplog.text
+    for version in (None, 1):
+        verdict = registry.check("a", order(3, "micros"), version=version)
+        assert not verdict and [message.split()[1] for message in verdict.messages] == ["'total'", "'placed'"]
+    with pytest.raises(errors.IncompatibleSchemaError, match=r"scale 2 to a decimal with scale 3.*NONE"):
+        registry.register("a", order(3, "millis"))
+    assert registry.versions("a") == [1]
+    registry.set_compatibility("NONE", "a")
+    assert registry.check("a", order(3, "millis")) and registry.register("a", order(3, "millis")).version == 2
+    registry.set_compatibility(None, "a")
+    assert registry.check("a", order(2, "millis")) and registry.register("a", order(2, "millis")).version == 1
+
+
+def test_copies_and_rest_clients_may_change_the_meaning(cluster):
+    for scale in (2, 3):
+        schema = cluster.schemas.add("in-value", candidate_of(order(scale, "millis"), "AVRO", ()))
+        total = Decimal("0.1")
+        send(cluster, "in", serde.avro(schema.schema), {"total": total, "placed": None})
+    app = Streams(cluster, "copy")
+    app.stream("in", value="schema").to("out")
+    app.run(stop_at_end=True)
+    assert rows(cluster, "SELECT total FROM out") == [(total,)] * 2
+
+
+def test_transitive_level_compares_the_meaning_with_every_version(registry):
+    registry.set_compatibility("BACKWARD_TRANSITIVE", "a")
+    for scale in (2, None):
+        registry.register(
+            "a", record(*[field("total", ["null", decimal(9, scale)], default=None)] * bool(scale))
+        )
+    with pytest.raises(errors.IncompatibleSchemaError, match="scale 2"):
+        registry.register("a", record(field("total", ["null", decimal(9, 3)], default=None)))
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("string", {"type": "string", "logicalType": "uuid"}),
+        ({"type": "long", "logicalType": "timestamp-millis"}, "long"),
+        ({"type": "string", "logicalType": "varchar"}, {"type": "string", "logicalType": "char"}),
+        ([{"type": "int", "logicalType": "date"}, {"type": "long", "logicalType": "timestamp-millis"}],) * 2,
+    ],
+)
+def test_change_that_keeps_the_meaning_is_accepted(registry, old, new):
+    registry.register("a", record(field("x", old)))
+    assert registry.register("a", record(field("x", new), field("y", "int", default=0))).version == 2
 
 
 @pytest.mark.parametrize(

@@ -35,6 +35,7 @@ def test_old_records_are_read_as_the_latest_version(cluster):
         version(3, "millis", field("n", "long"), field("gone", "int")),
         version(2, "micros", {**ID, "aliases": ["n"]}, CITY),
     )
+    cluster.schemas.set_compatibility("NONE")
     send(cluster, "orders", old, {"total": Decimal("0.105"), "placed": placed, "n": BIG, "gone": 1})
     send(cluster, "orders", new, {"total": Decimal("0.20"), "placed": placed, "id": 2, "city": "Turku"})
     assert list(cluster.sql("SELECT * FROM orders").columns) == ["total", "placed", "id", "city"]

@@ -197,6 +197,11 @@ class AvroSchema(Parsed, Codec):
 
         return list(logical_changes(self.root, self.named, old.root, old.named))
 
+    def misreadings(self, old: AvroSchema) -> list[str]:
+        from streamlog.schemas.formats.avro_logical_changes import PLAIN
+
+        return [change for change in self.warnings(old) if PLAIN not in change]
+
     # -- values ------------------------------------------------------------------------------------------
 
     def codec(self, indexes: tuple[int, ...] = ()) -> Codec:

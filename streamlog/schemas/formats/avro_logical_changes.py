@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from streamlog.schemas.formats.avro_names import Named, definition_of
 from streamlog.schemas.formats.parsed import at
+
+PLAIN: Final = "no logical type"
+_STANDARD: Final = ("date", "time", "local-timestamp-", "duration", "uuid", "big-decimal")
+"""The beginnings of the specification's logical types. Readers must ignore any others."""
 
 
 def logical_changes(new_root: Any, new_named: Named, old_root: Any, old_named: Named) -> Iterator[str]:
@@ -16,7 +20,8 @@ def logical_changes(new_root: Any, new_named: Named, old_root: Any, old_named: N
     def changes(new_node: Any, old_node: Any, path: str) -> Iterator[str]:
         olds = [definition_of(branch, old_named) for branch in _branches(old_node)]
         for new in (definition_of(branch, new_named) for branch in _branches(new_node)):
-            for old in (candidate for candidate in olds if _family(candidate) == _family(new)):
+            related = [candidate for candidate in olds if _family(candidate) == _family(new)]
+            for old in [candidate for candidate in related if candidate["type"] == new["type"]] or related:
                 yield from compared(new, old, path)
 
     def compared(new: dict[str, Any], old: dict[str, Any], path: str) -> Iterator[str]:
@@ -60,4 +65,4 @@ def _meaning(definition: dict[str, Any]) -> str:
     logical = definition.get("logicalType")
     if logical == "decimal":
         return f"a decimal with scale {definition.get('scale', 0)}"
-    return "no logical type" if logical is None else str(logical)
+    return str(logical) if str(logical).startswith(_STANDARD) else PLAIN

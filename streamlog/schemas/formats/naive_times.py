@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from datetime import datetime, timezone
 
-from streamlog import pitfalls
+from streamlog.errors import SerializationError
 from streamlog.runtime.clock import is_local_time_utc
 
 
 def as_instant(value: datetime) -> datetime:
-    """Return an aware `datetime`. A naive one counts as UTC, with a warning if local time differs from that."""
+    """Return an aware `datetime`. Raise `SerializationError` for a naive one, unless local time is UTC."""
     if value.tzinfo is not None:
         return value
     if not is_local_time_utc():
-        message = "it is stored as UTC, although this machine has another time zone"
-        pitfalls.warn("naive-datetime", "a datetime without a time zone", message, count=0)
+        raise SerializationError(
+            f"{value} has no time zone, and this machine is not in UTC. Pass value.astimezone() for a local time, or "
+            "value.replace(tzinfo=timezone.utc) for one in UTC, or use Avro's local-timestamp-micros",
+            is_mistake=True,
+        )
     return value.replace(tzinfo=timezone.utc)

@@ -74,7 +74,11 @@ class Parsed:
         raise NotImplementedError
 
     def warnings(self, old: Any) -> list[str]:
-        """Describe the compatible changes since an older version that alter the meaning of values."""
+        """Describe the compatible changes since an older version that alter the type or meaning of values."""
+        return []
+
+    def misreadings(self, old: Any) -> list[str]:
+        """Return those of the `warnings` for which a stored value has another meaning than before."""
         return []
 
     def codec(self, indexes: tuple[int, ...] = ()) -> Codec:

@@ -20,6 +20,7 @@ from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError
 
+from streamlog.errors import SerializationError
 from streamlog.errors.wording import did_you_mean
 from streamlog.schemas.formats.expansion import Expansion, Nested
 from streamlog.schemas.formats.naive_times import as_instant
@@ -318,6 +319,8 @@ def _fill(message: Any, value: Any) -> None:
                 _set(message, field, item)
         except Misfit as error:
             raise error.within(name) from None
+        except SerializationError:
+            raise
         except (TypeError, ValueError, json_format.ParseError) as error:
             raise Misfit(f"{item!r:.60} does not fit: {error}", name) from None
 

@@ -167,8 +167,6 @@ class SchemaValues(ValueDecoder):
         """Look up the topic's schema when the first registered data has been decoded."""
         if groups and self._schema is None:
             self._schema = TopicSchema(self.registry, self._topic, groups, self._is_key)
-        if self._is_key and self._schema is not None:
-            self._schema.check_keys(self._topic, groups)
 
     @cached_property
     def _named(self) -> TypeShape:

@@ -191,11 +191,7 @@ class SchemaRows:
             report_nulls(f"{what} of {self._topic}", len(indexes), given[indexes[0]])
 
         report_losses(name, type, column, converted, report)
-        return (
-            list(map(_with_zone, converted))
-            if self._type == "JSON" and type.contains("TIMESTAMP")
-            else converted
-        )
+        return list(map(_with_zone, converted)) if type.contains("TIMESTAMP") else converted
 
     def read(self, keys: Sequence[bytes | None], report: Report | None) -> Sequence[Column]:
         """Decode keys into columns. A single column may also have been written without the registry."""
@@ -284,7 +280,7 @@ def _only_field(record: dict[str, Any], name: str) -> Any:
 
 
 def _with_zone(value: SqlValue) -> SqlValue:
-    """Mark timestamps as UTC, because JSON Schema's `date-time` requires a time zone."""
+    """Mark timestamps as UTC, as SQL means them, because a schema's instants require a time zone."""
     if isinstance(value, dict):
         return {name: _with_zone(item) for name, item in value.items()}
     if isinstance(value, list):
