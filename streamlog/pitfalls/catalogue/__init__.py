@@ -11,7 +11,6 @@ from streamlog.pitfalls.catalogue import (
     databases,
     deployments,
     producers,
-    retention,
     schemas,
     sql,
     streams,
@@ -24,7 +23,6 @@ from streamlog.pitfalls.catalogue import (
 AREAS: Final = {
     "Topics and clusters": topics.PITFALLS,
     "Reading by key and time": tables.PITFALLS,
-    "Retention and mirroring": retention.PITFALLS,
     "Producers": producers.PITFALLS,
     "Consumers": consumers.PITFALLS,
     "Workers": workers.PITFALLS,

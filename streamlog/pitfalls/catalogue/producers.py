@@ -21,11 +21,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "call",
     ),
     Pitfall(
-        "log-handler-after-fork",
-        "A forked process cannot use its parent's directory unless that is shared, so `LogHandler` drops its records.",
-        "Open the directory with shared=True.",
-    ),
-    Pitfall(
         "tombstones-miss-values",
         "After a change of the partitioner or the partition count, tombstones go to other partitions than their "
         "values, which are never deleted.",

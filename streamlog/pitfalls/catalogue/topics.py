@@ -28,7 +28,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "description-unavailable",
-        "A topic's description cannot be read or stored, so its key format, its column types and its kind are inferred.",
+        "A topic's description or a subject of its schemas cannot be read or stored. Its formats, column types and "
+        "kind are then inferred, or versions of its schemas are not compared.",
         "Allow this user to read the topic `_streamlog_flow`, and allow writers to create and write it.",
     ),
     Pitfall(
