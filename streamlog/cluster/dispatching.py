@@ -232,6 +232,13 @@ class Dispatcher:
         if waiter is not None:
             waiter.set()  # another thread may be waiting for the same request
 
+    def fail_sent(self, error: StreamlogError) -> None:
+        """Fail the batches that wait for a leader's response. They may have been written."""
+        with self._lock:
+            sent = [(item, item.request) for queue in self.queues.values() for item in queue if item.request]
+        for item, request in sent:
+            self._take_results(request, [item], [in_doubt(Produced(-1, -1, -1, error))])
+
     def close(self) -> None:
         """Stop the dispatcher and fail all undelivered batches."""
         self._service.stop()

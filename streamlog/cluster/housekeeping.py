@@ -7,6 +7,7 @@
     when a fold's checkpoint is due          encode the checkpoint, then store it over one or more turns
     every minute                             free the LMDB reader slots of killed processes, which pin freed
                                              pages, and warn about readers that keep a snapshot open
+    every second                             suspend writes if the directory was deleted, moved or replaced
 
 A cluster that closes before these runs are due catches up in `closing_cleanup`.
 
@@ -26,7 +27,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import msgspec
 
@@ -51,7 +52,7 @@ from streamlog.errors import (
     StreamlogTimeoutError,
     UnknownTopicOrPartitionError,
 )
-from streamlog.runtime import WARNING, Logger, Service
+from streamlog.runtime import WARNING, Logger, Service, ThreadedRuntime
 from streamlog.storage.cleaner_report import CleanerReport
 
 if TYPE_CHECKING:
@@ -70,7 +71,7 @@ STABLE_WAIT_MS: Final = 5_000
 """The time for which `compact` waits for open transactions and for replication."""
 STALE_READERS_MS: Final = 60_000
 """The interval between checks for killed readers, whose snapshots pin freed pages and grow the file."""
-
+DIRECTORY_CHECK_MS: Final = 1_000
 READER_CHECKS_TO_WARN: Final = 2
 """Warn after this many checks find the same snapshot.
 
@@ -85,7 +86,13 @@ class Housekeeping:
         from streamlog.cluster.closing_cleanup import ClosingCleanup  # only an owner needs it
 
         self._cluster = cluster
-        self._service = Service(cluster.runtime, "streamlog-cleaner", self.serve)
+        self._service = Service(cluster.runtime, "streamlog-cleaner", self._step)
+        # A simulation would spend its virtual days on the checks.
+        self._checks_directory = (
+            isinstance(cluster.runtime, ThreadedRuntime) and not cluster.directory.in_memory
+        )
+        self._is_stale = False
+        self._due_ms = 0
         self.next_run_ms = self._next_expiry_ms = self._next_release_ms = 0
         self._next_compaction_ms: int | None = None  # None if no compaction is scheduled
         self._is_started = self._stopped = self.has_loaded_unfinished = False
@@ -119,6 +126,7 @@ class Housekeeping:
     def stop(self) -> None:
         self._stopped = True
         self._service.stop()
+        self._set_stale(False)  # so that closing succeeds
 
     @property
     def holds(self) -> TableHolds:
@@ -241,6 +249,32 @@ class Housekeeping:
         finally:
             if mine:
                 self._is_running = False
+
+    def _step(self, now_ms: int) -> int | None:
+        if not self._checks_directory:
+            return self.serve(now_ms)
+        self._check_directory()
+        if self._service.was_woken or now_ms >= self._due_ms:
+            self._due_ms = self.serve(now_ms) or 0
+        return min(self._due_ms, self._cluster.runtime.clock.monotonic_ms() + DIRECTORY_CHECK_MS) or None
+
+    def _check_directory(self) -> None:
+        directory = self._cluster.directory
+        # A process that has dropped its privileges still writes to the right files, but cannot see them.
+        self._set_stale(not directory.is_in_place() and directory.can_be_checked())
+
+    def _set_stale(self, is_stale: bool) -> None:
+        if is_stale or self._is_stale:
+            self._is_stale = is_stale
+            with self._cluster.stores_lock:
+                for environment in self._cluster.environments:
+                    environment.suspend_writes(self._refuse_write if is_stale else None)
+        if is_stale and self._cluster.has_replicas:  # followers cannot copy what a leader has just appended
+            directory = self._cluster.directory
+            self._cluster.peers.dispatcher.fail_sent(directory.stale_error(directory.location))
+
+    def _refuse_write(self, *_: object) -> NoReturn:
+        raise self._cluster.directory.stale_error(self._cluster.directory.location)
 
     def serve(self, now_ms: int) -> int | None:
         if self._stopped or not self._is_started:

@@ -73,7 +73,7 @@ from streamlog.format.batch_header import (
 )
 from streamlog.format.batch_sealed import Batch, Columns, assemble, decode_records
 from streamlog.format.batch_v2 import ControlRecord, ControlType
-from streamlog.format.compression import Codec, compress
+from streamlog.format.compression import Codec, compress, readable_codec
 from streamlog.format.single_record_batches import single_columns_of, single_records_of
 from streamlog.record import Record
 
@@ -309,6 +309,7 @@ def seal_columnar(
         body, base_timestamp, max_timestamp, last_delta = _body_of(keys, values, headers, timestamps, offsets)
         data = batch_columnar.encode_body(body, count)
     if codec and count:
+        codec = readable_codec(codec, data)
         attributes |= codec
         data = compress(codec, data, level)
     return assemble(
@@ -399,6 +400,7 @@ def seal_v2_columns(
         body, base_timestamp, max_timestamp, last_delta = _body_of(keys, values, headers, timestamps, offsets)
         data = batch_v2.encode_body(body, count)
     if codec and count:
+        codec = readable_codec(codec, data)
         data = compress(codec, data, level)
     return assemble(
         data,

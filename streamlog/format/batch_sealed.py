@@ -40,7 +40,7 @@ from streamlog.format.batch_header import (
     pack_prefix,
 )
 from streamlog.format.batch_v2 import ControlRecord, ControlType
-from streamlog.format.compression import Codec, compress, decompress
+from streamlog.format.compression import Codec, compress, decompress, readable_codec
 from streamlog.record import Record
 
 _HAS_KEYS = frozenset({HAS_KEY})
@@ -112,10 +112,9 @@ class Batch(BatchHeader, frozen=True, gc=False):
         """Return the batch recompressed, for a topic whose compression.type differs from the producer's."""
         if codec == self.attributes & CODEC_MASK or not self.record_count:
             return self
-        return self._with_header(
-            compress(codec, _plain_body(self.payload, self.attributes)),
-            self.attributes & ~CODEC_MASK | codec,
-        )
+        data = _plain_body(self.payload, self.attributes)
+        codec = readable_codec(codec, data)
+        return self._with_header(compress(codec, data), self.attributes & ~CODEC_MASK | codec)
 
     def decompressed(self) -> Batch:
         """Return a copy whose columns can be read without decompression. Its CRC and size are not updated."""
@@ -213,6 +212,10 @@ class Batch(BatchHeader, frozen=True, gc=False):
         keys, values, timestamps, first = found
         times = timestamps if has_own_times else [self.max_timestamp] * count
         return Columns(keys, values, [()] * count, times, range(first, first + count))
+
+    def validate(self) -> None:
+        """Raise the error that a reader would get: InvalidRecordError or UnsupportedCompressionTypeError."""
+        self._body()
 
     def without_key(self) -> list[int]:
         """Return the indexes of the records that have no key."""

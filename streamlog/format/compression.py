@@ -63,6 +63,11 @@ _compressors: dict[int, list[zstandard.ZstdCompressor]] = {}
 _decompressors: list[zstandard.ZstdDecompressor] = []
 
 
+def readable_codec(codec: Codec, data: bytes) -> Codec:
+    """Return the codec with which to store `data`, which is none if readers would refuse to decompress that much."""
+    return codec if len(data) <= DECOMPRESSED_BYTES_MAX else Codec.NONE
+
+
 def compress(codec: Codec, data: bytes, level: int | None = None) -> bytes:
     """Compress `data`. A `level` of None (or -1 for gzip and lz4) selects the default; snappy has none."""
     if codec == Codec.ZSTD:

@@ -225,16 +225,26 @@ class ClusterDirectory:
 
     def check_in_place(self, path: str | None = None) -> None:
         """Raise StaleDirectoryError unless `is_in_place(path)`."""
-        if self.is_in_place(path):
-            return
-        path = path or self.location
+        if not self.is_in_place(path):
+            raise self.stale_error(path or self.location)
+
+    def can_be_checked(self) -> bool:
+        """Return False if `is_in_place` can fail merely for lack of permission, or because of an I/O error."""
+        try:
+            os.stat(self._stores_lock.path)
+        except OSError as error:
+            return isinstance(error, (FileNotFoundError, NotADirectoryError))
+        return True
+
+    def stale_error(self, path: str) -> StaleDirectoryError:
+        """Return the error for a path that no longer leads to the cluster."""
         if self.is_in_place():
             problem = f"no longer leads to {self.location}, because a symbolic link was deleted or replaced"
         elif os.path.exists(os.path.join(path, FORMAT_FILE)):
             problem = "was deleted or replaced while it was open, and now holds other data"
         else:
             problem = "was deleted or moved while it was open"
-        raise StaleDirectoryError(f"{path} {problem}", path=path)
+        return StaleDirectoryError(f"{path} {problem}", path=path)
 
     def refresh(self) -> None:
         """Stop reading `replayed` stores if an owner has recovered them. Raises the errors of `open`."""

@@ -359,6 +359,11 @@ class Environment:
             self._syncs_after_commit = True
             self.sync()
 
+    def suspend_writes(self, refuse: Callable[..., NoReturn] | None) -> None:
+        """Make each write call `refuse`, or with None allow writes again. The caller holds `stores_lock`."""
+        if not (self.closing or self._forked or self._sync_failure):
+            self._begin_write = refuse or self._engine.begin
+
     def release_stale_readers(self) -> int:
         """Free the reader slots of killed processes, and return their number."""
         return self._call(lambda engine: engine.reader_check())

@@ -1,10 +1,11 @@
 """The Produce handler, which stores the batches of Kafka clients byte for byte.
 
-records --check header and CRC--> Batch --> broker's inbox --> turn --> offsets, once `acks` is met
+records --check header, CRC and body--> Batch --> broker's inbox --> turn --> offsets, once `acks` is met
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.broker.partitions.producer_states import known_to
@@ -22,6 +23,7 @@ from streamlog.errors import (
     StreamlogError,
     TransactionAbortableError,
     TransactionalIdAuthorizationError,
+    UnsupportedCompressionTypeError,
 )
 from streamlog.format.batch import MAGIC_V2, Batch, parse_batch
 from streamlog.pitfalls import clock_skew
@@ -213,6 +215,8 @@ def _batch_of(records: memoryview | None) -> Batch:
         raise InvalidTimestampError(
             "a producer must not set the timestamp type to LogAppendTime; only the broker sets it"
         )
+    with suppress(UnsupportedCompressionTypeError):  # Kafka clients can still read it
+        batch.validate()
     return batch
 
 

@@ -7,7 +7,15 @@ import pytest
 import streamlog
 from streamlog.errors import KafkaStorageError
 from streamlog.format.batch import CRC_START, seal_columnar, seal_v2_columns
+from streamlog.format.batch_sealed import BODY_START
+from streamlog.format.compression import Codec, compress
 from tests.wire.wire_client import WireClient, batch, fetch, produce, produce_fields
+
+
+def with_body(change, codec=Codec.NONE):
+    """Return a batch whose checksum is right, although its body has been changed."""
+    sealed = seal_v2_columns(None, [b"one"], timestamps=1)
+    return sealed._with_header(change(sealed.payload[BODY_START:]), codec).encode()
 
 
 def test_records_of_a_real_client_are_read_in_process(cluster: streamlog.Cluster, client: WireClient) -> None:
@@ -43,6 +51,12 @@ def test_batches_are_fetched_byte_for_byte_as_produced(client: WireClient) -> No
         (batch(b"one", producer_id=7, producer_epoch=0), 87),  # without a sequence
         (seal_v2_columns(None, [b"one"], timestamps=1).with_log_append_time(5).encode(), 32),
         (batch(b"x" * 2_000_000), 10),
+        (with_body(lambda body: body[:-1]), 87),
+        (with_body(lambda body: body + body), 87),
+        (with_body(lambda body: body, Codec.GZIP), 87),
+        pytest.param(
+            with_body(lambda body: compress(Codec.ZSTD, bytes(129 << 20), 1), Codec.ZSTD), 87, id="129 MiB"
+        ),
     ],
 )
 def test_invalid_batch_is_rejected_and_other_partitions_are_written(
