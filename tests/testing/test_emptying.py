@@ -44,7 +44,7 @@ def test_delayed_jobs_and_retries_are_removed(shared, emails):
             raise Retry(after="1h")
 
     with running(jobs, handle):
-        with warnings_as_errors("jobs-deleted"):
+        with warnings_as_errors("records-missed"):
             emails.write("retried")
             jobs.schedule(emails, "old", delay="1h")
             settle(shared.cluster)

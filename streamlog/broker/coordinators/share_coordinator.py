@@ -89,8 +89,9 @@ class ShareCoordinator(Coordinator):
             self.drop(hosted)
 
     def _warn(self, group_id: str, change: ShareChange) -> None:
+        subject = f"share group {group_id!r}"
         for loss in change.losses:
-            pitfalls.warn(loss.name, f"share group {group_id!r}", loss.message, count=loss.count)
-        log = LimitedLog("streamlog.consumer", f"share group {group_id!r}", self._broker.clock)
+            pitfalls.warn("records-missed", subject, loss.message, count=loss.count, remedy=loss.remedy)
+        log = LimitedLog("streamlog.consumer", subject, self._broker.clock)
         for kind, text in change.warnings:
             self._logs.setdefault(group_id, log).warn(kind, "%s", text)

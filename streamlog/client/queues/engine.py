@@ -228,7 +228,8 @@ class ShareEngine:
             self.missed += delivery.compacted
             jobs = plural(delivery.compacted, "job")
             message = f"compaction removed {jobs} that had failed, before a retry or dead letter"
-            self._warn(Loss("failed-jobs-compacted", message, delivery.compacted))
+            remedy = "Keep jobs in a topic that is not compacted, or give each job its own key"
+            self._warn(Loss(message, delivery.compacted, remedy))
         for job, cause in delivery.dead:
             if self.has_on_error and place_of(job) not in errors and needs_on_error(cause):
                 self.causes[place_of(job)] = cause
@@ -255,7 +256,8 @@ class ShareEngine:
         return stored, given_up
 
     def _warn(self, loss: Loss) -> None:
-        pitfalls.warn(loss.name, f"share group {self.group_id!r}", loss.message, count=loss.count)
+        subject = f"share group {self.group_id!r}"
+        pitfalls.warn("records-missed", subject, loss.message, count=loss.count, remedy=loss.remedy)
 
     def write_waiting_letters(self) -> None:
         """Write the letters of the group's dead jobs, without taking any other jobs."""

@@ -67,7 +67,11 @@ class OffsetHistory:
                 )
             if first > offset:
                 message = f"{problem}, and the partition now starts at offset {first}"
-                pitfalls.warn("offsets-expired", f"group {self._group_id!r} on {tp}", message, count=0)
+                remedy = (
+                    "Raise `offsets.retention.minutes`, and choose where to resume with `group.reset_offsets`"
+                )
+                subject = f"group {self._group_id!r} on {tp}"
+                pitfalls.warn("records-missed", subject, message, count=0, remedy=remedy)
 
     def on_commit(self) -> None:
         """Save the offsets after the first commit, and then at intervals."""

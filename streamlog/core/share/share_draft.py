@@ -235,7 +235,8 @@ class ShareDraft:
         if missed:
             self.missed += missed
             text = f"up to {plural(missed, 'record')} of {tp} were deleted before they were acknowledged"
-            self.losses.append(events.Loss("jobs-deleted", text, missed))
+            remedy = "Set retention_ms=-1 on the topic, and pass delete_finished=True to share_group() to limit its size"
+            self.losses.append(events.Loss(text, missed, remedy))
 
     def _settle(self, tp: TopicPartition, outcomes: list[tuple[Span, Span]]) -> None:
         """Replace the held spans, given each one before and after. Count those that have died."""

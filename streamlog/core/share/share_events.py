@@ -95,11 +95,11 @@ class Acquired(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Loss(msgspec.Struct, frozen=True, array_like=True):
-    """Unfinished jobs that have left a group, as a named warning."""
+    """Unfinished jobs that have left a group, for the warning `records-missed`."""
 
-    name: str
     message: str
     count: int
+    remedy: str
 
 
 class ShareFetchReply(msgspec.Struct, frozen=True, array_like=True):

@@ -12,8 +12,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "records-missed",
-        "Retention or `delete_records` removed records before a consumer had read them, or compaction may have "
-        "removed deletions that a group had not read.",
+        "Retention or `delete_records` removed records before a consumer or queue had finished them, or "
+        "compaction did so where no hold prevented it.",
         'Keep records for longer. A consumer of your own can pass `auto_offset_reset="none"` to stop at a gap.',
     ),
     Pitfall(
@@ -21,12 +21,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "A consumer's position is past the end of its partition, for example after a restore.",
         "Choose where to resume with `group.reset_offsets` or `seek`.",
         "reset",
-    ),
-    Pitfall(
-        "offsets-expired",
-        "A group's committed offsets have expired and its input has been trimmed since, so it may miss or "
-        "repeat records.",
-        "Raise `offsets.retention.minutes`, and choose where to resume with `group.reset_offsets`.",
     ),
     Pitfall(
         "poll-interval-exceeded",

@@ -12,22 +12,10 @@ PITFALLS: tuple[Pitfall, ...] = (
         "app.reset(store, include_late=True, publish=True), or run REBUILD name WITH (include_late=true).",
     ),
     Pitfall(
-        "jobs-deleted",
-        "Retention or delete_records deletes jobs that a queue has not finished.",
-        "Set retention_ms=-1 on the topic, and pass delete_finished=True to share_group() to limit its size.",
-        "job",
-    ),
-    Pitfall(
         "failed-jobs-kept",
         "Dead letters hold up `delete_finished` in a queue that reads them, or failed jobs are left in a former "
         "`dead_letters` topic.",
         "Resend the letters. For a queue, run `streamlog queues retry NAME`, or `streamlog queues purge NAME --failed`.",
-    ),
-    Pitfall(
-        "failed-jobs-compacted",
-        "Compaction removes a job that has failed before it is retried or becomes a dead letter.",
-        "Keep jobs in a topic that is not compacted, or give each job its own key.",
-        "job",
     ),
     Pitfall(
         "version-omits-pending-events",
