@@ -6,8 +6,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
+from streamlog.broker.partitions.key_indexes import RebuildKeyIndex
 from streamlog.broker.partitions.maintenance import (
     RaiseLogStart,
     SaveCleanerCheckpoint,
@@ -17,10 +18,10 @@ from streamlog.broker.partitions.maintenance import (
 from streamlog.broker.partitions.partition import Partition, is_untrimmed
 from streamlog.broker.partitions.reading import aborted_of
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
-from streamlog.errors import ClosedError, CorruptStoreError, StreamlogError
+from streamlog.errors import ClosedError, CorruptStoreError, DiskFullError, StoreFullError, StreamlogError
 from streamlog.pitfalls.clock_skew import check_expiry
 from streamlog.runtime import WARNING, Logger
-from streamlog.storage.key_entries import INDEXED_SLICE_BYTES
+from streamlog.storage.key_entries import INDEXED_SLICE_BYTES, LOOKUP_INDEX
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
@@ -205,6 +206,21 @@ def _tombstones_due_ms(
     return now_ms if held_end else horizon_ms
 
 
+def _swap(request: SwapCompacted) -> int | None:
+    """Apply a plan. A full store first gives up the log's key index, which the broker then builds again."""
+    partition = request.partition
+    call = partition.home.call
+    try:
+        return cast("int | None", call(request, INTERNAL_WAIT_MS))
+    except (StoreFullError, DiskFullError):
+        if not partition.config.index:
+            raise
+    # The entries of a batch are spread over more pages than the store can copy. In order, they need only a few.
+    while not call(RebuildKeyIndex(partition, LOOKUP_INDEX, is_clearing=True), INTERNAL_WAIT_MS):
+        pass
+    return cast("int | None", call(request, INTERNAL_WAIT_MS))
+
+
 def compact_once(
     partition: Partition,
     truncations: int,
@@ -228,7 +244,7 @@ def compact_once(
     for plan in compaction.plans(must_pause):
         if must_stop():
             return change, None
-        swapped: int | None = broker.call(SwapCompacted(partition, truncations, plan), INTERNAL_WAIT_MS)
+        swapped = _swap(SwapCompacted(partition, truncations, plan))
         if swapped is None:
             return change, None  # the log was truncated or its topic deleted
         change += swapped

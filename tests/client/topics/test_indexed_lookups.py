@@ -427,6 +427,29 @@ def test_full_store_can_delete_records_and_rebuilds_the_index(tmp_path):
         assert problems(cluster) == []
 
 
+@pytest.mark.parametrize("partitions", [1, 2])
+def test_full_store_can_compact_and_rebuilds_the_index(partitions, tmp_path):
+    numbers = random.Random(1)
+    with streamlog.open(tmp_path, sync="off", disk_bytes_max=16 << 20, **NO_COMPACTION) as cluster:
+        table = cluster.declare_topic("t", key=str, value=str, table=True, index=True, partitions=partitions)
+
+        def write():
+            with cluster.producer() as producer:
+                rows = [(str(numbers.randrange(5000)), "x" * 32) for _ in range(1000)]
+                producer.send_many(table, rows).result()
+
+        with pytest.raises(StoreFullError):
+            for _ in range(1000):
+                write()
+        cluster.clean()
+        assert len(list(table.read())) <= 7000
+        until(lambda: len(entries(cluster)) >= 5000, seconds=60)
+        for _ in range(3):
+            write()
+        assert table.get("7") == "x" * 32
+        assert problems(cluster) == []
+
+
 def test_failover_keeps_the_index_of_each_replica(tmp_path):
     with streamlog.open(tmp_path, sync="off", brokers=3) as cluster:
         table = declare(cluster, replication_factor=3, index=True)
