@@ -255,9 +255,8 @@ def offset_for_timestamp(
     first = _first_reaching(reader, log_id, start_offset, end_offset, timestamp)
     for header in _headers(reader, log_id, first, end_offset):
         if header.max_timestamp >= timestamp:
-            for offset, time in _times(reader, log_id, header, start_offset, end_offset):
-                if time >= timestamp:
-                    return OffsetAndTimestamp(offset, time, header.leader_epoch)
+            for offset, time in _times(reader, log_id, header, start_offset, end_offset, timestamp):
+                return OffsetAndTimestamp(offset, time, header.leader_epoch)
     return None
 
 
@@ -275,7 +274,7 @@ def offset_of_max_timestamp(
     for header in _headers(reader, log_id, start_offset, end_offset):
         if best is not None and header.max_timestamp <= best.timestamp:
             continue
-        for offset, time in _times(reader, log_id, header, start_offset, end_offset):
+        for offset, time in _times(reader, log_id, header, start_offset, end_offset, -(2**63)):
             if best is None or time > best.timestamp:
                 best = OffsetAndTimestamp(offset, time, header.leader_epoch)
     return best
@@ -333,16 +332,16 @@ def _headers(reader: Reader, log_id: int, start_offset: int, end_offset: int) ->
 
 
 def _times(
-    reader: Reader, log_id: int, header: BatchHeader, start_offset: int, end_offset: int
+    reader: Reader, log_id: int, header: BatchHeader, start_offset: int, end_offset: int, earliest: int
 ) -> Iterator[tuple[int, int]]:
-    """Yield (offset, timestamp) for a batch's records in [start_offset, end_offset)."""
+    """Yield (offset, timestamp) for a batch's records in [start_offset, end_offset), from a time on."""
     [batch] = read(reader, log_id, header.last_offset, header.next_offset, 1)
     try:
-        columns = batch.columns()
+        columns = batch.columns(frozenset({"timestamp"}))
     except InvalidRecordError as error:
         raise corrupt(log_id, header.last_offset, error) from error
     for delta, time in zip(columns.offsets, columns.timestamps, strict=True):
-        if start_offset <= batch.base_offset + delta < end_offset:
+        if time >= earliest and start_offset <= batch.base_offset + delta < end_offset:
             yield batch.base_offset + delta, time
 
 

@@ -16,10 +16,10 @@ from streamlog.client.read_ends import ReadEnd, Rest
 from streamlog.client.retrying import TRANSIENT_ERRORS, retried
 from streamlog.columns import FIELDS, Columns, columns_of
 from streamlog.errors import CorruptRecordError, StreamlogTimeoutError
-from streamlog.record import TopicPartition
+from streamlog.record import OffsetAndTimestamp, TopicPartition
 from streamlog.runtime.nonblocking import check_may_block
 from streamlog.storage.columns import read_columns
-from streamlog.storage.log import iterate_headers
+from streamlog.storage.log import iterate_headers, iterate_values
 
 if TYPE_CHECKING:
     from streamlog.client.backend import LogBackend
@@ -34,8 +34,6 @@ EMPTY_POLLS_MAX: Final = 30
 """A read fails after this many consecutive polls, of one second each, that return no records."""
 ALL_FIELDS: Final = frozenset(FIELDS)
 FETCH_BYTES: Final = 1 << 19
-RECORD_BYTES: Final = 1024
-"""The assumed size of a record, which keeps the fetch of a short range small."""
 FETCH_WAIT_MS: Final = 10
 """On Kafka, a seek takes effect only after the pending fetch has returned."""
 HEADERS_MAX: Final = 1_000
@@ -177,6 +175,22 @@ class LogFollower:
     def _rest(self, end: ReadEnd, number: int, offset: int) -> Rest | None:
         return end.rest(self._backend, self._backend.partition(self._topic, number), offset, "read_committed")
 
+    def first_offsets(self, numbers: Iterable[int], time_ms: int) -> dict[int, int]:
+        """Return the offset of the first record at or after a time, for each of these partitions that has one."""
+        if not self.is_remote:  # creating a consumer would take longer than the search
+            firsts = {number: self._first_at(number, time_ms) for number in numbers}
+        elif times := {TopicPartition(self._topic, number): time_ms for number in numbers}:
+            firsts = {tp.partition: first for tp, first in self.consumer.offsets_for_times(times).items()}
+        else:
+            return {}
+        return {number: first.offset for number, first in firsts.items() if first is not None}
+
+    @retried
+    def _first_at(self, number: int, time_ms: int) -> OffsetAndTimestamp | None:
+        backend = cast("LogBackend", self._backend)
+        partition = backend.partition(self._topic, number)
+        return backend.leader_of(partition).reader.offset_for_timestamp(partition, time_ms, "read_committed")
+
     def headers(self, number: int, start: int, end: int) -> Iterator[BatchHeader]:
         """Yield the headers of the batches between two offsets of a directory's partition."""
         while start < end and (headers := self._fetch_headers(number, start, end)):
@@ -212,17 +226,17 @@ class LogFollower:
         backend = cast("LogBackend", self._backend)
         partition = backend.partition(*tp)
         view, snapshot = backend.leader_of(partition).reader.open(partition)
-        bytes_max = min(FETCH_BYTES, RECORD_BYTES * (end - start))
-        # Only whole batches are read, and `end` may be inside one.
         start = max(start, view.log_start_offset)
-        end = max(end, view.high_watermark)
         try:
             with snapshot:
+                if end < view.high_watermark:  # only whole batches are read, and `end` may be inside one
+                    last_offset = next(iterate_values(snapshot, partition.log_id, end - 1), (end - 1,))[0]
+                    end = min(last_offset + 1, view.high_watermark)
                 aborted: Sequence[AbortedTransaction] = ()
                 if partition.producers is not None:
-                    aborted, end = aborted_in_read(partition, snapshot, start, end, bytes_max)
+                    aborted, end = aborted_in_read(partition, snapshot, start, end, FETCH_BYTES)
                 return read_columns(
-                    snapshot, partition.log_id, *tp, start, end, bytes_max, True, aborted, fields
+                    snapshot, partition.log_id, *tp, start, end, FETCH_BYTES, True, aborted, fields
                 )
         except CorruptRecordError as error:
             raise corrupt_at(*tp, start, error) from error

@@ -77,7 +77,7 @@ class Blocks:
         return range(offsets.start, block * BLOCK_OFFSETS)
 
     def last(self, offsets: range, step: int, times: range) -> tuple[list[tuple[int, range]], range]:
-        """Examine the blocks at the end of a range: those that are known, and about `step` further offsets.
+        """Examine the blocks at the end of a range: those that are known and, if none helps, about `step` more offsets.
 
         Return the highest timestamp and the offsets of each that can have one of `times`, and the rest of the range.
         """
@@ -85,15 +85,16 @@ class Blocks:
         first = offsets.start // BLOCK_OFFSETS
         growing = self._stable.stop // BLOCK_OFFSETS
         found = []
-        has_read = False
+        is_enough = False
         for block in range((offsets.stop - 1) // BLOCK_OFFSETS, first - 1, -1):
             if block not in known and block != growing:
-                if has_read:
+                if is_enough:
                     return found, range(offsets.start, (block + 1) * BLOCK_OFFSETS)
                 known.update(self._read(range(max(first, block - step // BLOCK_OFFSETS), block + 1)))
-                has_read = True
+                is_enough = True
             lowest, highest = known.get(block, _UNKNOWN)
             if highest >= times.start and lowest < times.stop:
+                is_enough = is_enough or block != growing
                 start = block * BLOCK_OFFSETS
                 found.append(
                     (highest, range(max(start, offsets.start), min(start + BLOCK_OFFSETS, offsets.stop)))

@@ -169,14 +169,8 @@ class TopicReading:
         ranges = stable_ranges(self.fix_start()[1])
         if self._since_ms <= 0:
             return ranges
-        firsts = self._first_offsets(follower, ranges, self._since_ms)
+        firsts = follower.first_offsets(ranges, self._since_ms)
         return {number: range(first, ranges[number].stop) for number, first in firsts.items()}
-
-    def _first_offsets(self, follower: LogFollower, numbers: Iterable[int], time_ms: int) -> dict[int, int]:
-        """Return the offset of the first record at or after a time, for each of these partitions that has one."""
-        partitions = [TopicPartition(self.topic, number) for number in numbers]
-        firsts = follower.consumer.offsets_for_times(dict.fromkeys(partitions, time_ms)) if partitions else {}
-        return {tp.partition: first.offset for tp, first in firsts.items() if first is not None}
 
     def _blocks(self, follower: LogFollower, number: int) -> Blocks:
         topic_id, views = self.fix_start()
@@ -314,13 +308,13 @@ class TopicReading:
         if start is None:
             return ranges
         time_ms, offset, _ = start
-        later = self._first_offsets(follower, [number for number in ranges if ranges[number]], time_ms + 1)
+        later = follower.first_offsets([number for number in ranges if ranges[number]], time_ms + 1)
         stops = {
             number: min(later.get(number, offsets.stop), offsets.stop) for number, offsets in ranges.items()
         }
         # A record of the same time sorts after the position only if its offset is at least as high.
         may_tie = [number for number in ranges if ranges[number] and offset < stops[number]]
-        for number, first in self._first_offsets(follower, may_tie, max(0, time_ms)).items():
+        for number, first in follower.first_offsets(may_tie, max(0, time_ms)).items():
             stops[number] = min(stops[number], max(first, offset))
         return {
             number: range(max(stops[number], offsets.start), offsets.stop)
