@@ -9,7 +9,7 @@ import math
 import re
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
@@ -48,7 +48,7 @@ Matches = dict[int, list[tuple[int, int]]]
 
 
 class Filter(msgspec.Struct, frozen=True):
-    """A condition on records. At most one of `text`, `where` and `key` is set."""
+    """A condition on records. A record must match all of its parts. At most one of `text` and `where` is set."""
 
     text: str = ""
     where: str = ""
@@ -86,6 +86,9 @@ class Scanner:
         self._consumer: Consumer | None = None
         self._source: str | None = None
         self._times: dict[tuple[int, int], float] = {}
+        self._with_key: tuple[int, int] | None = None
+        """The partition and offset of a record with the filter's key."""
+        self._key_condition: str | None = None
         self.warnings: dict[str, None] = {}
         escaped = (msgspec.json.encode(filter.text)[1:-1], filter.text.encode("unicode_escape"))
         self._needles = {spelling.lower() for spelling in (filter.text.encode(), *escaped)}
@@ -150,15 +153,16 @@ class Scanner:
     def scan(self, ranges: Ranges) -> Matches:
         """Return the matches in the ranges."""
         ranges = {number: bounds for number, bounds in ranges.items() if bounds[0] < bounds[1]}
-        if self._filter.key is not None and has_key_index(self._cluster, self._topic):
-            return self._look_up(self._filter.key, ranges)
+        key, has_condition = self._filter.key, self._filter.text or self._filter.where
+        if key is not None and not has_condition and has_key_index(self._cluster, self._topic):
+            return self._look_up(key, ranges)
         matches: Matches = {number: [] for number in ranges}
         if self._filter.where:
             for numbers, start, end in _aligned(ranges):
                 for number, offset, timestamp in self._select(numbers, start, end):
                     if number in numbers and ranges[number][0] <= offset < ranges[number][1]:
                         matches[number].append((offset, timestamp))
-            if self._filter.period is None:
+            if self._filter.period is None and key is None:
                 return {number: sorted(found) for number, found in matches.items()}
         # SQL's timestamps may come from a declared column, so it does not decide on the period.
         selected = {number: {offset for offset, _ in found} for number, found in matches.items()}
@@ -184,7 +188,9 @@ class Scanner:
         matches: Matches = {}
         for number, (start, end) in ranges.items():
             self._check_cancelled()
-            records = records_between(self._cluster, self._topic, number, key, start, end)
+            records = list(records_between(self._cluster, self._topic, number, key, start, end))
+            if records:
+                self._with_key = number, records[0].offset
             matches[number] = [
                 (record.offset, record.timestamp) for record in records if since <= record.timestamp < until
             ]
@@ -249,6 +255,15 @@ class Scanner:
         parsed = (row for row in rows if any(row[at] is not None for at, _ in names))
         return {(row[0], row[1]): {name: row[at] for at, name in names} for row in parsed}
 
+    def key_condition(self) -> str | None:
+        """Return a SQL condition for the filter's key, once a scan has seen it. Only SQL knows the key's type."""
+        if self._key_condition is None and self._with_key is not None:
+            position = "rowpartition = {} AND rowoffset = {}".format(*self._with_key)
+            with suppress(SqlError):
+                for key, text in self._sql("rowkey, CAST(rowkey AS STRING)", position):
+                    self._key_condition = _equals_key(key, text)
+        return self._key_condition
+
     def _check_cancelled(self) -> None:
         if self._cancellation.is_set:
             raise QueryCancelledError("the search was cancelled")
@@ -297,9 +312,16 @@ class Scanner:
                     del remaining[tp]
 
     def _matching(self, part: Columns) -> Iterable[int]:
-        """Return the indexes of the records that match a filter on text or on the key."""
-        if self._filter.key is not None:
-            return [row for row, key in enumerate(part.keys or ()) if key == self._filter.key]
+        """Return the indexes of the records that match the filter's key and text."""
+        if self._filter.key is None:
+            return self._with_text(part)
+        rows = [row for row, key in enumerate(part.keys or ()) if key == self._filter.key]
+        if rows:
+            self._with_key = part.partition, part.offsets[rows[0]]
+        return sorted(set(rows).intersection(self._with_text(part))) if rows and self._filter.text else rows
+
+    def _with_text(self, part: Columns) -> Iterable[int]:
+        """Return the indexes of the records that contain the filter's text."""
         if not self._filter.text:
             return range(len(part))
         keys, values, headers = part.keys or [], part.values or [], part.headers or ()
@@ -341,6 +363,18 @@ class Scanner:
         if not self._may_be_escaped or (text.isascii() and b"\\" not in data):
             return False
         return text.casefold() in _ESCAPES.sub(_unescaped, data.decode(errors="replace")).casefold()
+
+
+def _equals_key(key: object, text: str | None) -> str | None:
+    """Return a condition that selects a key, given its value in SQL and that value as a string."""
+    if isinstance(key, bytes):
+        return f"rowkey = TO_BYTES('{key.hex()}', 'hex')"
+    if type(key) is int:
+        return f"rowkey = {key}"
+    if text is None:
+        return None
+    column = "rowkey" if isinstance(key, str) else "CAST(rowkey AS STRING)"
+    return "{} = '{}'".format(column, text.replace("'", "''"))
 
 
 def _unescaped(found: re.Match[str]) -> str:

@@ -65,6 +65,8 @@ class Found(msgspec.Struct, frozen=True):
     rest: Ranges = {}
     """The ranges in which the next page continues."""
     warnings: list[str] = []
+    key_condition: str | None = None
+    """The filter's key as a SQL condition."""
 
 
 def length(ranges: Ranges) -> int:
@@ -201,7 +203,9 @@ class Search(Listing):
                 scanned = length(self.ranges) - length(unscanned)
                 rest = unscanned if matches == len(top) else self._after(top)
                 entries = self.entries(scanner, top)
-                self.found = Found(entries, matches, scanned, rest, list(scanner.warnings))
+                self.found = Found(
+                    entries, matches, scanned, rest, list(scanner.warnings), scanner.key_condition()
+                )
             entries = self.with_line_columns(scanner, self.found.entries)
             self.found = msgspec.structs.replace(self.found, entries=entries)
 
@@ -268,4 +272,6 @@ class Follow(Listing):
         self.skipped += total - len(top)
         entries = (new + before.entries)[:FOLLOW_RECORDS]
         scanned = before.scanned + length(ranges)
-        self.found = Found(entries, before.matches + total, scanned, warnings=list(scanner.warnings))
+        self.found = Found(
+            entries, before.matches + total, scanned, {}, list(scanner.warnings), scanner.key_condition()
+        )

@@ -61,12 +61,22 @@ def _filter() -> Filter:
     since, until = request.args.get("since"), request.args.get("until")
     bounds = parse_time(since) if since else 0, parse_time(until) if until else math.inf
     period = bounds if since or until else None
-    if key is None:
-        return replace(Filter.parse(typed), period=period)
     try:
-        return Filter(key=bytes.fromhex(key.removeprefix("0x")), period=period)
+        wanted = None if key is None else bytes.fromhex(key.removeprefix("0x"))
     except ValueError:
         raise BadRequest("Invalid key: expected hexadecimal digits.") from None
+    return replace(Filter.parse(typed), key=wanted, period=period)
+
+
+def _statement(topic: str, filter: Filter, found: Found) -> str | None:
+    """Return a query with the filter's conditions, or None until a record shows how SQL spells the key."""
+    if filter.key is None:
+        condition = filter.where
+    elif found.key_condition is None:
+        return None
+    else:  # The newline ends a comment in the user's condition.
+        condition = found.key_condition + f" AND (\n{filter.where}\n)" * bool(filter.where)
+    return f'SELECT * FROM "{topic}"' + f"\nWHERE {condition}" * bool(condition) + "\nLIMIT 100"
 
 
 def _clipped(ranges: Ranges, bounds: Ranges) -> Ranges:
@@ -279,6 +289,7 @@ def messages(name: str) -> Response:
         list_url=here(cursor=pinned, record=None, topic_id=topic.topic_id),
         shown=shown,
         filter=filter,
+        statement=_statement(name, filter, found),
         start=start,
         is_following=is_following,
         is_drawing=is_drawing,
