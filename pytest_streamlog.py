@@ -251,9 +251,12 @@ def streamlog_cluster(
     with opening as cluster, ExitStack() as checks:
         exported = request.config.stash.get(EXPORTED, None)
         if exported is not None and "streamlog_session" not in request.fixturenames:
-            from streamlog.testing.shared_clusters import warning_of_mix_ups
+            from streamlog.testing.shared_clusters import rejecting_mix_ups
 
-            checks.enter_context(warning_of_mix_ups(exported.cluster, cluster, request.node.name))
+            def fail(message: str) -> None:
+                pytest.fail(f"{request.node.name}: {message}", pytrace=False)
+
+            checks.enter_context(rejecting_mix_ups(exported.cluster, cluster, fail))
         yield cluster
         checks_leaks = options.get("leaks", True) and not request.node.stash.get(HAS_FAILED, False)
         leaked = leaks.found(cluster) if checks_leaks else []

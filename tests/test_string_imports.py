@@ -40,7 +40,6 @@ REASONS = {
     "files/arrow_columns.py": OPTIONAL,
     "runtime/greenlets.py": "gevent is optional, and replaces `select`",
     "runtime/http_server.py": OPTIONAL,
-    "runtime/hooks/unguarded_runs.py": "reports through `pitfalls`, which imports `runtime`",
     "schemas/formats/protobuf_files.py": "a schema names the well-known Protobuf files that it imports",
     "streams/rows/type_tags.py": "loads NumPy and time zones only for values that need them",
     "testing/__init__.py": "loads each public name on first use",

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from streamlog.benchmarking.handlers import BatchHandler, Handler, JobHandler, NeedsEventLoop
 from streamlog.benchmarking.inputs import open_inputs
-from streamlog.benchmarking.outside_writes import OutsideWrites
+from streamlog.benchmarking.outside_writes import OutsideWriteGuard
 from streamlog.benchmarking.pipelines import Applications, Command, Pipeline
 from streamlog.benchmarking.results import BenchmarkResult
 from streamlog.benchmarking.search import estimate, highest_rate
@@ -65,7 +65,7 @@ def benchmark_pipeline(
 
     Each trial starts the pipeline on a new temporary cluster. Give one of `rate`, `backlog` and `p99_ms`.
     The default is a backlog of 10,000 records. A trial is shortened to at most 512 MiB, with a note.
-    A write to one of the application's own directories causes the warning `benchmark-writes-real-topic`.
+    A write to any other directory or Kafka cluster fails the benchmark, and is not stored.
 
     Args:
         pipeline: A streams application or a list of them, a blocking or async handler, SQL, or the command of
@@ -134,7 +134,7 @@ def benchmark_pipeline(
     subject.use_formats(formats_of(topic) or formats_of(records), formats_of(output))
     if settings.acks != ACKS:
         subject.notes.append(subject.use_acks(settings.acks))
-    with closing(subject), open_inputs(records, subject.formats) as inputs, OutsideWrites() as outside:
+    with closing(subject), open_inputs(records, subject.formats) as inputs, OutsideWriteGuard():
         settings = replace(settings, warmup=inputs.fitting(0, warmup))
         if backlog is not None:
             settings = replace(settings, backlog=inputs.fitting(settings.warmup, backlog))
@@ -144,7 +144,6 @@ def benchmark_pipeline(
         else:
             result = measure(settings)
     notes = [
-        *outside.notes,
         *inputs.notes,
         *subject.notes,
         *(note for trial in result.trials for note in trial.notes),

@@ -1,83 +1,77 @@
-"""Warn if a pipeline writes to one of the application's own clusters during a benchmark.
+"""Reject a pipeline's writes to the application's own clusters, whose consumers would get made-up records.
 
-The check reads the counts that this process's writers keep anyway. It therefore costs nothing per record, and
-ignores what other processes write to a shared directory.
+A producer checks a topic only when it has no valid buffer for it. The trial's producers therefore pay nothing per record.
 """
 
 from __future__ import annotations
 
-import os
-from collections import Counter
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
-from streamlog import pitfalls
 from streamlog.backends.local import opening_hooks
 from streamlog.client.cluster.registry import registry
-from streamlog.client.services.internals import backend_of
+from streamlog.client.producing import write_hooks
+from streamlog.client.producing.producer import backend_of
+from streamlog.client.services.internals import producers_of
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
-from streamlog.runtime import Service, ThreadedRuntime
-from streamlog.runtime.activity import PROCESS
+from streamlog.errors import BenchmarkError
+from streamlog.runtime import ThreadedRuntime, live_threads
 
 if TYPE_CHECKING:
-    from streamlog.client.backend import Backend
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.metrics import MetricsRegistry
+    from streamlog.client.backend import Directory
 
 TRIAL_PREFIX: Final = "streamlog-benchmark-"
 """The start of the name of a trial's temporary directory."""
-CHECK_MS: Final = 50
+_is_in_benchmark: Final = ContextVar("streamlog.is_in_benchmark", default=False)
 
 
-class OutsideWrites:
-    """Watches the lasting clusters of this process during a `with` block, including those that it opens."""
+class OutsideWriteGuard:
+    """Guards the lasting clusters during a `with` block. Threads that were already running may still write to them."""
 
-    def __init__(self) -> None:
-        self.notes: dict[str, None] = {}
-        self._watched: dict[Backend, tuple[str, MetricsRegistry, Counter[str]]] = {}
-        self._service = Service(ThreadedRuntime(), "streamlog-benchmark-writes", self._check)
+    def __enter__(self) -> None:
+        self._earlier_threads = {thread.ident for thread in live_threads()}
+        self._error: BenchmarkError | None = None
+        self._token = _is_in_benchmark.set(True)
+        self._outer, write_hooks.guard = write_hooks.guard, self._check
+        self._buffers = [
+            (buffer, buffer.images)
+            for opened in list(registry.clusters.values())
+            if _is_lasting(opened.backend.directory)
+            for cluster in list(opened.handles)[:1]
+            for producer in producers_of(cluster)
+            for buffer in list(backend_of(producer).topics.values())
+        ]
+        for buffer, _ in self._buffers:
+            buffer.images = {}  # it now seems outdated, so each send checks its topic
 
-    def __enter__(self) -> OutsideWrites:
-        for opened in list(registry.clusters.values()):
-            self._watch(opened.backend)
-        opening_hooks.observers[self._on_open] = None
-        return self
+    def __exit__(self, kind: object, *_: object) -> None:
+        for buffer, images in self._buffers:
+            buffer.images = buffer.images or images
+        write_hooks.guard = self._outer
+        _is_in_benchmark.reset(self._token)
+        if kind is None and self._error is not None:  # the pipeline has caught it
+            raise self._error
 
-    def __exit__(self, *_: object) -> None:
-        opening_hooks.observers.pop(self._on_open, None)
-        self._service.stop()
-        self._check(0)
-
-    def _on_open(self, cluster: Cluster) -> None:
-        self._watch(backend_of(cluster))
-
-    def _watch(self, backend: Backend) -> None:
-        if backend.closed or backend in self._watched or backend.directory.in_memory:
-            return
-        location = backend.directory.location
-        if TRIAL_PREFIX not in location and opening_hooks.runtime_for(location) is None:
-            self._watched[backend] = location, backend.metrics, _written(backend.metrics)
-            self._service.wake()
-
-    def _check(self, now_ms: int) -> int:
-        for backend, (location, metrics, reported) in self._watched.copy().items():
-            if backend.closed:
-                del self._watched[backend]
-            for topic, count in (_written(metrics) - reported).items():
-                reported[topic] += count
-                subject, message = (
-                    f"topic {topic!r} in {location}",
-                    "records written during the benchmark stay there",
-                )
-                self.notes[f"{subject}: {message}"] = None
-                pitfalls.warn("benchmark-writes-real-topic", subject, message, count=count)
-        return now_ms + CHECK_MS
+    def _check(self, directory: Directory, topic: str) -> None:
+        # A thread that a handler starts does not inherit the context.
+        is_pipeline = _is_in_benchmark.get() or ThreadedRuntime().caller() not in self._earlier_threads
+        if is_pipeline and topic != FLOW_TOPIC and _is_lasting(directory):
+            self._error = BenchmarkError(
+                f"a benchmark must not write made-up records to topic {topic!r} in {directory.location}; declare the "
+                "topic on the temporary cluster that setup= receives, or return the results and pass output=",
+                is_mistake=True,
+            )
+            raise self._error
 
 
-def _written(metrics: MetricsRegistry) -> Counter[str]:
-    """Return the number of records that this process has written to each topic."""
-    counts, own = Counter(metrics.produced.appended.copy()), f"{PROCESS}{os.getpid()}"
-    counts.update(
-        {topic: records for producer, topic, records in metrics.produced.totals() if producer == own}
+def _is_lasting(directory: Directory) -> bool:
+    """Return whether a cluster is neither temporary nor the connection to a temporary one's listener."""
+    served = (
+        opened.backend.directory
+        for opened in list(registry.clusters.values())
+        for listener in getattr(opened.backend, "listeners", ())
+        if directory.location == f"kafka://{getattr(listener, 'bootstrap_servers', '')}"
     )
-    del counts[FLOW_TOPIC]
-    return counts
+    real = next(served, directory)
+    is_temporary = real.in_memory or TRIAL_PREFIX in real.location
+    return not is_temporary and opening_hooks.runtime_for(real.location) is None

@@ -66,8 +66,6 @@ class ProducerCounts:
     def __init__(self) -> None:
         self._totals: dict[tuple[str, str], int] = {}
         self._sources: dict[Callable[[], Mapping[str, int]], str] = {}
-        self.appended: dict[str, int] = {}
-        """By topic, the records that this process has written without a producer. `totals` omits them."""
 
     def add(self, producer: str, topic: str, records: int) -> None:
         """Count records. If there are too many pairs of producer and topic, drop the least recently used."""

@@ -429,12 +429,16 @@ class Streams(SuggestsNames):
             TopologyChangedError: A store holds the results of different steps.
             IllegalStateError: The application is already running, or the call would block an event loop
                 forever.
+            KeyboardInterrupt: Ctrl-C stopped a run with `stop_at_end`, which has committed its last batch.
+            SystemExit: SIGTERM did so, with the status 143, or either signal did in another thread.
         """
         from streamlog.streams.running.background import reporting_failure
         from streamlog.streams.running.main_loop import run
 
         with nullcontext() if is_main_thread() else reporting_failure(self.program):
-            run(self.program, stop_at_end)
+            raise_signal = run(self.program, stop_at_end)
+        if stop_at_end:
+            raise_signal()  # otherwise the caller would continue with incomplete output
         return self.report()
 
     def report(self) -> Report:

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.backends.local.admin import brokers_of
 from streamlog.client.cluster.sql import discard_session
 from streamlog.client.services.internals import end_faults, stop_queries
@@ -33,7 +32,9 @@ LEAVE_EPOCH: Final = -1
 def empty(cluster: Cluster, keeps_topics: bool, keeps_state: bool) -> None:
     """Implement `SharedCluster.reset`."""
     with observing():
-        end_faults(cluster)
+        end_faults(cluster)  # first, because a stopped broker cannot be inspected
+        if keeps_topics and not keeps_state:
+            _check_no_state(cluster)
         if SQL_TOPIC in cluster.topics:
             _delete_sql(cluster)
         in_use = _groups_with_members(cluster) if keeps_topics else _groups_in_use(cluster)
@@ -44,7 +45,7 @@ def empty(cluster: Cluster, keeps_topics: bool, keeps_state: bool) -> None:
             )
         _delete_groups(cluster, in_use)
         for name in dict.fromkeys(in_use):
-            _reset_running_group(cluster, name, keeps_state)
+            _cancel_delayed_jobs(cluster, name)
         wait_for_followers(cluster, cluster.topics)  # only readable records can be deleted
         _empty_topics(cluster, keeps_topics)
         if not keeps_topics and FLOW_TOPIC in brokers_of(cluster).topics:
@@ -53,23 +54,28 @@ def empty(cluster: Cluster, keeps_topics: bool, keeps_state: bool) -> None:
             _delete_subjects(cluster)
 
 
-def _reset_running_group(cluster: Cluster, group: str, keeps_state: bool) -> None:
-    """Cancel the group's delayed jobs. Warn of the state that remains, unless that is intended."""
-    kept = [*_cancel_delayed_jobs(cluster, group), *_filled_stores(cluster, group)]
-    if kept and not keeps_state:
-        message = f"it is still running, and keeps {', '.join(kept)}"
-        pitfalls.warn("reset-keeps-state", f"group {group!r}", message, count=0)
+def _check_no_state(cluster: Cluster) -> None:
+    """Raise IllegalStateError if a running service would keep stores or periodic jobs. Queries are deleted."""
+    from streamlog.sql.session import context_of
+
+    entries = context_of(cluster).catalogue.entries().values() if SQL_TOPIC in cluster.topics else ()
+    for group in sorted(
+        set(_groups_with_members(cluster)) - {entry.name for entry in entries if entry.query}
+    ):
+        periodic = [job.id for job in cluster.share_group(group).scheduled() if job.cron or job.every]
+        if kept := [*(f"the periodic job {id!r}" for id in periodic), *_filled_stores(cluster, group)]:
+            raise IllegalStateError(
+                f"cannot reset the cluster, because group {group!r} is still running and would keep "
+                f"{', '.join(kept)} for the next test; stop it first, or pass keep_state=True"
+            )
 
 
-def _cancel_delayed_jobs(cluster: Cluster, group: str) -> list[str]:
-    """Cancel the jobs that run once. Describe the periodic ones, which a service declares only when it starts."""
-    queue, periodic = cluster.share_group(group), []
+def _cancel_delayed_jobs(cluster: Cluster, group: str) -> None:
+    """Cancel the jobs that run once. A service declares its periodic ones only when it starts."""
+    queue = cluster.share_group(group)
     for job in list(queue.scheduled()):
-        if job.cron or job.every:
-            periodic.append(f"the periodic job {job.id!r}")
-        else:
+        if not (job.cron or job.every):
             queue.cancel(job.id)
-    return periodic
 
 
 def _filled_stores(cluster: Cluster, group: str) -> list[str]:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from streamlog import pitfalls
 from streamlog.client.cluster.addresses import Addresses
 from streamlog.errors import StreamlogError
 from streamlog.errors.wording import plural
@@ -48,10 +47,11 @@ class SharedCluster(Addresses):
         Args:
             keep_topics: Delete the records instead of the topics, and keep the schemas and the groups that have
                 members. Use this while a service is running. Delayed jobs are cancelled.
-            keep_state: Do not warn that a running service keeps its stores and periodic jobs.
+            keep_state: Accept that a running service keeps its stores and periodic jobs.
 
         Raises:
-            IllegalStateError: A consumer is still in its group, and `keep_topics` is false.
+            IllegalStateError: A consumer is still in its group, and `keep_topics` is false. Or a running service
+                has stores or periodic jobs, and `keep_state` is false; then nothing has been deleted.
         """
         from streamlog.testing.emptying import empty
 
@@ -69,18 +69,18 @@ def shared_cluster(options: dict[str, Any], seed: int) -> Iterator[SharedCluster
 
 
 @contextmanager
-def warning_of_mix_ups(exported: Cluster, own: Cluster, test: str) -> Iterator[None]:
-    """Warn if a test has a topic in its own cluster, but the application writes to that of `streamlog_env`."""
+def rejecting_mix_ups(exported: Cluster, own: Cluster, fail: Callable[[str], object]) -> Iterator[None]:
+    """Fail a test that has a topic in its own cluster, if the application writes to that of `streamlog_env`."""
     before = _end_offsets(exported)
     yield
     own_topics = [] if own.closed else own.topics
     for topic, end in _end_offsets(exported).items():
         if topic in own_topics and (count := end - before.get(topic, 0)) > 0:
-            message = (
+            fail(
                 f"the application wrote {plural(count, 'record')} to topic {topic!r} in the cluster of "
-                "streamlog_env, but streamlog_cluster is another cluster"
+                "streamlog_env, but streamlog_cluster is another cluster. Use streamlog_session.cluster in this test; "
+                "if it needs two clusters, open the second with streamlog.open(':memory:')"
             )
-            pitfalls.warn("test-checks-other-cluster", test, message, count=0)
 
 
 def _end_offsets(cluster: Cluster) -> dict[str, int]:

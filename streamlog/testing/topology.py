@@ -9,13 +9,11 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.backends.local.opening import open_cluster
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.record_serdes import RecordSerializer
 from streamlog.client.services.internals import internal_producer, use_registry_of
 from streamlog.client.services.record_sizes import RECORD_BYTES_MAX, any_size
-from streamlog.columns import Columns
 from streamlog.config.durations import Duration, duration_ms
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.errors.wording import invalid_argument
@@ -23,7 +21,7 @@ from streamlog.record import HeadersLike, Record, TopicPartition
 from streamlog.streams.running.run_state import close_engine, create_engine
 from streamlog.testing.records import deserialized
 from streamlog.testing.topology_formats import TopicFormats
-from streamlog.testing.topology_partitions import HiddenPartitions, declared_partitions
+from streamlog.testing.topology_partitions import declared_partitions, input_partitions
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -60,9 +58,9 @@ class TopologyDriver:
 
         Args:
             app: The application to test.
-            partitions: The number of partitions of each input topic, by name or handle. The others get one,
-                with the warning `driver-hides-partitions` if that changes a join or a window. `"declared"` gives
-                inputs and outputs the partitions that they have in the application's cluster.
+            partitions: The number of partitions of some input topics, by name or handle. The others get as many as
+                they have in the application's cluster if that is open, and otherwise one. `"declared"` does the same
+                for the outputs, opens the application's directory for reading, and requires every input to exist.
             now_ms: The initial wall-clock time, in milliseconds since the epoch.
             commit_records: The maximum number of records per transaction. Defaults to the application's
                 setting.
@@ -78,8 +76,8 @@ class TopologyDriver:
         elif isinstance(partitions, str):
             raise invalid_argument("partitions", partitions, "'declared', or a count for each topic")
         else:
-            counts = {name_of(topic): count for topic, count in dict(partitions or {}).items()}
-        self._hidden = HiddenPartitions(app.program, counts)
+            chosen = {name_of(topic): count for topic, count in dict(partitions or {}).items()}
+            counts = chosen if chosen.keys() >= set(topics) else input_partitions(app.program) | chosen
         with ExitStack() as cleanup:
             self._cluster = cleanup.enter_context(
                 open_cluster(":memory:", sync="off", message_max_bytes=RECORD_BYTES_MAX)
@@ -154,7 +152,7 @@ class TopologyDriver:
                 ("key", "value"),
             ).serialize(topic, key, value, headers)
         value, key = self._formats.encode_value(topic, value), self._formats.encode_key(topic, key)
-        sent = self._producer.send(
+        self._producer.send(
             topic,
             value,
             key=key,
@@ -162,34 +160,26 @@ class TopologyDriver:
             partition=partition,
             headers=headers,
         ).result()
-        if partition is None:
-            self._hidden.observe(
-                Columns(topic, 0, [sent.offset], [sent.timestamp], [key], [value], [()]), self._now_ms
-            )
         if run:
             self.run()
 
     def _check_input(self, topic: str, value: Any) -> None:
-        inputs = self._formats.inputs
-        if topic in inputs:
-            return
-        message = f"it does not read topic {topic!r}; its inputs are {sorted(inputs)}"
-        if topic not in self._cluster.topics or not (value is None or isinstance(value, bytes)):
-            raise UnknownTopicOrPartitionError(
-                f"cannot send to {self._app.program.subject}: {message}", topic=topic
-            )
-        if topic in self._app.program.outputs:
-            self._warn(topic, message)
+        """Raise unless a topic is an input. Bytes may also be written to an internal topic."""
+        is_internal = topic in self._cluster.topics and topic not in self._app.program.outputs
+        if topic not in self._formats.inputs and not (is_internal and isinstance(value, bytes | None)):
+            raise self._unused(topic, "read")
 
     def _check_output(self, topic: str) -> None:
-        outputs = self._app.program.outputs
         is_created = topic in self._cluster.topics and topic not in self._formats.inputs
-        if not (topic in outputs or is_created or self._formats.sinks(topic)):
-            self._warn(topic, f"it does not write this topic; its outputs are {sorted(outputs)}")
+        if not (topic in self._app.program.outputs or is_created or self._formats.sinks(topic)):
+            raise self._unused(topic, "write")
 
-    def _warn(self, topic: str, message: str) -> None:
-        pitfalls.warn(
-            "driver-topic-unused", f"{self._app.program.subject}, topic {topic!r}", message, count=0
+    def _unused(self, topic: str, verb: str) -> UnknownTopicOrPartitionError:
+        program = self._app.program
+        return UnknownTopicOrPartitionError(
+            f"{program.subject} does not {verb} topic {topic!r}; its inputs are {sorted(self._formats.inputs)}, "
+            f"and its outputs are {sorted(program.outputs)}",
+            topic=topic,
         )
 
     def run(self) -> None:
@@ -197,21 +187,21 @@ class TopologyDriver:
         idle = 0
         while idle < 2:  # the first step may only have joined the group
             idle = 0 if self._engine.step(0.05 if not self._engine.tasks else 0.0) else idle + 1
-        self._hidden.after_run(self._engine.tasks.values())
 
     def read(self, topic: str | Handle) -> list[tuple[Any, Any]]:
         """Return the keys and values written to a topic since the last call to `read` or `records`.
 
         Keys and values are decoded in the output's formats, and JSON becomes dicts and lists. Data without a
-        format is decoded as JSON if possible, or else as UTF-8, or is returned as bytes. Reading a topic that
-        the application does not write causes the warning `driver-topic-unused`.
+        format is decoded as JSON if possible, or else as UTF-8, or is returned as bytes.
 
         Args:
             topic: The topic's name, or a handle, whose formats then apply.
 
         Returns:
-            A `(key, value)` tuple for each record, sorted by partition and offset. The list is empty if the
-            topic does not exist.
+            A `(key, value)` tuple for each record, sorted by partition and offset.
+
+        Raises:
+            UnknownTopicOrPartitionError: The application does not write the topic.
         """
         records = self.records(topic)
         if formats_of(topic) is None:
@@ -227,11 +217,13 @@ class TopologyDriver:
             topic: The topic's name or handle.
 
         Returns:
-            The records, sorted by partition and offset. The list is empty if the topic does not exist.
+            The records, sorted by partition and offset.
+
+        Raises:
+            UnknownTopicOrPartitionError: The application does not write the topic.
         """
         topic = name_of(topic)
         self._check_output(topic)
-        self._hidden.check_windows()
         if topic not in self._cluster.topics:
             return []
         with self._cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
@@ -277,7 +269,6 @@ class TopologyDriver:
     def close(self) -> None:
         """Stop the application and close the driver's cluster."""
         self._cleanup.close()
-        self._hidden.check_windows()
 
 
 __all__ = ["TopologyDriver"]

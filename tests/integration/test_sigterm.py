@@ -417,31 +417,70 @@ with opened() as cluster:
         child.send_signal(number)
         code, lines, errors = ended(folder, child)
     assert (code, lines.count("finished")) == (expected, lines.count("started")), errors
-    assert "Exception in thread" not in errors and "run-outside-main-thread" not in errors
+    assert "Exception in thread" not in errors
     with streamlog.open(folder / "data", sync="off") as cluster:
         for name, kind in (("main", main), ("other", other)):
             group = cluster.consumer_group(name) if kind == "streams" else cluster.share_group(name)
             assert sum(group.offsets().values())
 
 
-def test_run_outside_the_main_thread_warns_and_finishes_on_ctrl_c(folder):
+def test_run_outside_the_main_thread_finishes_on_ctrl_c(folder):
     program = f"""{TWO_RUNS}
-signals.unguarded_runs.STARTUP_MS_MAX = 0
 with opened() as cluster:
     threading.Thread(target=queue, args=["other"]).start()
     say("finished")
     time.sleep(99)
 """
     with started(folder, program) as child:
-        waiting.until(lambda: "[run-outside-main-thread]" in (folder / "errors").read_text(), seconds=SECONDS)
+        waiting.until(lambda: "finished" in (folder / "out").read_text(), seconds=SECONDS)
         child.send_signal(signal.SIGINT)
         code, lines, _ = ended(folder, child)
     assert (code, lines.count("finished")) == (-signal.SIGINT, lines.count("started") + 1)
 
 
-def test_own_handler_that_stops_the_runs_gets_no_warning(folder):
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("route", ["thread", "asyncio", "command", "workers"])
+def test_interrupted_batch_run_of_an_application_does_not_seem_complete(folder, route, number):
+    define = """
+import os, time, streamlog
+app = streamlog.Streams(streamlog.open("data", sync="off"), "app", commit_records=1)
+app.stream("in").peek(lambda _: (os.write(1, b"started\\n"), time.sleep(0.2))).to("copy")
+"""
+    (folder / "app.py").write_text(define)
+    command = (
+        '["streams", "run", "app.py", "--stop-at-end"' + ', "--workers", "1"' * (route == "workers") + "]"
+    )
+    program = {
+        "thread": f"""{define}
+idle = streamlog.Streams(app.cluster, "idle")
+idle.stream("in").to("unused")
+def batch():
+    while not signals._process.handling(signal.SIGTERM):
+        time.sleep(0.01)
+    try:
+        app.run(stop_at_end=True)
+    except SystemExit as stop:
+        os._exit(stop.code)
+threading.Thread(target=batch).start()
+idle.run()
+""",
+        "asyncio": f"""{define}
+async def main():
+    async with streamlog.aio.open("data", sync="off") as cluster:
+        await cluster.run(app, stop_at_end=True)
+asyncio.run(main())
+""",
+    }.get(route, f"from streamlog.cli import main; sys.exit(main({command}))")
+    with started(folder, program) as child:
+        child.send_signal(number)
+        code, lines, errors = ended(folder, child)
+    assert code in (128 + number, -number), errors
+    with streamlog.open(folder / "data", sync="off") as cluster:
+        assert sum(cluster.consumer_group("app").offsets().values()) == lines.count("started")
+
+
+def test_own_handler_can_stop_the_run_of_another_thread(folder):
     program = """
-        signals.unguarded_runs.start_bare_thread = lambda watch: watch()
         with opened() as cluster:
             group = cluster.share_group("g", ["in"])
             signal.signal(signal.SIGTERM, lambda *_: group.stop())

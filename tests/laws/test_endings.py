@@ -451,7 +451,7 @@ def test_a_restart_after_an_unclean_election_skips_nothing(tmp_path, warned, rea
 
 @pytest.mark.posix("signals")
 @cells(ending=axis("SIGTERM SIGINT stop"))
-def test_an_interrupted_batch_run_says_so(cluster, warned, ending):
+def test_an_interrupted_batch_run_commits_and_raises(cluster, ending):
     app = Streams(cluster, "desk", commit_records=2)
     seen = []
 
@@ -462,8 +462,12 @@ def test_an_interrupted_batch_run_says_so(cluster, warned, ending):
         return visit
 
     app.stream(fill(cluster)).map(handle).to(declare(cluster, "seen"))
-    assert app.run(stop_at_end=True).reached_end is False
-    has_lag = [f"a lag of {10 - len(seen)} records" in message for message in warned.take()]
-    assert has_lag == ([] if ending == "stop" else [True])
+    if ending == "stop":
+        app.run(stop_at_end=True)
+    else:
+        with pytest.raises(SystemExit if ending == "SIGTERM" else KeyboardInterrupt) as raised:
+            app.run(stop_at_end=True)
+        assert ending == "SIGINT" or raised.value.code == 143
+    assert app.report().reached_end is False and len(seen) < len(NUMBERS)
     assert app.run(stop_at_end=True).reached_end is True
     assert sorted(seen) == NUMBERS

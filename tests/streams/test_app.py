@@ -72,7 +72,7 @@ def test_driver_sends_headers(cluster):
     app.stream("in").to("out")
     with TopologyDriver(app) as driver:
         driver.send("in", b"", headers=[("trace", b"7")])
-        assert [record.headers for record in driver.records("in")] == [(("trace", b"7"),)]
+        assert [record.headers for record in driver.records("out")] == [(("trace", b"7"),)]
 
 
 def test_idle_timeout_is_a_duration(cluster):

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from streamlog import Retry, Streams
+from streamlog.errors import IllegalStateError
 from streamlog.testing import assert_records, settle, wait_until
 from streamlog.testing.shared_clusters import shared_cluster
 from tests.support.named_warnings import warnings_as_errors
@@ -54,31 +55,45 @@ def test_delayed_jobs_and_retries_are_removed(shared, emails):
             settle(shared.cluster)
         assert seen == ["retried", "new"]
         jobs.schedule(emails, "digest", id="digest", every="1d")
-        with warnings_as_errors("reset-keeps-state"):
+        jobs.schedule(emails, "later", id="later", delay="1h")
+        with pytest.raises(IllegalStateError, match="keep the periodic job 'digest'"):
             shared.reset(keep_topics=True)
+        assert [job.id for job in jobs.scheduled()] == ["later", "digest"]
+        shared.reset(keep_topics=True, keep_state=True)
+        assert [job.id for job in jobs.scheduled()] == ["digest"]
     shared.reset(keep_topics=True)
     assert not list(jobs.scheduled())
 
 
 @pytest.mark.parametrize("state", ["memory", "disk"])
-def test_state_is_kept_with_a_warning_only_while_the_application_runs(shared, emails, state):
+def test_state_of_a_running_application_is_kept_only_on_request(shared, emails, state):
     app = Streams(shared.cluster, "totals", store=state)
     app.stream(emails).group_by_key().count("n")
-    with running(app):
-        with warnings_as_errors():
-            settle(shared.cluster, groups="totals")
+    with running(app), warnings_as_errors():
+        settle(shared.cluster, groups="totals")
+        shared.reset(keep_topics=True)
+        with shared.cluster.producer() as producer:
+            producer.send_many(emails, [(str(n), "a") for n in range(3_000)])
+        settle(shared.cluster)
+        with pytest.raises(IllegalStateError, match=r"'totals' is still running .* keep_state=True"):
             shared.reset(keep_topics=True)
-            with shared.cluster.producer() as producer:
-                producer.send_many(emails, [(str(n), "a") for n in range(3_000)])
-            settle(shared.cluster)
-            shared.reset(keep_topics=True, keep_state=True)
-        with warnings_as_errors("reset-keeps-state"):
-            shared.reset(keep_topics=True)
+        assert len(list(emails.read())) == 3_000
+        shared.reset(keep_topics=True, keep_state=True)
+        assert not list(emails.read())
     with warnings_as_errors():
         shared.reset(keep_topics=True)
         emails.write("a", key="1")
         app.run(stop_at_end=True)
     assert dict(app.store("n")) == {"1": 1}
+
+
+def test_state_of_a_running_query_is_deleted(shared, emails):
+    emails.write("a", key="1")
+    shared.cluster.sql("CREATE TABLE totals AS SELECT key, COUNT(*) AS n FROM emails GROUP BY key")
+    settle(shared.cluster, groups="totals")
+    assert shared.cluster.consumer_group("totals").members()
+    shared.reset(keep_topics=True)
+    assert "totals" not in shared.cluster.groups
 
 
 def test_event_stores_and_tables_start_empty(shared):

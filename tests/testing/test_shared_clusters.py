@@ -246,7 +246,7 @@ def test_package_is_not_rewritten(pytester: pytest.Pytester) -> None:
     pytester.runpytest_inprocess(*options).assert_outcomes(passed=1, warnings=0)
 
 
-def test_checking_another_cluster_than_the_applications_is_reported(run: Run) -> None:
+def test_checking_another_cluster_than_the_applications_fails(run: Run) -> None:
     result = run(
         """
         import os
@@ -260,10 +260,17 @@ def test_checking_another_cluster_than_the_applications_is_reported(run: Run) ->
 
         def test_own_cluster(streamlog_cluster):
             streamlog_cluster.create_topic("orders")
+
+        def test_advice(streamlog_session):
+            before = len(list(streamlog_session.cluster.topic("orders").read()))
+            producer = Producer({"bootstrap.servers": os.environ["BROKERS"]})
+            producer.produce("orders", b"two")
+            assert producer.flush(30) == 0
+            assert len(list(streamlog_session.cluster.topic("orders").read())) == before + 1
         """,
-        *("-o", "streamlog_env=BROKERS", "--streamlog-strict"),
+        *("-o", "streamlog_env=BROKERS"),
     )
-    result.assert_outcomes(passed=2, errors=1)
+    result.assert_outcomes(passed=3, errors=1)
     result.stdout.fnmatch_lines(["*test_mix_up: the application wrote 1 record to topic 'orders'*"])
 
 

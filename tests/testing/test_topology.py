@@ -133,18 +133,20 @@ def test_directory_is_resolved_when_the_application_is_created(tmp_path, monkeyp
     assert (tmp_path / "data").is_dir()
 
 
-def test_topics_that_the_application_does_not_use_are_reported():
+def test_topics_that_the_application_does_not_use_are_rejected():
     app = Streams(":memory:", "app", dead_letters="rejected")
     app.stream("in").to("out")
+    topics = r"its inputs are \['in'\], and its outputs are \['out', 'rejected'\]"
     with TopologyDriver(app, {"in": 2}) as driver:
-        for topic, value in ("inn", b"x"), ("inn", "x"), ("out", "x"):
-            with pytest.raises(UnknownTopicOrPartitionError, match=r"its inputs are \['in'\]"):
+        for topic, value in ("inn", b"x"), ("inn", "x"), ("out", "x"), ("out", b"x"), ("rejected", None):
+            with pytest.raises(
+                UnknownTopicOrPartitionError, match=f"does not read topic '{topic}'; {topics}"
+            ):
                 driver.send(topic, value)
-        for topic in "uot", "in":
-            with warnings_as_errors("driver-topic-unused"):
-                assert driver.read(topic) == []
-        with warnings_as_errors():
-            driver.send("in", "x")
-            assert (driver.read("out"), driver.read("rejected")) == ([(None, "x")], [])
-        with warnings_as_errors("driver-topic-unused"):
-            driver.send("out", b"x")
+        for read, topic in (driver.read, "uot"), (driver.read, "in"), (driver.records, "uot"):
+            with pytest.raises(
+                UnknownTopicOrPartitionError, match=f"does not write topic '{topic}'; {topics}"
+            ):
+                read(topic)
+        driver.send("in", "x")
+        assert (driver.read("out"), driver.read("rejected")) == ([(None, "x")], [])

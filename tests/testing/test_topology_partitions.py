@@ -8,9 +8,8 @@ import streamlog
 from streamlog import Streams, col, hopping, session, sliding, tumbling
 from streamlog.errors import ConfigError
 from streamlog.testing import TopologyDriver
-from tests.support.named_warnings import warnings_as_errors
+from tests.support.backend_kinds import KINDS, cluster_of_kind
 
-HIDES = "driver-hides-partitions"
 VISITS = {
     "closed by another key": [("a", 59_000), ("b", 125_000)],
     "closed at the boundary": [("a", 59_000), ("b", 60_000)],
@@ -32,7 +31,7 @@ SHAPES = {
 
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize("sent", VISITS)
-def test_warns_exactly_if_the_declared_partitions_give_other_windows(cluster, caplog, shape, sent):
+def test_inputs_have_their_declared_partitions_by_default(cluster, shape, sent):
     visits = cluster.declare_topic("visits", key=str, value="json", partitions=4)
     app = Streams(cluster, "doors", skip_idle_partitions=shape == "skipping")
     SHAPES[shape](app, visits).count("n").emit("final").to("counts")
@@ -45,26 +44,23 @@ def test_warns_exactly_if_the_declared_partitions_give_other_windows(cluster, ca
             return sorted(driver.read("counts"))
 
     declared, single = results("declared"), results({visits: 1})
-    assert HIDES not in caplog.text
-    assert results(None) == single
-    assert (HIDES in caplog.text) == (declared != single)
+    assert results(None) == declared
     if (shape, sent) == ("tumbling", "closed by another key"):
         assert (declared, single) == ([], [("a@0", 1)])
 
 
-@pytest.mark.parametrize("partitions", [2, 4])
-def test_join_that_cannot_start(cluster, partitions):
+def test_join_that_cannot_start_on_the_real_topics_fails(cluster):
     visits = cluster.declare_topic("visits", key=str, value=str, partitions=4)
-    doors = cluster.declare_topic("doors", key=str, value=str, table=True, partitions=partitions)
+    doors = cluster.declare_topic("doors", key=str, value=str, table=True, partitions=2)
     app = Streams(cluster, "doors")
     app.stream(visits).join(app.table(doors), lambda visit, door: door).to("named")
-    with warnings_as_errors(*[HIDES] * (partitions == 2)), TopologyDriver(app) as driver:
+    for partitions in (None, "declared", {visits: 4}):
+        with pytest.raises(ConfigError, match="equally many partitions"):
+            TopologyDriver(app, partitions)
+    with TopologyDriver(app, {doors: 4}) as driver:
         driver.send(doors, "north", key="a")
         driver.send(visits, "in", key="a")
         assert driver.read("named") == [("a", "north")]
-    if partitions == 2:
-        with pytest.raises(ConfigError, match="equally many partitions"):
-            TopologyDriver(app, "declared")
 
 
 def test_declared_partitions_of_an_unopened_directory(tmp_path):
@@ -80,13 +76,12 @@ def test_declared_partitions_of_an_unopened_directory(tmp_path):
         TopologyDriver(app, "declared")
 
 
-@pytest.mark.parametrize("is_matched", [False, True])
-def test_left_join_warns_only_of_an_unmatched_record(cluster, is_matched):
-    entries, exits = (cluster.declare_topic(name, key=str, value=str, partitions=4) for name in ("in", "out"))
-    app = Streams(cluster, "doors")
-    app.stream(entries).left_join(app.stream(exits), lambda *pair: pair, within="1m").to("stays")
-    with warnings_as_errors(*[] if is_matched else [HIDES]), TopologyDriver(app) as driver:
-        for topic in [entries, exits] if is_matched else [entries]:
-            driver.send(topic, "ann", key="a", timestamp=0)
-        for topic in entries, exits:
-            driver.send(topic, "bob", key="b", timestamp=900_000)
+@pytest.mark.parametrize("kind", KINDS)
+def test_declared_partitions_of_each_kind_of_cluster(kind, tmp_path):
+    with cluster_of_kind(kind, tmp_path) as cluster:
+        visits = cluster.declare_topic("visits", value=str, partitions=4)
+        app = Streams(cluster, "doors")
+        app.stream(visits).to("copy")
+        with TopologyDriver(app) as driver:
+            driver.send(visits, "in", partition=3)
+            assert driver.read("copy") == [(None, "in")]

@@ -29,6 +29,7 @@ from streamlog.backends.kafka.delivery import Delivery
 from streamlog.backends.kafka.failures import kafka_error_of
 from streamlog.backends.kafka.options import KafkaProducerConfig, producer_options
 from streamlog.client.metrics import ProducerTraffic
+from streamlog.client.producing import write_hooks
 from streamlog.client.producing.callbacks import DeliveryCallbacks
 from streamlog.client.producing.checks import check_size
 from streamlog.client.producing.exclusion import Exclusion
@@ -221,6 +222,8 @@ class KafkaProducer:
         return len(self._connection.topic(topic).partitions)
 
     def buffer_of(self, topic: str) -> Placement:
+        if write_hooks.guard is not None:
+            write_hooks.guard(self._connection.directory, topic)
         if self._cannot_send:
             self.check_sending()
         now_ms = self.clock.monotonic_ms()

@@ -29,6 +29,7 @@ from streamlog._native import speedups
 from streamlog.backends.local.buffer_pool import BufferPool
 from streamlog.backends.local.group_commit import GroupCommit
 from streamlog.backends.local.sender import Sender
+from streamlog.client.producing import write_hooks
 from streamlog.client.producing.exclusion import Exclusion
 from streamlog.client.producing.expiry import ExpiredRecords
 from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture, SentMany
@@ -167,6 +168,8 @@ class RecordAccumulator:
     # -- topics ----------------------------------------------------------------------------------------------
 
     def buffer_of(self, topic: str) -> TopicBuffer:
+        if write_hooks.guard is not None:
+            write_hooks.guard(self._backend.directory, topic)
         self.check_open()
         buffer = self.topics.get(topic) if type(topic) is str else None
         if buffer is None:

@@ -90,7 +90,8 @@ def run_workers(found: Sequence[Streams], count: int, arguments: Sequence[str], 
         for supervisor in supervisors:
             _join(supervisor)
     except (KeyboardInterrupt, Terminated):
-        pass  # the normal way to stop
+        if "--stop-at-end" in arguments:  # otherwise this is the normal way to stop
+            raise
     finally:
         for worker in workers:
             worker.stop()

@@ -1,12 +1,13 @@
-"""The hook through which `streamlog.testing` learns the order of a process's writes. Other programs never set it."""
+"""The hooks through which tests observe a process's writes, and benchmarks reject some. Other programs set none."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
+    from streamlog.client.backend import Directory
     from streamlog.client.producing.producer import Producer
 
 
@@ -22,6 +23,8 @@ class WriteObserver(Protocol):
 
 
 observer: WriteObserver | None = None
+guard: Callable[[Directory, str], None] | None = None
+"""A function that gets the cluster and the topic of a write which is not on a fast path, and may raise."""
 
 
 @contextmanager

@@ -51,6 +51,8 @@ class Appender:
 
     def append(self, topic: str, number: int, batch: Batch, timeout_ms: int) -> Produced:
         """Append a batch and return its position, or raise its error."""
+        if write_hooks.guard is not None:
+            write_hooks.guard(self._backend.directory, topic)
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
         left_ms = timeout_ms
         pause_ms = BACKOFF_MS
@@ -71,8 +73,6 @@ class Appender:
                 ) from produced.error
         if (observer := write_hooks.observer) is not None and (image := self._backend.topics.get(topic)):
             observer.on_written(image.topic_id, number, produced.base_offset, batch.record_count)
-        appended = self._backend.metrics.produced.appended
-        appended[topic] = appended.get(topic, 0) + batch.record_count
         return produced
 
     def _send(self, topic: str, number: int, batch: Batch, timeout_ms: int) -> Produced:

@@ -33,9 +33,4 @@ PITFALLS: tuple[Pitfall, ...] = (
         "With `stop_at_end`, a queue stopped before jobs that follow an open transaction.",
         "Run the queue again when the transaction has ended.",
     ),
-    Pitfall(
-        "run-interrupted",
-        "An application with `stop_at_end` was stopped early, and not by `app.stop()`, so its output is incomplete.",
-        "Run it again to process the rest. The report's `reached_end` tells a program whether that is needed.",
-    ),
 )

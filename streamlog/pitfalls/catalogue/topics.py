@@ -22,11 +22,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "event",
     ),
     Pitfall(
-        "test-checks-other-cluster",
-        "A test checks `streamlog_cluster`, but the application writes to the cluster of `streamlog_env`.",
-        "Use `streamlog_session.cluster` in this test.",
-    ),
-    Pitfall(
         "description-unavailable",
         "A topic's description or a subject of its schemas cannot be read or stored. Its formats, column types and "
         "kind are then inferred, or versions of its schemas are not compared.",

@@ -24,11 +24,4 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Pass max_poll_records=1 to process(), which stores each record's events before the next is handled.",
         "read",
     ),
-    Pitfall(
-        "run-outside-main-thread",
-        "Unless the main thread is in a run, SIGTERM kills the runs of other threads in the middle of their "
-        "records.",
-        "Call one of the runs in the main thread, or install a SIGTERM handler that calls stop() for each.",
-        "run",
-    ),
 )

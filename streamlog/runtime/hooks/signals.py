@@ -22,6 +22,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from streamlog.runtime import (
@@ -33,7 +34,7 @@ from streamlog.runtime import (
     platform,
     start_bare_thread,
 )
-from streamlog.runtime.hooks import forks, unguarded_runs
+from streamlog.runtime.hooks import forks
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -74,6 +75,8 @@ class _Loop:
         """
         self.interrupted_by = 0
         """The signal that has stopped it without having to end the process, or 0."""
+        self.stopped_by = 0
+        """The signal that has stopped the main thread's run of `returning`, or 0."""
 
 
 class _Process:
@@ -99,20 +102,31 @@ _blocked_for_fork: Final[ContextVar[bool]] = ContextVar("streamlog.blocked_for_f
 
 
 @contextmanager
-def stopped_by_signals(running: Stoppable) -> Iterator[None]:
+def stopped_by_signals(running: Stoppable) -> Iterator[Callable[[], None]]:
     """During the block, make SIGTERM and Ctrl-C stop `running` and the runs of other threads, but not the program.
 
     Handlers are installed only if this is the main thread. A second signal raises KeyboardInterrupt.
+
+    Yields:
+        A function for after the block, for a caller whose return would mean that its work is complete. If a signal
+        has stopped the run, it raises KeyboardInterrupt or SystemExit, like the runs of `ended_by_sigterm`.
     """
     with _registered(_Loop(running.stop, running), signal.SIGTERM, signal.SIGINT) as loop:
         if not (loop.signals or loop.is_in_other_thread):
             _process.loops.pop(loop, None)  # whatever started it also stops it
         is_registered = loop in _process.loops
-        yield
+        yield partial(_raise_signal_of, loop)
         if loop.signals:
             _await_threads()
     if _process.is_terminating and is_registered:
         raise SystemExit(EXIT_CODE)
+
+
+def _raise_signal_of(loop: _Loop) -> None:
+    if loop.stopped_by == signal.SIGINT:
+        raise KeyboardInterrupt
+    if number := loop.stopped_by or loop.interrupted_by:
+        raise SystemExit(128 + number)
 
 
 @contextmanager
@@ -236,8 +250,6 @@ def _registered(loop: _Loop, *numbers: int) -> Iterator[_Loop]:
         _install(loop, numbers)
         if _process.is_terminating and (loop.signals or loop.returning is None or loop.is_in_other_thread):
             loop.stop()
-        if loop.is_in_other_thread:
-            unguarded_runs.watch(lambda: loop in _process.loops and _is_killed_by_sigterm())
         yield loop
     except KeyboardInterrupt as interrupt:
         stop_threads_after(interrupt)
@@ -293,12 +305,6 @@ def _is_of_asyncio_run(handler: Any) -> bool:
     )
 
 
-def _is_killed_by_sigterm() -> bool:
-    return signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and not (
-        _process.is_terminating or _is_handled_in_c()
-    )
-
-
 def _is_handled_in_c() -> bool:
     """Return whether C code, such as uWSGI, has installed a SIGTERM handler that Python's `signal` module cannot see."""
     if not platform.IS_LINUX:
@@ -340,6 +346,7 @@ def _on_signal(number: int, frame: object) -> None:
                 _process.loops.pop(loop, None)  # a second signal does not wait for it
         raise KeyboardInterrupt
     else:
+        loops[0].stopped_by = number
         _interrupt(number, [])
         running.stop()
 

@@ -146,8 +146,6 @@ class Engine:
         self.retries = Retries(program, self.clock)
         self.wall_ms = self.clock.wall_ms
         self.stopping = self.is_running = False
-        self.is_end_expected = until is None
-        """Whether to warn if a run with `stop_at_end` is interrupted. A rebuild reports that itself."""
         self.batches_sent = self.batches_applied = 0
         self._seen_offsets: dict[TopicPartition, int] = {}
         self._seen_ms = self.clock.monotonic_ms()

@@ -6,7 +6,6 @@ import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from streamlog import pitfalls
 from streamlog.client.active_runs import ActiveRun
 from streamlog.client.producing.failures import rejection_of
 from streamlog.client.services.internals import runs_of
@@ -17,13 +16,12 @@ from streamlog.errors import (
     StreamlogError,
     TransactionAbortableError,
 )
-from streamlog.errors.wording import plural
 from streamlog.runtime.hooks.signals import stopped_by_signals
 from streamlog.streams.running.engine import POLL_SECONDS, Engine
 from streamlog.streams.running.run_state import close_engine, open_engine
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from streamlog.streams.running.runnable import RunnableProgram
 
@@ -47,8 +45,8 @@ def already_running(program: RunnableProgram) -> IllegalStateError:
     return IllegalStateError(f"application {program.name!r} is already running; call app.stop() first")
 
 
-def run(program: RunnableProgram, stop_at_end: bool) -> None:
-    """Run the application in this thread."""
+def run(program: RunnableProgram, stop_at_end: bool) -> Callable[[], None]:
+    """Run the application in this thread. Return a function that raises if a signal has stopped it."""
     if not stop_at_end:
         _check_no_loop(program)
     engine = open_engine(program)
@@ -58,11 +56,12 @@ def run(program: RunnableProgram, stop_at_end: bool) -> None:
     active = _EngineRun(engine)
     with runs_of(engine.cluster).including(active):
         try:
-            with stopped_by_signals(engine):
+            with stopped_by_signals(engine) as raise_signal:
                 _run_to_end(engine) if stop_at_end else _run_until_stopped(engine)
         finally:
             close_engine(program)
     active.check_not_interrupted()
+    return raise_signal
 
 
 def _run_until_stopped(engine: Engine) -> None:
@@ -87,12 +86,8 @@ def _run_to_end(engine: Engine) -> None:
         elif ends and not engine.assignment:
             engine.pause(JOIN_PAUSE_MS)
     engine.commit_positions()
-    lag = engine.lag(ends) if engine.stopping else 0
     if program.run.profile is not None:
-        program.run.profile.set_reached_end(not lag)
-    if lag and engine.is_end_expected:
-        message = f"it was stopped before the end of its input, with a lag of {plural(lag, 'record')}"
-        pitfalls.warn("run-interrupted", program.subject, message, count=lag)
+        program.run.profile.set_reached_end(not (engine.stopping and engine.lag(ends)))
 
 
 class _EngineRun(ActiveRun):
@@ -133,7 +128,7 @@ class ThreadedRun:
 
     def stop(self) -> None:
         self._is_stopped = True
-        self._program.run.stop(is_deliberate=False)
+        self._program.run.stop()
 
 
 def _check_no_loop(program: RunnableProgram) -> None:

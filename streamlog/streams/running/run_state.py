@@ -65,10 +65,9 @@ class RunState(Struct):
         if (engine := self.engine) is not None:
             engine.wake()
 
-    def stop(self, *, is_deliberate: bool = True) -> None:
+    def stop(self) -> None:
         """Stop the run after it has committed its current batch. Any thread may call this."""
         if (engine := self.engine) is not None:
-            engine.is_end_expected &= not is_deliberate
             engine.stop()
 
 

@@ -127,7 +127,8 @@ def results(cluster, step, function, concurrency, **options):
         for number in range(20):
             driver.send("in", number, key=[None, "a", "b"][number % 3], run=False)
         driver.run()
-        return driver.read("out"), [record.value for record in driver.records("dead")]
+        letters = driver.records("dead") if "dead_letters" in options else []
+        return driver.read("out"), [record.value for record in letters]
 
 
 def repeated(number):

@@ -186,7 +186,8 @@ class StoredState:
                 tp: offset for tp, offset in committed.items() if tp.topic in self.program.topology.inputs
             }
             self.program.run.engine = Engine(self.program, self._cluster, ends)
-            run(self.program, stop_at_end=True)
+            raise_signal = run(self.program, stop_at_end=True)
+            raise_signal()
 
 
 @contextmanager
