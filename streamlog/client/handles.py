@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeAlias
 
 from typing_extensions import Never, TypeVar
@@ -50,6 +50,8 @@ class Formats(NamedTuple):
     key: Serde[Any]
     value: Serde[Any]
     is_table: bool
+    check_write: Callable[[], None] | None = None
+    """Raises if the topic must not be written through the handle yet."""
 
 
 class UnlessDeclared(str):
@@ -82,6 +84,12 @@ def name_of(topic: Handle | T) -> str | T:
 def formats_of(topic: object) -> Formats | None:
     """Return the formats of a declared topic's handle, or None for a name or another handle."""
     return topic._formats if isinstance(topic, Handle) else None
+
+
+def check_writable(formats: Formats | None) -> None:
+    """Raise ConfigError if a declared topic on Kafka would delete its records by default."""
+    if formats is not None and formats.check_write is not None:
+        formats.check_write()
 
 
 def listed(topics: Any) -> Any:

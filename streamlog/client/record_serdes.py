@@ -16,7 +16,7 @@ from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client import serde
-from streamlog.client.handles import Formats, Handle, formats_of, name_of
+from streamlog.client.handles import Formats, Handle, check_writable, formats_of, name_of
 from streamlog.client.write_check import WriteCheck
 from streamlog.errors import ConfigError
 from streamlog.errors.schemas import SchemaRegistryUnavailableError, is_fault_of_record
@@ -219,6 +219,7 @@ class RecordSerializer:
             return name, self
         known = self._of_handles.get(name)
         if known is None or known[0] is not formats:
+            check_writable(formats)
             serializer = RecordSerializer(
                 *self._given, self._cluster, declared=(name, formats), bytes_max=self._bytes_max
             )
@@ -264,6 +265,7 @@ class RecordSerializer:
         """Apply a handle's `WriteCheck` to records that are already serialized, converting them in place."""
         if (formats := formats_of(topic)) is None:
             return
+        check_writable(formats)
         sides = ("key", formats.key, records.keys), ("value", formats.value, records.values)
         for given, (option, codec, column) in zip(self._given, sides, strict=True):
             if given is None and codec is not serde.BYTES and not needs_record(codec):

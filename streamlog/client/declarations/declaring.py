@@ -89,7 +89,7 @@ def declare_topic(
             with suppress(ReadOnlyError):  # the schema is the description of such a topic
                 codec.bind(cluster, name, key=is_key).prepare()
     if existed and RETENTION not in overrides:
-        keep_records(cluster, name)
+        formats = formats._replace(check_write=keep_records(cluster, name))
     if table and existed and declaration.is_first:
         _warn_of_expiring_rows(cluster, name, overrides)
     if wants_index is not None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.client import serde
 from streamlog.client.cluster_core import backend_of, check_open, component_of, is_remote, is_shared
-from streamlog.client.handles import Formats
+from streamlog.client.handles import Formats, check_writable
 from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.producer import Producer, place_alone
 from streamlog.client.producing.watched_topics import Write, report, watchers
@@ -180,6 +180,7 @@ class TopicRecords:
         """Return a record as bytes. Raise SerializationError if it does not fit the topic."""
         name = self._name
         formats = self._formats
+        check_writable(formats)
         if formats.is_table and key is None:
             raise SerializationError(
                 f"topic {name!r} is a table, so each record needs a key; pass key=", topic=name

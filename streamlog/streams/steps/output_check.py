@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from streamlog.client import serde
-from streamlog.client.handles import Handle, formats_of, name_of
+from streamlog.client.handles import Handle, check_writable, formats_of, name_of
 from streamlog.client.write_check import WriteCheck
 from streamlog.errors import InvalidTimestampError, SerializationError
 from streamlog.streams.rows.records import OutputRecords
@@ -29,6 +29,7 @@ class OutputCheck:
     ) -> None:
         self.topic = str(name_of(topic))
         formats = formats_of(topic)
+        check_writable(formats)
         self._topology = program.topology
         # A query skips failures by default, so it would drop all its rows if they have no keys. It stops instead.
         self._needs_keys = program.hooks.kind == "application"
