@@ -89,13 +89,7 @@ MAY_USE_PRIVATE_NAMES = {
     "cluster/sharing/sockets.py": {"_accept", "_socket"},
     "runtime/__init__.py": {"_at_fork_reinit", "_is_owned", "_thread"},
     "runtime/hooks/forks.py": {"_MainProcess", "_PyParkingLot_AfterFork", "_is_owned"},
-    "runtime/hooks/pollers.py": {
-        "_DummyThread",
-        "_MainThread",
-        "_exception",
-        "_get_running_loop",
-        "_invoke_excepthook",
-    },
+    "runtime/hooks/pollers.py": {"_get_running_loop"},
     "runtime/imports.py": {"_bootstrap", "_initializing", "_module_locks"},
     "runtime/platform/posix_sockets.py": {"_socket"},
     "runtime/platform/unix.py": {"_socket"},
@@ -334,39 +328,12 @@ def test_stack_shows_the_signal_handler_of_asyncio_run():
         signal.signal(signal.SIGINT, previous)
 
 
-def test_asyncio_exposes_the_running_loop_and_the_exception_of_a_future():
+def test_asyncio_exposes_the_running_loop():
     async def main():
         assert asyncio._get_running_loop() is asyncio.get_running_loop()
-        future = asyncio.Future()
-        assert future._exception is None
-        future.set_exception(ValueError())
-        assert future._exception is future.exception()
 
     assert asyncio._get_running_loop() is None
     asyncio.run(main())
-
-
-def test_executor_future_exposes_its_exception():
-    with ThreadPoolExecutor(1) as executor:
-        succeeded = executor.submit(int, "1")
-        failed = executor.submit(int, "x")
-    assert succeeded._exception is None
-    assert isinstance(failed._exception, ValueError)
-
-
-def test_failing_thread_calls_its_own_hook():
-    failed = []
-    thread = threading.Thread(target=int, args=["x"])
-    assert callable(thread._invoke_excepthook)
-    vars(thread)["_invoke_excepthook"] = failed.append
-    thread.start()
-    thread.join()
-    assert failed == [thread]
-
-
-def test_classes_of_special_threads_keep_their_names():
-    assert type(threading.main_thread()).__name__ == "_MainThread"
-    assert issubclass(threading._DummyThread, threading.Thread)
 
 
 def test_reentrant_lock_knows_its_owner():

@@ -722,7 +722,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
             await self._stop_runs(waits=not isinstance(exit_exception, KeyboardInterrupt))
             for consumer in list(self._consumers):
                 try:
-                    await consumer._close(exit_exception=exit_exception, is_explicit=False)
+                    await consumer._close(exit_exception=exit_exception)
                 except Exception as error:
                     first = first or error
             for producer in list(self._producers):
@@ -1011,12 +1011,15 @@ class Partition(PartitionInfo):
     def __repr__(self) -> str:
         return f"<aio {super().__repr__()[1:]}"
 
-    async def read(self, offset: int = 0, max_records: int = 100) -> list[Record]:
+    async def read(
+        self, offset: int = 0, max_records: int = 100, *, isolation_level: str = "read_committed"
+    ) -> list[Record]:
         """Read records from the partition, skipping control records.
 
         Args:
             offset: The offset to start at. If compaction removed that record, reading starts at the next one.
             max_records: The maximum number of records to return.
+            isolation_level: With `"read_uncommitted"`, also return the records of open and aborted transactions.
 
         Returns:
             The records, in offset order.
@@ -1026,7 +1029,9 @@ class Partition(PartitionInfo):
             CorruptRecordError: The first batch is corrupt.
             LeaderNotAvailableError: The partition had no leader for a minute.
         """
-        return await self._workers.call(self._blocking.read, offset, max_records)
+        return await self._workers.call(
+            lambda: self._blocking.read(offset, max_records, isolation_level=isolation_level)
+        )
 
     async def replica_states(self) -> dict[int, ReplicaStatus]:
         """Return the `log_end_offset`, `lag` and `in_sync` of each replica, by broker id."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from re import Pattern
 from typing import TYPE_CHECKING, Any, Generic, NoReturn
 
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 
     from streamlog.columns import Columns
     from streamlog.config.durations import Seconds
-    from streamlog.runtime.hooks.pollers import Poller
 
 
 class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]):
@@ -103,7 +102,6 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
         wait_ms = milliseconds("poll", timeout, 1000)
         return await self._calls.poll(wait_ms, lambda consumer, left: consumer.poll(left, max_records))
 
-    @notes_caller
     async def poll_columns(
         self,
         timeout: Seconds = 1.0,
@@ -138,21 +136,17 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
     def __aiter__(self) -> Self:
         return self
 
-    def __anext__(self) -> Coroutine[Any, Any, Record[K_co, V_co]]:
+    async def __anext__(self) -> Record[K_co, V_co]:
         """Return the next record, waiting if necessary.
 
         With `stop_at_end=True`, iteration stops at the end offset that each partition had when it was first
         assigned.
         """
-        return self._next(self._calls.note_caller())  # `notes_caller` is too slow for each record
-
-    async def _next(self, caller: Poller | None) -> Record[K_co, V_co]:
         record = self._calls.next_decoded()
         if record is None:
             record = await self._calls.next()
             if record is None:
                 raise StopAsyncIteration
-        self._calls.attribute_to(caller)
         return record
 
     # -- assignment ------------------------------------------------------------------------------------------
@@ -461,15 +455,15 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
     async def close(self) -> None:
         """Leave the group and close the consumer.
 
-        If auto-commit is enabled, the offsets of all returned records are committed first. Closing a closed
-        consumer has no effect.
+        If auto-commit is enabled, the offsets of all returned records are committed first. Those of the last
+        poll are left out if another task has polled them. Closing a closed consumer has no effect.
         """
         await self._close()
 
-    async def _close(self, *, exit_exception: BaseException | None = None, is_explicit: bool = True) -> None:
+    async def _close(self, *, exit_exception: BaseException | None = None) -> None:
         if not self._calls.is_finished:
             try:
-                await self._calls.close(exit_exception, is_explicit)
+                await self._calls.close(exit_exception)
             finally:
                 if (
                     self._calls.is_closed

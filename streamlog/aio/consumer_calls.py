@@ -30,7 +30,7 @@ from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.errors import ClosedError, IllegalStateError
 from streamlog.record import OffsetAndMetadata, Record, TopicPartition
 from streamlog.runtime.clock import monotonic_seconds
-from streamlog.runtime.hooks.pollers import Poller, WrappedPoller, current_poller
+from streamlog.runtime.hooks.pollers import current_poller
 
 ResultT = TypeVar("ResultT")
 ConsumerT = TypeVar("ConsumerT")
@@ -131,6 +131,9 @@ class SerialCalls(ABC, Generic[ConsumerT]):
     @abstractmethod
     def _get_or_create(self) -> ConsumerT:
         """Return the blocking consumer. This runs in a thread, before each call."""
+
+    def note_loop(self) -> None:
+        """Note that the task which called the last poll has begun a loop over its list."""
 
     def _begin_polling(self) -> None:
         if self._is_polling:
@@ -233,25 +236,10 @@ class ConsumerCalls(SerialCalls[Consumer]):
             engine_of(self.blocking).poller = current_poller()
         return found
 
-    def note_caller(self) -> Poller | None:
-        """Return the poller of the task that is starting a poll, or None outside a task."""
-        try:
-            task = asyncio.current_task()
-        except RuntimeError:  # as in `asyncio.run_coroutine_threadsafe(consumer.poll(), loop)`
-            return None
-        if task is None:
-            return None
-        previous = None if self.blocking is None else engine_of(self.blocking).poller
-        if previous is not None and previous.source is task:
-            return previous
-        return current_poller()
-
-    def attribute_to(self, caller: Poller | None) -> None:
-        """Note that the records which the current task has just received are meant for `caller`."""
+    def note_loop(self) -> None:
+        """Note that the task which called the last poll has got its records, even if another task has run that call."""
         assert self.blocking is not None
-        engine = engine_of(self.blocking)
-        if engine.poller is not caller and engine.poller is not None and caller is not None:
-            engine.poller = WrappedPoller(caller, engine.poller)
+        engine_of(self.blocking).poller = current_poller()
 
     def next_decoded(self) -> Record | None:
         """Return an already decoded record, or None if there is none or a full attempt is due."""
@@ -262,7 +250,7 @@ class ConsumerCalls(SerialCalls[Consumer]):
             return None
         self._records_until_attempt -= 1
         engine = engine_of(blocking)
-        if engine.poller is None or engine.poller.source is not asyncio.current_task(self.workers.loop):
+        if engine.poller is None or engine.poller.source() is not asyncio.current_task(self.workers.loop):
             engine.poller = current_poller()
         return engine.next_record()
 
@@ -351,11 +339,9 @@ class ConsumerCalls(SerialCalls[Consumer]):
 
     # -- closing ---------------------------------------------------------------------------------------------
 
-    async def close(self, exit_exception: BaseException | None, is_explicit: bool) -> None:
+    async def close(self, exit_exception: BaseException | None) -> None:
         """Close the consumer. `ConsumerEngine.close` describes the arguments."""
-        await self.close_with(
-            lambda blocking: engine_of(blocking).close(exit_exception=exit_exception, is_explicit=is_explicit)
-        )
+        await self.close_with(lambda blocking: engine_of(blocking).close(exit_exception=exit_exception))
 
 
 def _try_next_record(blocking: Consumer) -> list[Record] | WouldBlock:

@@ -1,4 +1,4 @@
-"""The decorator for a consumer's poll methods, which notes the task that calls them.
+"""The decorator for a consumer's `poll`, which notes the task that calls them.
 
 The body of a coroutine cannot do that. It runs in another task if the caller passes it to `asyncio.shield`, to
 `asyncio.gather` or, before Python 3.12, to `asyncio.wait_for`.
@@ -11,11 +11,14 @@ from functools import update_wrapper
 from types import FunctionType, MethodType
 from typing import Any, TypeVar, cast
 
+from streamlog.client.consuming.polled_list import PolledList
+from streamlog.runtime.hooks.pollers import caller_id
+
 MethodT = TypeVar("MethodT", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
 def notes_caller(method: MethodT) -> MethodT:
-    """Attribute the records that a method of `aio.Consumer` returns to the task that has called it."""
+    """Make the task that calls a consumer's `poll` the owner of the list that it returns."""
     return cast(MethodT, _PollMethod(method))
 
 
@@ -38,13 +41,13 @@ class _PollMethod:
         return self if consumer is None else MethodType(self, consumer)
 
     def __call__(self, consumer: Any, /, *arguments: Any, **options: Any) -> Coroutine[Any, Any, Any]:
-        calls = consumer._calls
-        caller = calls.note_caller()
+        caller = caller_id()
 
         async def poll() -> Any:
             found = await self._method(consumer, *arguments, **options)
-            if found:
-                calls.attribute_to(caller)
+            if isinstance(found, PolledList):
+                found.owner = caller
+                found.on_loop = consumer._calls.note_loop
             return found
 
         poll.__qualname__ = self._method.__qualname__  # for the warning about a missing `await`

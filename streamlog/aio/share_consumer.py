@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from streamlog.aio.consumer_calls import ATTEMPT_SECONDS_MAX, SerialCalls
 from streamlog.aio.missing_await import NeedsAsyncFor, NeedsAsyncWith
+from streamlog.aio.poll_methods import notes_caller
 from streamlog.aio.waiting import WouldBlock
 from streamlog.backends.local.share_membership import LocalShareMembership
 from streamlog.client.queues.job import Job
@@ -86,6 +87,7 @@ class ShareConsumer(NeedsAsyncWith, NeedsAsyncFor, Generic[K_co, V_co]):
         """Return whether `stop_at_end` is set, and the last poll found that the group has finished its jobs."""
         return self._calls.blocking is not None and self._calls.blocking.at_end
 
+    @notes_caller
     async def poll(self, timeout: Seconds = 1.0, max_records: int | None = None) -> list[Job[K_co, V_co]]:
         """Lock and return the next jobs. In implicit mode, first accept those of the previous poll.
 
@@ -125,8 +127,8 @@ class ShareConsumer(NeedsAsyncWith, NeedsAsyncFor, Generic[K_co, V_co]):
         """Release the jobs that are not acknowledged, and leave the group, even if the call is cancelled."""
         await self._close()
 
-    async def _close(self, *, exit_exception: BaseException | None = None, is_explicit: bool = True) -> None:
-        """Close the consumer. This never accepts a job, so `is_explicit` has no effect."""
+    async def _close(self, *, exit_exception: BaseException | None = None) -> None:
+        """Close the consumer."""
         if not self._calls.is_finished:
             await self._calls.close_with(lambda blocking: blocking.__exit__(None, exit_exception, None))
 

@@ -42,7 +42,6 @@ from streamlog.errors import (
 from streamlog.errors.wording import invalid_argument
 from streamlog.runtime import Lock, TurnLock, Waiter
 from streamlog.runtime.clock import ManualClock
-from streamlog.runtime.hooks.pollers import note_thread_end
 from streamlog.testing.checkers import InvariantViolatedError
 from streamlog.testing.simulation_actors import Actor, SimulatedLock, SimulatedTask, SimulatedWaiter
 
@@ -325,7 +324,6 @@ class Simulation:
             if isinstance(error, InvariantViolatedError):
                 self._end_checks(error)  # report it now, while the trace still ends with the cause
         finally:
-            note_thread_end(has_returned=actor.failure is None and not self._has_ended)
             actor.is_done = True
             self._progress_ms = self.now_ms
             for waiter in actor.joiners:

@@ -18,7 +18,7 @@ from streamlog.client.cluster.registry import registry
 from streamlog.client.producing.producer import backend_of
 from streamlog.core.group.group_events import LeaveGroup
 from streamlog.errors import ReentrantCallError
-from streamlog.runtime import ThreadedRuntime, holds_lock, interrupts_lock_holder
+from streamlog.runtime import ThreadedRuntime, holds_lock
 from tests.support.collecting import until_collected
 from tests.support.waiting import SECONDS_MAX, until
 
@@ -162,27 +162,6 @@ def test_thread_still_counts_as_holding_a_lock_after_its_parent_has_continued(mo
     has_spawned.set()
     assert task.join()
     assert seen == [True, False]
-
-
-def test_producer_closed_while_a_consumer_lists_threads_is_closed_afterwards(cluster, monkeypatch):
-    producer = cluster.producer(linger_ms=60_000)
-    consumer = cluster.consumer_group("g", ["events"]).consumer()
-    producer.send("events", b"before").result()
-    until(lambda: consumer.poll(0.01))
-    future = producer.send("events", b"x")
-    list_threads = threading.enumerate
-
-    def interrupted_listing():
-        with threading._active_limbo_lock:
-            assert interrupts_lock_holder()  # Otherwise the next line would block the whole process.
-            producer.close()
-            return list_threads()
-
-    with monkeypatch.context() as patched:
-        patched.setattr(threading, "enumerate", interrupted_listing)
-        consumer.close()
-    until(lambda: future.done() and not cluster._producers)
-    assert values_in(cluster) == [b"before", b"x"]
 
 
 def test_background_threads_that_get_each_others_postponed_close_both_end(cluster):

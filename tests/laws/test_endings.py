@@ -261,23 +261,32 @@ async def busy_job(poll, close):
     await asyncio.to_thread(lambda: (poll(), in_thread(close)))
 
 
-COMMITTED_BY = {
-    **dict.fromkeys([same_task, helper_of_the_task], ("consumer", "cluster")),
-    **dict.fromkeys([returned_thread, returned_task, returned_job], ("consumer", "cluster")),
-    **dict.fromkeys([executor, anyio_executor], ("consumer",)),
-    **dict.fromkeys([failed_thread, busy_thread, failed_task, busy_job], ()),
-}
+async def same_job(poll, close):
+    await asyncio.to_thread(lambda: (poll(), close()))
+
+
+async def next_job_of_the_thread(poll, close):
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(poll).result()
+        thread.submit(close).result()
+
+
+POLLERS = [same_task, helper_of_the_task, same_job]
+OTHERS = [
+    *(returned_thread, failed_thread, busy_thread, returned_task, failed_task),
+    *(executor, anyio_executor, returned_job, busy_job, next_job_of_the_thread),
+]
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning", "ignore::ResourceWarning")
 @cells(
-    caller={caller.__name__: caller for caller in COMMITTED_BY},
+    caller={caller.__name__: caller for caller in POLLERS + OTHERS},
     closed=axis("consumer cluster"),
     commit=axis("automatic listener deferred"),
     where=lambda closed, commit, **_: (closed, commit) != ("consumer", "deferred"),
     sample=55,
 )
-def test_closing_commits_only_for_a_finished_caller(cluster, location, caller, closed, commit):
+def test_only_the_poller_commits_by_closing(cluster, location, caller, closed, commit):
     def close():
         if commit == "deferred":
             consumers.clear()
@@ -289,7 +298,7 @@ def test_closing_commits_only_for_a_finished_caller(cluster, location, caller, c
         options = manual if commit == "listener" else {}
         consumers = [own.consumer_group("desk", [declare(own)]).consumer(**options)]
         asyncio.run(caller(lambda: consumers[0].poll(SECONDS_MAX, max_records=1), close))
-    assert len(rest(cluster, "loop")) == (9 if closed in COMMITTED_BY[caller] else 10)
+    assert len(rest(cluster, "loop")) == (9 if caller in POLLERS else 10)
 
 
 @cells(closed=axis("consumer cluster"), is_gathered={"awaited": False, "gathered": True}, sample=4)
@@ -320,12 +329,14 @@ WRAPPERS = {
 
 
 @cells(poll=POLLS, wrap=WRAPPERS, ending=axis("cancelled failed busy returned closes"), sample=75)
-def test_a_wrapped_poll_is_committed_only_if_its_caller_has_finished(cluster, location, poll, wrap, ending):
+def test_the_last_poll_is_committed_only_by_the_task_that_received_it(cluster, location, poll, wrap, ending):
     polled = asyncio.Event()
 
     async def work(consumer):
         await wrap(poll(consumer))
-        await wrap(poll(consumer))  # its record is already decoded
+        found = await wrap(poll(consumer))  # its record is already decoded
+        if poll is POLLS["poll"]:
+            list(found[0] if wrap is asyncio.gather else found)
         polled.set()
         if ending == "failed":
             raise ValueError("no answer")
@@ -347,7 +358,9 @@ def test_a_wrapped_poll_is_committed_only_if_its_caller_has_finished(cluster, lo
             await consumer.close()
 
     asyncio.run(main())
-    assert len(rest(cluster, "loop")) == (8 if ending in ("returned", "closes") else 10)
+    is_direct = wrap is WRAPPERS["none"] or (wrap is WRAPPERS["wait_for"] and sys.version_info >= (3, 12))
+    is_received = is_direct or poll is POLLS["poll"]  # a loop over the list shows it
+    assert len(rest(cluster, "loop")) == (8 if ending == "closes" and is_received else 9)
 
 
 @pytest.mark.parametrize("name", ["poll", "poll_columns"])

@@ -611,7 +611,7 @@ class Cluster(
             ends: list[Callable[[], None]] = [self._consumers.stop, self._producers.stop]
             if not self._backend.closed:
                 ends += [
-                    partial(engine.close, exit_exception=exit_exception, commit=commit, is_explicit=False)
+                    partial(engine.close, exit_exception=exit_exception, commit=commit)
                     for engine in map(self._consumers.engine_of, list(self._consumers))
                 ]
                 if commit and exit_exception is None:

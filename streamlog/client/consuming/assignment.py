@@ -279,6 +279,7 @@ class Assignment:
             if assigned.has_uncommitted:
                 engine.commits.lost.add(tp)
             self._record_start(assigned)
+            engine.last_poll.decide(tp)
             engine.filled.pop(assigned, None)
             engine.backend.close_partition(assigned)
             assigned.buffer = []

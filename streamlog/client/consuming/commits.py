@@ -96,12 +96,6 @@ class Commits:
 
         `run` sets it while its handler works on a poll.
         """
-        self.barred_thread: int | None = None
-        """The thread that is closing the consumer while another thread or task may still be processing its records.
-
-        A `commit()` without offsets does nothing in that thread, so that a rebalance listener cannot commit those
-        records.
-        """
 
     # -- auto-commit ---------------------------------------------------------------------------------------
 
@@ -246,8 +240,11 @@ class Commits:
         """
         skips_start = skips_start and self._config.auto_offset_reset == "earliest"
         found: dict[TopicPartition, OffsetAndMetadata] = {}
+        limits = self._engine.last_poll.uncommittable()
         for tp, assigned in self._assigned.items():
             position = assigned.position
+            if limits and tp in limits:
+                position = min(position, max(limits[tp], assigned.committed_position))
             if position == assigned.committed_position or position == UNKNOWN_OFFSET:
                 continue
             if not skips_start or not position == assigned.reset_position == 0:
@@ -270,6 +267,7 @@ class Commits:
         """Validate explicit offsets, and add the leader epochs that they lack."""
         checked = checked_offsets(offsets)
         for tp, given in checked.items():
+            self._engine.last_poll.decide(tp, given.offset)
             if given.leader_epoch == NO_LEADER_EPOCH and (assigned := self._assigned.get(tp)) is not None:
                 checked[tp] = OffsetAndMetadata(
                     given.offset, given.metadata, assigned.epoch_before(given.offset)
@@ -294,7 +292,7 @@ class Commits:
         if membership is None:
             self._renew()
         wanted = self._positions(True) if offsets is None else self.checked(offsets)
-        if not wanted or (offsets is None and self.barred_thread == engine.runtime.caller()):
+        if not wanted:
             return
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
         left_ms = timeout_ms
@@ -478,10 +476,9 @@ class Commits:
         self.lost.clear()  # the new owners of those partitions read the records again
         sought_from = self.sought_from or {}
         for assigned in list(self._assigned.values()):
-            if assigned in sought_from:
-                engine.backend.seek(assigned, sought_from[assigned])
-            elif assigned.has_uncommitted:
-                engine.backend.seek(assigned, assigned.uncommitted_from)
+            if assigned in sought_from or assigned.has_uncommitted:
+                engine.last_poll.decide(assigned.tp)
+                engine.backend.seek(assigned, sought_from.get(assigned, assigned.uncommitted_from))
 
 
 def checked_offsets(offsets: Mapping[TopicPartition, Any]) -> dict[TopicPartition, OffsetAndMetadata]:

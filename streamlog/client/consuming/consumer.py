@@ -23,6 +23,7 @@ from streamlog.client.timeouts import milliseconds
 from streamlog.errors import IllegalStateError, StreamlogError
 from streamlog.errors.wording import invalid_argument
 from streamlog.record import K_co, OffsetAndTimestamp, Record, TopicPartition, V_co
+from streamlog.runtime.hooks.pollers import caller_id
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -109,6 +110,10 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         auto-commits. If it raises an error about a partition or a record, that partition's position does not
         change.
 
+        If the calling thread or task leaves its loop over the list early, the next poll returns the records that the
+        loop did not reach, and no commit includes them. That does not apply once the list has been sliced, copied or
+        reversed, or iterated elsewhere.
+
         Args:
             timeout: Maximum time to wait for the first record, in seconds. With 0, only records that are
                 already available are returned. The call can take up to one second longer if it has to commit
@@ -144,9 +149,9 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         if max_records is not None:
             count_max = checked_count("max_records", max_records)
         records: list[Record] = engine.run_step(engine.poll, timeout_ms, count_max)
-        if len(records) > 1 and engine.config.group_id is not None:
-            records = PolledList(records)
-            engine.last_polled = records
+        if len(records) > engine.plain_list_max:
+            records = polled = engine.last_poll.returned = PolledList(records)
+            polled.owner = caller_id()
         engine.in_step = False
         return records
 
@@ -452,7 +457,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
                 f"{assigned.tp} has no position yet: auto_offset_reset={self.config.auto_offset_reset!r} "
                 "found no record to start from"
             )
-        return assigned.position
+        return self._engine.last_poll.abandoned().get(assigned.tp, assigned.position)
 
     @retried
     def beginning_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]:
@@ -571,7 +576,8 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
 
         Args:
             offsets: The next offset to read for each partition, as an `int` or an `OffsetAndMetadata`.
-                Defaults to the position after the last record returned from each partition.
+                Defaults to the position after the last record returned from each partition. If a loop over
+                the last poll's list has begun, it is the last record that the loop has reached.
             timeout: Maximum time to wait, in seconds. Defaults to `default_api_timeout_ms`.
 
         Raises:
@@ -626,8 +632,8 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
     def close(self) -> None:
         """Leave the group and close the consumer.
 
-        If auto-commit is enabled, the offsets of all returned records are committed first. Closing a closed
-        consumer has no effect.
+        If auto-commit is enabled, the offsets of all returned records are committed first. Those of the last
+        poll are left out if another thread or task has polled them. Closing a closed consumer has no effect.
         """
         self._close(None)
 

@@ -9,15 +9,16 @@ A step is an operation that changes the consumer's state and runs through `run_s
 
 Invariants:
  1. A commit never covers an undelivered record or, during iteration, the record that the loop body is still
-    processing. Commits happen at the start of the next poll and on close.
- 2. The records of a partition are delivered in offset order, each once per assignment.
+    processing. Commits happen at the start of the next poll and on close. A record in a poll's list counts as
+    undelivered if a loop over that list has not reached it (`last_poll`).
+ 2. The records of a partition are delivered in offset order, each once per assignment unless it is put back.
  3. `poll` honors its timeout whatever the group does. Only the commit of revoked partitions can extend it
     (`commits.LAST_COMMIT_MS`).
  4. An exception that interrupts a step (Ctrl-C, or one raised by a signal handler) propagates from the call
     and leaves `in_step` set. Later calls then raise an error, and closing does not commit, because the
     positions may have passed records that were never delivered. Waiting for records and running a rebalance
     listener are not part of a step.
- 5. Closing does not commit records that another thread or task may still be processing (`runtime.hooks.pollers`).
+ 5. Closing does not commit records that another thread or task has polled last (`runtime.hooks.pollers`).
 
 Sources: Kafka ClassicKafkaConsumer, KIP-62.
 """
@@ -39,10 +40,10 @@ from streamlog.client.consuming.assignment import Assignment
 from streamlog.client.consuming.commits import Commits
 from streamlog.client.consuming.end_offsets import EndOffsets
 from streamlog.client.consuming.gaps import Gaps
+from streamlog.client.consuming.last_poll import LastPoll
 from streamlog.client.consuming.offsets import OffsetLookup
 from streamlog.client.metrics import ConsumerTraffic
 from streamlog.errors import ClosedError, IllegalStateError, StreamlogError
-from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime.hooks import forks
 from streamlog.runtime.hooks.forks import is_current
@@ -52,7 +53,6 @@ if TYPE_CHECKING:
     from streamlog.client.backend import Backend
     from streamlog.client.consuming.assignment import Listener
     from streamlog.client.consuming.backend import ConsumerBackend, GroupMember
-    from streamlog.client.consuming.polled_list import PolledList
     from streamlog.client.lifeline import Lifeline
     from streamlog.columns import Columns, Fields
     from streamlog.config import ConsumerConfig
@@ -106,11 +106,9 @@ class ConsumerEngine:
         self.commits = Commits(self)
         self.last_stored: list[Record] = []
         """The records of the last poll before deserialization. It is empty if there are no deserializers."""
-        self.last_polled: PolledList[Record] | None = None
-        """The list that the last poll returned to a group member.
-
-        It is kept in order to warn if the application's loop over it ended early.
-        """
+        self.last_poll = LastPoll()
+        self.plain_list_max = 1
+        """The length up to which `poll` need not follow the loops over its list."""
         self.collect_fast: Callable[[int], list[Record] | AssignedPartition | None] | None = None
         """An optional fast path, set by the backend, that takes the maximum number of records to return.
 
@@ -152,10 +150,10 @@ class ConsumerEngine:
         self.poller: Poller | None = None
         """The thread or task that received the last poll's records.
 
-        It is None if there were no records, or if the consumer has no group. Closing commits only if this poller has
-        finished with the records.
+        It is None if there were no records, or if the consumer has no group. Closing commits the records only if this
+        poller does it.
         """
-        self._find_poller: Callable[[], Poller | None] = current_poller if config.group_id else lambda: None
+        self._find_poller: Callable[[], Poller] = current_poller
         self.lifeline: Lifeline | None = None
         """Keeps the application's rebalance listeners alive after it calls `close`.
 
@@ -251,8 +249,7 @@ class ConsumerEngine:
 
         Call this through `run_step`.
         """
-        if self.last_polled is not None:
-            self._warn_of_unread(is_closing=False)
+        self._end_last_poll()
         now_ms = self.clock.monotonic_ms()
         self.traffic.last_poll_ms = now_ms
         deadline_ms = now_ms + timeout_ms
@@ -268,7 +265,9 @@ class ConsumerEngine:
                 )
                 self.is_drained = not polled
                 if polled or self.at_end:
-                    self.poller = self._find_poller() if polled else None
+                    if polled and self.config.group_id is not None:
+                        self.poller = self._find_poller()
+                        self.last_poll.delivered = tuple(polled)
                     return polled
                 self._check_has_source()
                 now_ms = self.clock.monotonic_ms()
@@ -285,24 +284,13 @@ class ConsumerEngine:
             self.traffic.failed(error)
             raise
 
-    def _warn_of_unread(self, *, is_closing: bool) -> None:
-        """Warn if the application left its loop over the last poll's list early, so that it never saw some records.
-
-        The next poll skips such records, and closing the consumer may commit them.
-        """
-        polled = self.last_polled
-        self.last_polled = None
-        count = 0
-        for record in [] if polled is None else polled.take_unread():
-            assigned = self.assigned.get(TopicPartition(record.topic, record.partition))
-            if assigned is not None:
-                is_uncommitted = is_closing and assigned.has_uncommitted
-                count += record.offset < (assigned.uncommitted_from if is_uncommitted else assigned.position)
-        if count:
-            message = (
-                f"a loop over the list from poll() ended early, and left {plural(count, 'record')} unread"
-            )
-            pitfalls.warn("poll-unfinished", f"group {self.config.group_id!r}", message, count=count)
+    def _end_last_poll(self) -> None:
+        """Put back the records that an abandoned loop over the last poll's list has not reached."""
+        last_poll = self.last_poll
+        if last_poll.returned is not None:
+            for tp, offset in last_poll.abandoned().items():
+                self.rewind(self.assigned[tp], offset)
+        last_poll.clear()
 
     def records(self, lifeline: Lifeline | None = None) -> Iterator[Record]:
         """Return an iterator over records, which ends only with `stop_at_end`.
@@ -370,7 +358,8 @@ class ConsumerEngine:
             if may_block(assigned.buffer[assigned.next_index]):
                 return None
         try:
-            return assigned.take(1, self.deserialize_key, self.deserialize_value)[0]
+            taken = self.last_poll.delivered = assigned.take(1, self.deserialize_key, self.deserialize_value)
+            return taken[0]
         except StreamlogError as error:
             self.traffic.failed(error)
             raise
@@ -380,6 +369,7 @@ class ConsumerEngine:
 
         Call this through `run_step`.
         """
+        self._end_last_poll()
         self.is_waiting = False
         self.is_drained = False
         self.poller = None
@@ -389,7 +379,9 @@ class ConsumerEngine:
                 assigned = self.next_filled() or self.backend.fetch(None, True)
                 self.is_drained = assigned is None
                 if assigned is not None or self.at_end:
-                    self.poller = None if assigned is None else self._find_poller()
+                    if assigned is not None and self.config.group_id is not None:
+                        self.poller = self._find_poller()
+                        self.last_poll.delivered = (assigned.buffer[assigned.next_index],)
                     return assigned
                 self._check_has_source()
                 self._wait(self.commits.due_in_ms())
@@ -528,6 +520,7 @@ class ConsumerEngine:
     def seek(self, assigned: AssignedPartition, offset: int) -> None:
         """Move a partition's position for the application, remembering the old one in case its transaction aborts."""
         self.commits.before_seek(assigned)
+        self.last_poll.decide(assigned.tp)
         self.backend.seek(assigned, offset)
 
     def put_back(self, polled: list[Any]) -> None:
@@ -548,6 +541,7 @@ class ConsumerEngine:
                 )
         self.is_waiting = True
         self.poller = None
+        self.last_poll.clear()
 
     def rewind(self, assigned: AssignedPartition, offset: int) -> None:
         """Seek back to `offset` to fetch undelivered records again.
@@ -568,6 +562,10 @@ class ConsumerEngine:
         A partition's end is the end offset that was noted when it was assigned.
         """
         if not self.config.stop_at_end or not self.assignment.is_known:
+            return False
+        if self.last_poll.returned is not None and any(
+            not self.assigned[tp].paused for tp in self.last_poll.abandoned()
+        ):
             return False
         membership = self.membership
         if membership is None:
@@ -601,16 +599,15 @@ class ConsumerEngine:
             self.membership.wake_with(waiter)
         self.commits.waiter = for_commits
         self._find_poller = Poller  # the task replaces it when it receives the records
+        self.plain_list_max = 0  # a loop shows that a task has received them
 
     # -- closing ---------------------------------------------------------------------------------------------
 
-    def close(
-        self, *, exit_exception: BaseException | None = None, commit: bool = True, is_explicit: bool = True
-    ) -> None:
+    def close(self, *, exit_exception: BaseException | None = None, commit: bool = True) -> None:
         """Close the consumer: commit its positions if that is safe, leave its group and release its partitions.
 
         `exit_exception` is the exception that ended the `with` block, which determines whether offsets are
-        committed. `is_explicit` is False if the consumer is closed together with its cluster.
+        committed.
         """
         if self.cluster.is_foreign:
             self.is_closed = True  # a forked child's copy; the parent remains the group member
@@ -622,7 +619,7 @@ class ConsumerEngine:
         if self.in_step and self.caller == caller:
             self._is_close_deferred = True  # a signal handler interrupted a step; close when that step ends
             return
-        again = partial(self.close, exit_exception=exit_exception, commit=commit, is_explicit=is_explicit)
+        again = partial(self.close, exit_exception=exit_exception, commit=commit)
         if self.backend.after_own_turn(again):
             return  # a signal handler interrupted a commit; close after it
         while self._closer not in (None, caller) and not self.is_closed:
@@ -636,9 +633,8 @@ class ConsumerEngine:
                     break  # otherwise wait for the other thread's poll to end with ClosedError
                 self.backend.wake()
                 waiter.wait(CLOSE_POLL_MS)
-            is_finished = self.poller is None or self.poller.has_finished(is_explicit=is_explicit)
-            self.commits.barred_thread = None if is_finished else caller
-            self._end(commit and is_finished and not self.in_step and self._may_commit_after(exit_exception))
+            self.last_poll.is_unfinished = self.poller is not None and not self.poller.is_current()
+            self._end(commit and not self.in_step and self._may_commit_after(exit_exception))
         finally:
             self._closer = None
 
@@ -651,7 +647,6 @@ class ConsumerEngine:
             if commits:
                 self.commits.maybe_auto_commit(force=True, leaving=True)
             self.commits.commit_finished()
-            self._warn_of_unread(is_closing=True)
         finally:
             try:
                 self.assignment.leave()
@@ -659,6 +654,7 @@ class ConsumerEngine:
                 # If an interrupt prevented leaving the group, stay open so that another `close` can finish.
                 if self.membership is None or self.assignment.is_leaving:
                     self.assignment.drop_all()
+                    self.last_poll.clear()
                     self.is_closed = True
                     self.backend.close()
                     self.traffic.close()

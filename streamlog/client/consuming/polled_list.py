@@ -1,15 +1,18 @@
-"""The list that `poll` returns to a member of a group, which shows whether a loop over it has ended early.
+"""The list that `poll` returns, which knows the records that a loop over it has not reached.
 
 A poll advances past all the records that it returns. If the application leaves its loop by `break` or by an
-exception that it catches, the rest are committed or accepted unread. The list keeps its ordinary iterators,
-so the check costs nothing per record.
+exception that it catches, the consumer has to put the rest back. The list keeps its ordinary iterators, so that
+costs nothing per record.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import sys
+from collections.abc import Callable, Iterator
 from operator import length_hint
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
+
+from streamlog.runtime.hooks.pollers import caller_id
 
 ItemT = TypeVar("ItemT")
 
@@ -17,6 +20,10 @@ ItemT = TypeVar("ItemT")
 class PolledList(list[ItemT]):
     """The list that `poll` returns. It remembers its iterators, to detect a loop that ended before the last record."""
 
+    owner: object = None
+    """The `caller_id` of the thread or task that polled."""
+    on_loop: Callable[[], None] | None = None
+    """Called when the owner starts a loop."""
     _iterators: tuple[Iterator[ItemT], ...] = ()
     _indexes: set[int] | None = None
     """The positions that were read by index. An indexed loop may follow a search that ended early, such as `any()`."""
@@ -24,8 +31,12 @@ class PolledList(list[ItemT]):
 
     def __iter__(self) -> Iterator[ItemT]:
         iterator = list.__iter__(self)
-        if not self._iterators or length_hint(self._iterators[-1]):  # one finished loop is enough
+        if caller_id() != self.owner:
+            self._is_use_unknown = True
+        elif not self._iterators or length_hint(self._iterators[-1]):  # one finished loop is enough
             self._iterators += (iterator,)
+            if self.on_loop is not None:
+                self.on_loop()
         return iterator
 
     def __getitem__(self, index: Any) -> Any:
@@ -42,22 +53,56 @@ class PolledList(list[ItemT]):
         self._is_use_unknown = True
         return list.__reversed__(self)
 
+    def __add__(self, other: Any) -> Any:
+        return self.copy() + other
+
+    def __radd__(self, other: Any) -> Any:
+        self._is_use_unknown = True
+        return NotImplemented
+
     def copy(self) -> list[ItemT]:
         self._is_use_unknown = True
         return list.copy(self)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return list, (list(self),)
+        return list, (self.copy(),)
 
-    def take_unread(self) -> list[ItemT]:
-        """Return the items at the end that neither a loop nor an index reached, and forget the loops.
+    @property
+    def has_running_loop(self) -> bool:
+        """Whether the application still has an iterator that has not reached the end."""
+        counts = _reference_counts(self._iterators)
+        return any(
+            count > _UNUSED and length_hint(own) for count, own in zip(counts, self._iterators, strict=True)
+        )
 
-        Return an empty list if the list was never iterated, or was sliced, copied or reversed.
+    def unread(self) -> list[ItemT]:
+        """Return the items at the end that neither a loop nor an index has reached.
+
+        There are none if the list was never iterated, was iterated by another thread or task than its owner, or was
+        sliced, copied or reversed.
         """
-        iterators = self._iterators
-        self._iterators = ()
-        if not iterators or self._is_use_unknown:
+        if (
+            not self._iterators
+            or self._is_use_unknown
+            or not (left := min(map(length_hint, self._iterators)))
+        ):
             return []
-        start = len(self) - min(map(length_hint, iterators))
         indexes = self._indexes or ()
-        return [self[index] for index in range(start, len(self)) if index not in indexes]
+        return [
+            list.__getitem__(self, index)
+            for index in range(len(self) - left, len(self))
+            if index not in indexes
+        ]
+
+    def detach(self) -> None:
+        """Stop following the loops. An unfinished iterator and the list would otherwise keep each other alive."""
+        self.owner = self.on_loop = None
+        self._iterators = ()
+
+
+def _reference_counts(iterators: tuple[Iterator[Any], ...]) -> list[int]:
+    return list(map(sys.getrefcount, iterators))
+
+
+# A list's iterator supports no weak references, and a wrapper would slow down every loop.
+_UNUSED: Final = _reference_counts((iter([0]),))[0]

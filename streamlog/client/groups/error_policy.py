@@ -31,8 +31,6 @@ BACKOFF_MS_MAX: Final = 60_000
 BACKOFF_SECONDS_LIMIT: Final = 86_400
 SECONDS_MAX: Final = 2**62 // 1_000_000
 """Keeps a time in microseconds within 64 bits."""
-LETTER_BYTES_MAX: Final = 16 * 1024 * 1024
-"""The size limit of a sink's dead letter."""
 _SECONDS_TEXT: Final = r"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)"
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final, Generic
 
-from streamlog import pitfalls
 from streamlog.client.consuming.polled_list import PolledList
 from streamlog.client.groups.error_policy import delay_ms_of, reject_argument
 from streamlog.client.queues.engine import ShareEngine, describe_job, place_of
@@ -16,12 +15,14 @@ from streamlog.errors import DeserializationError, IllegalStateError, InvalidRec
 from streamlog.errors.wording import plural
 from streamlog.record import K_co, V_co
 from streamlog.runtime import call_all
+from streamlog.runtime.hooks.pollers import caller_id
 
 if TYPE_CHECKING:
     from datetime import timedelta
 
     from typing_extensions import Self
 
+    from streamlog.client.queues.backend import Place
     from streamlog.config.durations import Seconds
 
 HeldJobs = dict[tuple[str, int, int], tuple[Job, Job]]
@@ -84,6 +85,9 @@ class ShareConsumer(Generic[K_co, V_co]):
     def poll(self, timeout: Seconds = 1.0, max_records: int | None = None) -> list[Job[K_co, V_co]]:
         """Lock and return the next jobs. In implicit mode, first accept those of the previous poll.
 
+        If the calling thread or task has left its loop over the previous list early, the jobs that the loop did not
+        reach return to the queue without using an attempt.
+
         Args:
             timeout: Maximum time to wait for the first job, in seconds.
             max_records: The maximum number of jobs to return. Defaults to `max_poll_records`.
@@ -106,6 +110,7 @@ class ShareConsumer(Generic[K_co, V_co]):
         jobs = self._last_polled = PolledList()
         while len(jobs) < count and (job := self._next(may_raise=not jobs)) is not None:
             jobs.append(job)
+        jobs.owner = caller_id()
         return jobs
 
     def __iter__(self) -> Iterator[Job[K_co, V_co]]:
@@ -172,19 +177,32 @@ class ShareConsumer(Generic[K_co, V_co]):
         return job
 
     def _finish_delivered(self) -> None:
+        """Finish the jobs that the application has had, before it gets more."""
         self._engine.check_open()
-        if self._delivered and self.config.acknowledgement_mode == "explicit":
+        polled = self._last_polled
+        unread = self._unread() if polled and not polled.has_running_loop else set()
+        if len(self._delivered) > len(unread) and self.config.acknowledgement_mode == "explicit":
             raise IllegalStateError(
-                f"the previous poll left {plural(len(self._delivered), 'job')} unacknowledged; with "
+                f"the previous poll left {plural(len(self._delivered) - len(unread), 'job')} unacknowledged; with "
                 "acknowledgement_mode='explicit', call acknowledge() for every job before polling again"
             )
-        delivered, self._delivered = self._delivered, {}
-        if count := sum(place_of(job) in delivered for job in self._last_polled.take_unread()):
-            message = (
-                "a loop over the list from poll() ended early, "
-                f"and left {plural(count, 'job')} accepted but not run"
-            )
-            pitfalls.warn("poll-unfinished", f"share group {self._engine.group_id!r}", message, count=count)
+        if polled:
+            self._return_unread(unread)
+        self._accept_delivered(set())
+
+    def _unread(self) -> set[Place]:
+        """Return the unacknowledged jobs that a loop over the last poll's list has not reached."""
+        return self._delivered.keys() & map(place_of, self._last_polled.unread())
+
+    def _return_unread(self, unread: set[Place]) -> None:
+        for place in sorted(unread):
+            self._engine.finish(self._delivered.pop(place)[1], RETURN)
+        self._last_polled.detach()
+        self._last_polled = PolledList()
+
+    def _accept_delivered(self, kept: set[Place]) -> None:
+        delivered = self._delivered
+        self._delivered = {place: delivered.pop(place) for place in kept}
         for _, stored in delivered.values():
             self._engine.finish(stored, ACCEPT)
         if self._engine.is_overdue:  # other consumers may be idle, and the locks may even have expired
@@ -256,13 +274,15 @@ class ShareConsumer(Generic[K_co, V_co]):
     def commit(self) -> None:
         """In implicit mode, accept the jobs that were delivered, and wait until that is stored.
 
-        The current job of a loop is not accepted, because the loop's body may have failed.
+        The current job of a loop is not accepted, because the loop's body may have failed. Neither are the jobs
+        that a loop over a poll's list has not reached.
 
         Raises:
             InvalidRecordStateError: The consumer no longer holds a job.
         """
         if self.config.acknowledgement_mode == "implicit" and self._current is None:
-            self._finish_delivered()
+            self._engine.check_open()
+            self._accept_delivered(self._unread())
         self._engine.exchange()
 
     def wakeup(self) -> None:
@@ -276,6 +296,7 @@ class ShareConsumer(Generic[K_co, V_co]):
 
     def _release_delivered(self) -> None:
         """Release the jobs here rather than by leaving, so that this consumer writes their dead letters."""
+        self._return_unread(self._unread())
         engine, jobs = self._engine, [job for job, _ in (self._renewed | self._delivered).values()]
         if jobs and not (engine.closed or engine.is_foreign):
             engine.log.warn("released jobs", "closing releases %s", plural(len(jobs), "unacknowledged job"))

@@ -75,8 +75,7 @@ class DeferredCommits:
         valid = {
             tp: position
             for tp, (position, origin, poller) in kept.items()
-            if origin == self._origin(tp, committed)
-            and (poller is None or poller.has_finished(is_explicit=False))
+            if origin == self._origin(tp, committed) and (poller is None or poller.is_current())
         }
         if valid:
             offsets.store_positions(valid)

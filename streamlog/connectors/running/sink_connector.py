@@ -25,7 +25,6 @@ from streamlog.client.cancellation import Cancellation
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.declarations.holds import START, hold_tables
 from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed_with_metadata
-from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
 from streamlog.client.handles import Handle, name_of
@@ -33,6 +32,7 @@ from streamlog.client.reading.expired_rows import warn_if_rows_expire
 from streamlog.client.retrying import TRANSIENT_ERRORS
 from streamlog.client.services.internals import internal_producer
 from streamlog.client.services.offset_history import OffsetHistory
+from streamlog.client.services.record_sizes import any_size
 from streamlog.client.services.sql_exports import SqlExport, sql_export
 from streamlog.client.services.timelines import Timelines
 from streamlog.connectors.running.appended_rows import AppendedRows
@@ -204,9 +204,7 @@ class SinkConnector(Connector):
                 self._conversion.start(self.topics)
             letters = None
             if self._options.errors_deadletterqueue_topic_name is not None:
-                letters = stack.enter_context(
-                    internal_producer(self.cluster, max_request_size=LETTER_BYTES_MAX)
-                )
+                letters = stack.enter_context(internal_producer(self.cluster, **any_size(self.cluster)))
             self._consumer = stack.enter_context(
                 self._group().consumer(
                     enable_auto_commit=False,

@@ -6,11 +6,6 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
 PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
-        "poll-unfinished",
-        "A loop over the list from `poll()` ended early, so the rest is committed or accepted unread.",
-        "Catch exceptions inside the loop, or iterate over the consumer itself: `for record in consumer`.",
-    ),
-    Pitfall(
         "records-missed",
         "Retention or `delete_records` removed records before a consumer or queue had finished them, or "
         "compaction did so where no hold prevented it.",

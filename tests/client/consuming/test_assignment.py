@@ -70,12 +70,12 @@ def test_string_that_resembles_a_pattern_suggests_re_compile() -> None:
     assert caught.value.suggestion == "re.compile('orders.*')"
 
 
-def test_subscribing_to_a_missing_topic_warns(
+def test_subscribing_to_a_missing_topic_is_logged(
     cluster: Cluster, single: Topic, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster.consumer_group("g", ["single", "sinlge"]).consumer()
     [message] = caplog.messages
-    assert message.startswith("topic 'sinlge': a consumer has subscribed to it, but it does not exist")
+    assert message == "group 'g' waits for topic 'sinlge', which does not exist yet"
     caplog.clear()
     cluster.consumer_group("g", ["single"]).consumer()
     assert not caplog.records
